@@ -63,16 +63,21 @@ def _merge(events: Iterable[Event]) -> Iterator[tuple[int, str]]:
             lines.append((level, text, []))
             continue
         key = level, _summary(text)
+        # Joining a line that is not after the group's previous one would reorder the group's events.
         if line_of_text.get(key, -1) <= line_of_group.get(group, -1):
             line_of_text[key] = len(lines)
             lines.append((level, text, []))
-        line_of_group[group] = line_of_text[key]
-        lines[line_of_text[key]][2].append(group)
+        line_number = line_of_text[key]
+        line_of_group[group] = line_number
+        _, _, groups = lines[line_number]
+        groups.append(group)
     for level, text, groups in lines:
-        if len(groups) > 1:
-            yield level, f"groups {format_ranges(groups)}: {_summary(text)}"
+        if not groups:
+            yield level, text
+        elif len(groups) == 1:
+            yield level, f"group {groups[0]}: {text}"
         else:
-            yield level, f"group {groups[0]}: {text}" if groups else text
+            yield level, f"groups {format_ranges(groups)}: {_summary(text)}"
 
 
 def _summary(text: str) -> str:

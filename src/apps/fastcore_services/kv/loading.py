@@ -31,9 +31,11 @@ def reject_clients(listeners: Sequence[socket], tls: bool) -> None:
     # Limit the number of open client sockets, so that file descriptors remain for loading the data files.
     rejecting = Pool(descriptor_share())
     while True:
-        for listener in select.select(listeners, [], [])[0]:
+        readable, _, _ = select.select(listeners, [], [])
+        for listener in readable:
             try:
-                rejecting.spawn(_reject, listener.accept()[0], b"" if tls else LOADING)
+                client, _ = listener.accept()
+                rejecting.spawn(_reject, client, b"" if tls else LOADING)
             except OSError:
                 # The process has probably run out of file descriptors. Wait for some rejected connections to close.
                 gevent.sleep(REQUEST_TIMEOUT)

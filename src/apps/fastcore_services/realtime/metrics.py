@@ -175,7 +175,8 @@ class RealtimeMetrics:
 
         Unknown codes share labels such as `4xxx`, so that clients cannot create thousands of time series.
         """
-        self.disconnects[str(code) if code in KNOWN_CLOSE_CODES else f"{code // 1000}xxx"].inc()
+        label = str(code) if code in KNOWN_CLOSE_CODES else f"{code // 1000}xxx"
+        self.disconnects[label].inc()
 
     def flush(self, fanout: Fanout) -> None:
         """Copy the connection and delivery statistics of `fanout` to the Prometheus metrics.

@@ -76,9 +76,11 @@ class TokenVerifier:
     @property
     def problem(self) -> str:
         """Why the JWK Set is missing or may be out of date, or an empty string."""
-        if self._remote is None or (self._remote.current is not None and not self._remote.error):
+        remote = self._remote
+        if remote is None or (remote.current is not None and not remote.error):
             return ""
-        return f"{self._name}.jwks_url cannot be fetched: {self._remote.error or 'the first request is in progress'}"
+        cause = remote.error or "the first request is in progress"
+        return f"{self._name}.jwks_url cannot be fetched: {cause}"
 
     def claims(self, text: str) -> Mapping[str, Any]:
         """Verify the JWT `text` and return its claims. `exp` and `nbf` may be off by the configured leeway.

@@ -196,7 +196,9 @@ class _Endpoint:
         self._admission = shared or Admission("the application", settings.max_concurrent, timeout)
         self.monitor = CallMonitor(metrics, name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
-        secrets = webhook.static_headers | ({SECRET_HEADER: settings.secret} if settings.secret else {})
+        secrets = dict(webhook.static_headers)
+        if settings.secret:
+            secrets[SECRET_HEADER] = settings.secret
         self._static = {header.title(): value.get_secret_value() for header, value in secrets.items()}
         self._static["Content-Type"] = "application/json"
         # WSGI servers treat "_" like "-", so neither spelling may let a client supply a header that this server sets.

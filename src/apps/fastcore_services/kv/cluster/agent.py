@@ -131,7 +131,9 @@ class Agent:
     @property
     def is_removed(self) -> bool:
         """Whether this node has been removed from the cluster, which is permanent."""
-        return self.record.joined and not (self.cluster and self._is_member(self.cluster))
+        if not self.record.joined:
+            return False
+        return not self.cluster or not self._is_member(self.cluster)
 
     def is_reachable(self, node: int) -> bool:
         """Return whether `node` is this node or is connected to it."""
@@ -313,8 +315,11 @@ class Agent:
         return IDLE_INTERVAL if is_stable else BUSY_INTERVAL
 
     def _announce_waiting(self) -> None:
-        plan = None if self.record.cluster_id else self._plan
-        self._broadcast_status(NodeStatus(plan=plan.settings, candidate=self.me) if plan else NodeStatus())
+        """Tell the peers that this node has no cluster yet, and offer to form one if its settings say so."""
+        if self._plan and not self.record.cluster_id:
+            self._broadcast_status(NodeStatus(plan=self._plan.settings, candidate=self.me))
+        else:
+            self._broadcast_status(NodeStatus())
 
     def _broadcast_status(self, status: NodeStatus) -> None:
         """Broadcast this node's status every second, and at once if its metadata version or Raft leader state

@@ -36,9 +36,11 @@ class Mismatch(Struct, frozen=True):
     @property
     def diverged(self) -> list[int]:
         """The IDs of the nodes whose checksum differs from the majority's, or of all nodes if no majority agrees."""
-        value, count = Counter(self.checksums.values()).most_common(1)[0]
+        [(commonest, count)] = Counter(self.checksums.values()).most_common(1)
         has_majority = 2 * count > len(self.checksums)
-        return sorted(node for node, checksum in self.checksums.items() if checksum != value or not has_majority)
+        if not has_majority:
+            return sorted(self.checksums)
+        return sorted(node for node, checksum in self.checksums.items() if checksum != commonest)
 
     def describe(self) -> str:
         """Format the mismatch as text, such as "group 3 at log index 70 (node 1: CHECKSUM, node 2: CHECKSUM)"."""
@@ -50,8 +52,14 @@ def reported_checksums(
     number: int, members: Iterable[int], statuses: Mapping[int, NodeStatus]
 ) -> dict[int, tuple[int, str]]:
     """Return {node ID: (log index, checksum)} with each member's latest data checksum of Raft group `number`."""
-    replicas = {node: statuses[node].replicas.get(number) for node in members if node in statuses}
-    return {node: (r.checksum_index, f"{r.checksum:016x}") for node, r in replicas.items() if r and r.checksum_index}
+    checksums = {}
+    for node in members:
+        if node not in statuses:
+            continue
+        replica = statuses[node].replicas.get(number)
+        if replica and replica.checksum_index:
+            checksums[node] = replica.checksum_index, f"{replica.checksum:016x}"
+    return checksums
 
 
 class Checksums:

@@ -46,7 +46,7 @@ def agreed_skips(cluster: Cluster, statuses: Mapping[int, NodeStatus]) -> Iterat
     Each node lists the entries that it wants to skip in its status message. An entry must be listed by a majority of
     the group's voters, and by every member that is not marked as failed.
     """
-    listed = set()
+    listed: set[tuple[int, int, int]] = set()
     for status in statuses.values():
         listed.update(status.unappliable)
     for entry in pending_skips(cluster, sorted(listed)):

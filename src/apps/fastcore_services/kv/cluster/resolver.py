@@ -55,6 +55,7 @@ def _resolve(host: str) -> str:
     if _is_address(host):
         return host
     try:
-        return str(socket.getaddrinfo(host, None)[0][4][0])
+        *_, socket_address = socket.getaddrinfo(host, None)[0]
     except OSError:
         return ""
+    return str(socket_address[0])

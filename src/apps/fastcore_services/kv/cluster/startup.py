@@ -51,8 +51,11 @@ def peer_address(settings: Kv) -> Address:
 
 def client_address(settings: Kv) -> Address:
     """Return the address announced to clients. An empty host means the host that the client connected to."""
+    if settings.announce:
+        return settings.announce
+    host = peer_address(settings).host if settings.is_clustered else ""
     port = next((address.port for address in settings.listen if not address.path), 0)
-    return settings.announce or Address(peer_address(settings).host if settings.is_clustered else "", port)
+    return Address(host, port)
 
 
 def describe_node(settings: Kv) -> NodeEntry:

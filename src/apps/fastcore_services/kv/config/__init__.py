@@ -261,14 +261,18 @@ class Kv(ProcessSettings):
 
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""
-        return (*self.listen, self.control, *([self.peer_listen] if self.is_clustered else []))
+        if self.is_clustered:
+            return (*self.listen, self.control, self.peer_listen)
+        return (*self.listen, self.control)
 
 
 def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
-    if settings.acl_file is not None and (problem := find_problem(settings.acl_file)):
-        yield ("acl_file",), problem
+    if settings.acl_file is not None:
+        problem = find_problem(settings.acl_file)
+        if problem:
+            yield ("acl_file",), problem
     if settings.password is None and settings.acl_file is None:
         for number, address in enumerate(settings.listen):
             if not address.is_loopback:

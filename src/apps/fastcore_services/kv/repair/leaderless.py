@@ -133,4 +133,7 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
 
 
 def _encode_varint(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _encode_varint(number >> 7)
+    """Encode `number` as LEB128: seven bits per byte, lowest first, with the top bit set if another byte follows."""
+    if number < 0x80:
+        return bytes([number])
+    return bytes([(number & 0x7F) | 0x80]) + _encode_varint(number >> 7)

@@ -209,7 +209,9 @@ def _leaderless_sources(diagnosis: Diagnosis, others: Sequence[Diagnosis]) -> li
     The list is empty if this node's store (`diagnosis`) is intact and the `others` have no such keys to merge into it.
     """
     is_rebuilt = diagnosis.leaderless_damaged or any(other.has_leaderless for other in others)
-    return [one for one in (diagnosis, *others) if is_rebuilt and one.has_leaderless]
+    if not is_rebuilt:
+        return []
+    return [source for source in (diagnosis, *others) if source.has_leaderless]
 
 
 def _replaced_files(diagnosis: Diagnosis, leaderless_sources: Sequence[Diagnosis] = ()) -> list[str]:
@@ -339,6 +341,7 @@ def _check_lost_groups(old: Cluster, diagnosis: Diagnosis, others: Sequence[Diag
 
 
 def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
+    """Return the plan that makes this node the only member of a new cluster, with the survivors' latest data."""
     old = diagnosis.cluster
     node = diagnosis.node_id
     if old is None or node not in old.nodes:

@@ -151,10 +151,12 @@ def _run(
                 outcome.snapshot_applied = report["applied"]
         outcome.has_gap, entries = source.read_log(outcome.snapshot_term)
         outcome.term = outcome.snapshot_term
-        for outcome.position, outcome.term, payload in entries:
-            if (outcome.position, outcome.term) in skip:
+        for position, term, payload in entries:
+            outcome.position = position
+            outcome.term = term
+            if (position, term) in skip:
                 continue
-            PROGRESS.pack_into(progress, 0, outcome.position, outcome.term)
+            PROGRESS.pack_into(progress, 0, position, term)
             signal.setitimer(signal.ITIMER_PROF, timeout)
             if not keys.apply(payload):
                 sender.send(RepairError(OLD_SCRIPTS) if _has_script(payload) else MALFORMED)

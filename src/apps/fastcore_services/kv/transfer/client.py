@@ -127,8 +127,10 @@ def _list_replicated_nodes(connection: Connection) -> list[Address]:
         replicas = connection.execute("SENTINEL", "REPLICAS", master["name"])
     except ReplyError:  # The server is a Redis, or the user may not use SENTINEL.
         return []
+    if not replicas:
+        return []
     nodes = [master, *map(_decode_fields, replicas)]
-    return [(node["ip"], int(node["port"])) for node in nodes if replicas and node["port"] != "0"]
+    return [(node["ip"], int(node["port"])) for node in nodes if node["port"] != "0"]
 
 
 def _decode_fields(reply: list[bytes]) -> dict[str, str]:

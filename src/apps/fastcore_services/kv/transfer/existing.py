@@ -60,9 +60,13 @@ def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = F
 
 def _scan(node: Connection) -> Iterator[Key]:
     node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
-    for db in (int(name.removeprefix("db")) for name in node.read_info("keyspace")):
+    for name in node.read_info("keyspace"):
+        db = int(name.removeprefix("db"))
         cursor = None
         while cursor != b"0":
             node.send(pack("SELECT", db) + pack("SCAN", cursor or 0, "COUNT", SCAN_COUNT) + pack("SELECT", 0))
-            _, (cursor, keys), _ = (node.read_result() for _ in range(3))
-            yield from ((db, key) for key in keys)
+            node.read_result()
+            cursor, keys = node.read_result()
+            node.read_result()
+            for key in keys:
+                yield db, key

@@ -117,11 +117,14 @@ class RdbImport:
         raise TransferError(f"the store already has keys of the source, such as {describe_key(*key)}; {ADVICE}")
 
     def _choose_libraries(self) -> list[bytes]:
+        """Return the code of the function libraries to load, given how the store's own of the same name are handled."""
         libraries = {}
         for code in self.contents.libraries:
             match = re.match(rb"""#![^\n]*\s["']?(?i:name)=["']?(\w+)""", code)
             libraries[match[1] if match else code] = code
-        for fields in self._writer.store.execute(0, "FUNCTION", "LIST", "WITHCODE") if libraries else ():
+        if not libraries:
+            return []
+        for fields in self._writer.store.execute(0, "FUNCTION", "LIST", "WITHCODE"):
             name = fields[1]
             code = fields[-1]
             if libraries.get(name, code) != code and self._existing == "fail":

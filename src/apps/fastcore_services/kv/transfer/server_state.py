@@ -24,7 +24,9 @@ def find_libraries(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes
         for key, value in system.items()
         if key.startswith(LIBRARY_PREFIX)
     }
-    for fields in store.execute(0, "FUNCTION", "LIST", "WITHCODE") if sources else ():
+    if not sources:
+        return []
+    for fields in store.execute(0, "FUNCTION", "LIST", "WITHCODE"):
         library = dict(zip(fields[::2], fields[1::2], strict=True))
         name = library[b"library_name"]
         functions = [function[1].lower() for function in library[b"functions"]]

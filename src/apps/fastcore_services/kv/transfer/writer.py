@@ -108,7 +108,10 @@ class Writer:
         elif self.store.is_sharded:
             self.commit()
             commands = create_request_reader().feed(batch.requests)
-            self._check_replies(batch, self.store.pipeline([(crc16_slot(c[1]), pack(*c)) for c in commands]))
+            requests = [
+                (crc16_slot(words[1]), pack(*words)) for words in commands
+            ]  # The key follows the command's name.
+            self._check_replies(batch, self.store.pipeline(requests))
         else:
             self.commit(batch)
 

@@ -165,8 +165,9 @@ class KeyGuard:
         if not self._keys:
             raise falcon.HTTPUnauthorized(description="the server API is disabled; set api_key to enable it")
         supplied = req.get_header("X-API-Key") or req.get_param("api_key") or ""
-        if not supplied and (req.auth or "").lower().startswith("apikey "):
-            supplied = (req.auth or "")[len("apikey ") :].strip()
+        authorization = req.auth or ""
+        if not supplied and authorization.lower().startswith("apikey "):
+            supplied = authorization[len("apikey ") :].strip()
         if not self.accepts(supplied):
             if supplied:
                 failed_logins.record("api_key", client_address(req.env, self._proxies))

@@ -74,7 +74,9 @@ class Relay:
         return self._engine.broker.listen(_channel(room), receive)
 
     def send_changes(self, room: str, changes: Changes) -> None:
-        self.send(room, Stored(changes if sum(map(len, changes.updates)) <= UPDATE_BYTES_MAX else None))
+        """Tell the other workers about stored `changes`. They must read large ones from the store themselves."""
+        size = sum(len(update) for update in changes.updates)
+        self.send(room, Stored(changes if size <= UPDATE_BYTES_MAX else None))
 
     def send(self, room: str, message: Message) -> None:
         encoded = msgspec.msgpack.encode(message)

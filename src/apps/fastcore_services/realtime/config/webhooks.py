@@ -117,8 +117,10 @@ def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
         yield (*at, "refresh"), "webhooks.refresh requires webhooks.connect; a client with a token refreshes it itself"
     if webhooks.secret is not None and not _is_header_value(webhooks.secret):
         yield (*at, "secret"), _NOT_A_HEADER_VALUE
-    if webhooks.ca_file is not None and (problem := _find_ca_problem(webhooks.ca_file)):
-        yield (*at, "ca_file"), problem
+    if webhooks.ca_file is not None:
+        problem = _find_ca_problem(webhooks.ca_file)
+        if problem:
+            yield (*at, "ca_file"), problem
 
 
 def _is_header_value(value: SecretStr) -> bool:

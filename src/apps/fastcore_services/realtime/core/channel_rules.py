@@ -22,8 +22,11 @@ def split_namespace(channel: str) -> tuple[str | None, str]:
     name = channel.removeprefix(PRIVATE_PREFIX)
     if ":" not in name:
         return None, name
-    namespace, colon, _ = name.partition(USER_SEPARATOR)[0].partition(":")
-    return (namespace or None, name[len(namespace) + 1 :]) if colon else (None, name)
+    before_users, _, _ = name.partition(USER_SEPARATOR)
+    namespace, colon, _ = before_users.partition(":")
+    if not colon:
+        return None, name
+    return namespace or None, name[len(namespace) + 1 :]
 
 
 class Rules:
@@ -49,7 +52,7 @@ class Rules:
         if len(channel.encode()) > self._max_name_length:
             detail = f"the channel name is longer than {self._max_name_length} bytes (limits.channel_bytes)"
             raise CommandError(BAD_REQUEST, detail)
-        namespace = split_namespace(channel)[0]
+        namespace, _ = split_namespace(channel)
         options = self._options.get(namespace)
         if options is None:
             raise CommandError(UNKNOWN_CHANNEL, f"the namespace {namespace!r} is not in the namespaces setting")

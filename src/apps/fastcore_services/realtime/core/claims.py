@@ -184,16 +184,21 @@ def _seconds(fields: Fields, name: str) -> int | None:
 def _overrides(fields: Fields) -> Mapping[str, bool]:
     """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
     overrides = {}
-    override = _field(fields, "override", dict)
-    for name, setting in lowercase_names(override).items() if override else ():
+    override = _field(fields, "override", dict) or {}
+    for name, setting in lowercase_names(override).items():
         if name not in OVERRIDES:
             log_ignored(f"the option {name[:64]!r} of override")
-        elif setting is not None:
-            # Go's JSON encoder omits a false `value`, so an empty object means false.
-            value = lowercase_names(setting or {"value": False}).get("value") if isinstance(setting, dict) else None
-            if not isinstance(value, bool):
-                raise ValueError(f'override.{name} must be {{"value": true}} or {{"value": false}}')
-            overrides[name] = value
+            continue
+        if setting is None:
+            continue
+        value = None
+        if setting == {}:  # Go's JSON encoder omits a false `value`.
+            value = False
+        elif isinstance(setting, dict):
+            value = lowercase_names(setting).get("value")
+        if not isinstance(value, bool):
+            raise ValueError(f'override.{name} must be {{"value": true}} or {{"value": false}}')
+        overrides[name] = value
     return overrides
 
 

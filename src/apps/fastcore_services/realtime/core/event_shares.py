@@ -72,8 +72,12 @@ class EventShares:
 
     def record_lag(self, seconds: float, now: float) -> None:
         """Stop counting the entries that the schedule has passed, given how long its oldest one has been due."""
-        while self._batches and self._batches[0][0] < now - min(seconds, QUEUED_SECONDS_MAX):
-            _, counts = self._batches.popleft()
+        passed = now - min(seconds, QUEUED_SECONDS_MAX)
+        while self._batches:
+            at, counts = self._batches[0]
+            if at >= passed:
+                break
+            self._batches.popleft()
             for account, count in counts.items():
                 self._queued[account] -= count
                 if not self._queued[account]:

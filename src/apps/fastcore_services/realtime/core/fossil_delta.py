@@ -84,7 +84,10 @@ def _insert(literal: bytes) -> bytes:
 
 
 def _integer(value: int) -> bytes:
-    return bytes(DIGITS[value >> shift & 63] for shift in range(max(value.bit_length() - 1, 0) // 6 * 6, -1, -6))
+    """Encode `value` in Fossil's base 64, with the most significant digit first."""
+    highest_bit = max(value.bit_length() - 1, 0)
+    shifts = range(highest_bit // 6 * 6, -1, -6)
+    return bytes(DIGITS[(value >> shift) & 63] for shift in shifts)
 
 
 def _checksum(data: bytes) -> int:

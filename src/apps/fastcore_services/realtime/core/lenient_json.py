@@ -72,11 +72,14 @@ def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
     types = {field.name: field.type for field in expected.fields}
     fields = {}
     for name, value in lowercase_names(members).items():
-        if name == "data" or bytes(value) not in (EMPTY[:2] if name == "info" else EMPTY):
-            if name in types:
-                fields[name] = _normalize(value, types[name], budget)
-            elif expected.forbid_unknown_fields:
-                log_ignored(f"the field {name[:64]!r} of {expected.cls.__name__.lstrip('_')}")
+        # An empty value counts as absent, except in the payloads.
+        absent_values = EMPTY[:2] if name == "info" else EMPTY
+        if name != "data" and bytes(value) in absent_values:
+            continue
+        if name in types:
+            fields[name] = _normalize(value, types[name], budget)
+        elif expected.forbid_unknown_fields:
+            log_ignored(f"the field {name[:64]!r} of {expected.cls.__name__.lstrip('_')}")
     return fields
 
 

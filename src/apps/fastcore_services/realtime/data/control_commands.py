@@ -102,19 +102,24 @@ class ControlCommands:
         return Confirmation().after_operations(sessions)
 
     def _selected_sessions(self, details: Details) -> "list[Session]":
-        """Return this worker's sessions that match the `user`, `client` and `session` fields of a server API
-        request. A request that arrives late does not apply to the clients that have connected since it was sent.
+        """Return this worker's sessions that match the `user`, `client` and `session` of a server API request.
+
+        A request that arrives late does not apply to the clients that have connected since it was sent.
         """
         user = details["user"] or ""
         client = details["client"]
         token = details["session"]
-        if token and (not client_id(token) or client not in ("", client_id(token))):
-            return []
-        if user or client or token:
-            sessions = self._node.find_sessions(user, client or client_id(token))
+        if token:
+            token_client = client_id(token)
+            if not token_client or client not in ("", token_client):
+                return []
+            client = token_client
+        if user or client:
+            sessions = self._node.find_sessions(user, client)
         else:
             sessions = [session for session in self._node.sessions.values() if not session.user]
-        return [session for session in sessions if session.connected_at <= details.get("sent_at", math.inf)]
+        sent_at = details.get("sent_at", math.inf)
+        return [session for session in sessions if session.connected_at <= sent_at]
 
     def _channels(self, details: Details) -> dict[str, int]:
         """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""

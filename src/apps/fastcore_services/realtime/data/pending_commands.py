@@ -116,7 +116,9 @@ class PendingCommands:
         channels: set[str] = set()
         kinds: Counter[str] = Counter()
         for pending in islice(self._commands, WINDOW):
-            if pending.completion is not None or not (pending.is_started or self._must_wait(pending, channels, kinds)):
+            if pending.completion is not None:
+                return pending
+            if not pending.is_started and not self._must_wait(pending, channels, kinds):
                 return pending
             if pending.channel:
                 channels.add(pending.channel)

@@ -97,7 +97,8 @@ def presence(session: "Session", request: ChannelRequest) -> bytes:
 
 def presence_object(present: dict[str, bytes]) -> bytes:
     """Encode a mapping from client IDs to encoded ClientInfo as a JSON object."""
-    return b"{" + b",".join(encode(client) + b":" + info for client, info in present.items()) + b"}"
+    members = [encode(client) + b":" + info for client, info in present.items()]
+    return b"{" + b",".join(members) + b"}"
 
 
 def presence_stats(session: "Session", request: ChannelRequest) -> bytes:

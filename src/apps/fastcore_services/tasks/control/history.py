@@ -120,8 +120,10 @@ class TaskHistory(Recorder[TaskTotals]):
     def _make_rows(self, previous: TaskTotals, current: TaskTotals, seconds: float) -> Rows:
         rows = {}
         for name, totals in current.items():
-            done, failed, timed, run_seconds = map(operator.sub, totals, previous.get(name, (0, 0, 0, 0)))
-            rows[name] = [done / seconds, failed / seconds, run_seconds / timed if timed else math.nan]
+            earlier = previous.get(name, (0, 0, 0, 0))
+            done, failed, timed, run_seconds = map(operator.sub, totals, earlier)
+            mean_seconds = run_seconds / timed if timed else math.nan
+            rows[name] = [done / seconds, failed / seconds, mean_seconds]
         return (), rows
 
 

@@ -126,15 +126,18 @@ class Idempotency:
         if current is not None and current.fingerprint != fingerprint:
             raise falcon.HTTPError(422, description=f"this {HEADER} was used for a different request; use a new key")
         if current is not None and not current.status and current.locked_until <= now:
+            # An earlier attempt has ended without a response. Its seed makes this one choose the same job ids.
             wanted.seed = current.seed
             current = self._swap(key, current, wanted)
-        if current is None or not (current.status or current == wanted):
+        if current is None or (not current.status and current != wanted):
             description = f"a request with this {HEADER} is in progress; retry later"
             raise falcon.HTTPConflict(description=description, headers={"Retry-After": "1"})
         return current
 
     def _swap(self, key: str, expected: Record | None, record: Record | None) -> Record | None:
-        old, new = (None if one is None else _encode(one) for one in (expected, record))
+        """Replace the key's record if it is `expected`, and return the record that the key has afterwards."""
+        old = None if expected is None else _encode(expected)
+        new = None if record is None else _encode(record)
         current = self._access.change(
             lambda store, now: store.swap_idempotency_record(key, old, new, now + TTL_MS, now)
         )

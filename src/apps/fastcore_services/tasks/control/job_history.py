@@ -135,21 +135,20 @@ def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
 
 
 def _summarize(job: FinishedJob) -> FinishedSummary:
+    args = _member(job.members, job.members_truncated, "args", ARGS_PREVIEW_CHARS)
+    kwargs = _member(job.custom, job.custom_truncated, "kwargs", ARGS_PREVIEW_CHARS)
     return FinishedSummary(
-        job.jid,
-        job.jobtype,
-        job.queue,
-        job.outcome,
-        preview_arguments(
-            _member(job.members, job.members_truncated, "args", ARGS_PREVIEW_CHARS),
-            _member(job.custom, job.custom_truncated, "kwargs", ARGS_PREVIEW_CHARS),
-        ),
-        job.attempts,
-        format_time(job.created),
-        format_time(job.finished),
-        run_seconds(job.run_ms),
-        _describe_failure(job, with_backtrace=False),
-        job.workflow or UNSET,
+        jid=job.jid,
+        jobtype=job.jobtype,
+        queue=job.queue,
+        outcome=job.outcome,
+        arguments=preview_arguments(args, kwargs),
+        attempts=job.attempts,
+        created_at=format_time(job.created),
+        finished_at=format_time(job.finished),
+        run_seconds=run_seconds(job.run_ms),
+        failure=_describe_failure(job, with_backtrace=False),
+        workflow=job.workflow or UNSET,
     )
 
 

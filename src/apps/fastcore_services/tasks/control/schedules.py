@@ -103,12 +103,18 @@ class ScheduleViews:
             raise falcon.HTTPBadRequest(description=str(error)) from None
 
     def remove(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        self._access.change(lambda store, now: require_found(store.remove_schedule(name, now) or None, "schedule"))
+        def update(store: JobStore, now: int) -> None:
+            was_found = store.remove_schedule(name, now)
+            require_found(was_found or None, "schedule")
+
+        self._access.change(update)
 
     def set_paused(self, req: falcon.Request, resp: falcon.Response, name: str, paused: bool) -> None:
-        self._access.change(
-            lambda store, now: require_found(store.pause_schedule(name, paused, now) or None, "schedule")
-        )
+        def update(store: JobStore, now: int) -> None:
+            was_found = store.pause_schedule(name, paused, now)
+            require_found(was_found or None, "schedule")
+
+        self._access.change(update)
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         def update(store: JobStore, now: int) -> str:

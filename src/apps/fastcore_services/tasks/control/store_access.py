@@ -44,7 +44,8 @@ class StoreAccess:
 
     def check_size(self, job: bytes) -> None:
         """Raise InvalidJobError if a job's JSON exceeds the size limit that applies on every path to the broker."""
-        if len(job) > (limit := self.server.line_bytes):
+        limit = self.server.line_bytes
+        if len(job) > limit:
             raise InvalidJobError(
                 f"the job has {len(job)} bytes, but the broker accepts at most {limit} (limits.line_bytes)"
             )

@@ -52,7 +52,11 @@ class Manifest(Struct, forbid_unknown_fields=True):
 
     def names(self) -> set[str]:
         """Return the names of the stored schedules that these declarations can take over or conflict with."""
-        return {name for one in self.schedules for name in (one.name, f"{self.app}:{one.name}")}
+        names = set()
+        for schedule in self.schedules:
+            names.add(schedule.name)
+            names.add(f"{self.app}:{schedule.name}")
+        return names
 
 
 class _Keywords(Struct):

@@ -160,9 +160,8 @@ class Job(Struct, array_like=True, gc=False):
     @property
     def size(self) -> int:
         """The approximate number of bytes that the job takes in a store."""
-        return (
-            len(self.members) + len(self.custom) + sum(len(each.name) + len(each.result) for each in self.checkpoints)
-        )
+        checkpoint_bytes = sum(len(checkpoint.name) + len(checkpoint.result) for checkpoint in self.checkpoints)
+        return len(self.members) + len(self.custom) + checkpoint_bytes
 
     def has_expired(self, now: int) -> bool:
         return self.expires is not None and self.expires <= now

@@ -41,13 +41,14 @@ def start(limit: Limit, usage: Usage, now: int) -> None:
     if limit.rate is None:
         return
     window = _window(limit)
-    last, n = usage.starts[-1] if usage.starts else (0, 0)
+    last, last_count = usage.starts[-1] if usage.starts else (0, 0)
     # Keep `usage.starts` sorted by time. Its last entry may come from another broker whose clock is ahead.
     now = max(now, last)
-    slice = 1 if limit.rate <= SLICES else math.ceil(window / SLICES)
-    usage.starts = [entry for entry in usage.starts if entry[0] > now - window]
-    if usage.starts and last // slice == now // slice:
-        usage.starts[-1] = (now, n + 1)
+    # The starts within one slice of the window share an entry, which bounds the length of the list.
+    slice_ms = 1 if limit.rate <= SLICES else math.ceil(window / SLICES)
+    usage.starts = [(at, count) for at, count in usage.starts if at > now - window]
+    if usage.starts and last // slice_ms == now // slice_ms:
+        usage.starts[-1] = (now, last_count + 1)
     else:
         usage.starts.append((now, 1))
 

@@ -51,11 +51,13 @@ _jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
 
 def leases_in(reply: bytes) -> dict[str, int]:
     """Return {job id: fencing token} for the jobs that a FETCH or FETCHB reply delivers, or {} for other replies."""
+    _, _, payload = reply.partition(b"\r\n")
     try:
-        found = _jobs(reply.partition(b"\r\n")[2])
+        found = _jobs(payload)
     except (msgspec.DecodeError, RecursionError):
         return {}
-    return {job.jid: job.custom.fencing_token for job in (found if isinstance(found, list) else [found])}
+    jobs = found if isinstance(found, list) else [found]
+    return {job.jid: job.custom.fencing_token for job in jobs}
 
 
 def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> bytes:

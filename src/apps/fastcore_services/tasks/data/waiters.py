@@ -110,4 +110,6 @@ class WaiterRegistry:
         being fetched or cannot be, so it must not cause a busy loop. Both times are in Unix milliseconds.
         """
         timeout = self._wheel.next_wakeup() or math.inf
-        return timeout if due is None or due <= checked_at else min(timeout, due / 1000)
+        if due is None or due <= checked_at:
+            return timeout
+        return min(timeout, due / 1000)

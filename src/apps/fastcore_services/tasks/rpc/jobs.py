@@ -81,11 +81,18 @@ def _options(job: Any) -> dict[str, Any]:
 
 def _limit(limit: Any) -> dict[str, Any]:
     """Return the `concurrency`, `rate` and `per` fields of a protobuf `Limit` as a dict, omitting unset ones."""
-    fields = {name: getattr(limit, name) for name in ("concurrency", "rate") if getattr(limit, name)}
-    return fields | ({"per": to_seconds(limit.per)} if limit.HasField("per") else {})
+    fields: dict[str, Any] = {}
+    if limit.concurrency:
+        fields["concurrency"] = limit.concurrency
+    if limit.rate:
+        fields["rate"] = limit.rate
+    if limit.HasField("per"):
+        fields["per"] = to_seconds(limit.per)
+    return fields
 
 
 def _backoff(backoff: Any) -> dict[str, Any]:
+    """Convert a protobuf `Backoff` to the JSON form of the job option."""
     kind = backoff.WhichOneof("kind")
     if kind is None:
         raise invalid("backoff: the kind must be set to one of exponential, linear, fixed or delays")
@@ -97,11 +104,9 @@ def _backoff(backoff: Any) -> dict[str, Any]:
         case "delays":
             fields |= {"kind": "list", "delays": [to_seconds(delay) for delay in policy.delays]}
         case _:
-            fields |= {
-                name: to_seconds(getattr(policy, name))
-                for name in ("first", "cap", "step")
-                if name in policy.DESCRIPTOR.fields_by_name and policy.HasField(name)
-            }
+            for name in ("first", "cap", "step"):
+                if name in policy.DESCRIPTOR.fields_by_name and policy.HasField(name):
+                    fields[name] = to_seconds(getattr(policy, name))
     if kind == "exponential":
         fields["jitter"] = not policy.exact
         if policy.base:

@@ -12,7 +12,10 @@ def _lease(report: Any) -> dict[str, Any]:
 
 
 def done(report: Any) -> dict[str, Any]:
-    return _lease(report) | ({"result": compact_json(report.result, "result")} if report.result else {})
+    fields = _lease(report)
+    if report.result:
+        fields["result"] = compact_json(report.result, "result")
+    return fields
 
 
 def failed(report: Any) -> dict[str, Any]:

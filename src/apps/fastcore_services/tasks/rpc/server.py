@@ -69,7 +69,8 @@ class Server:
         for handler in logging.root.handlers:  # The name of the logger that grpcio uses is private.
             handler.addFilter(_is_server_fault)
         self._settings = settings
-        address = Address("", 0, settings.broker_path, settings.passwords[0] if settings.passwords else "", None)
+        password = settings.passwords[0] if settings.passwords else ""
+        address = Address("", 0, settings.broker_path, password, None)
         self._broker = BrokerClient(BrokerEndpoint(address, settings.line_bytes))
         options = {**OPTIONS, "grpc.max_receive_message_length": max(MESSAGE_BYTES, settings.line_bytes)}
         # Allow client connections 3/8 of the open file limit. The rest is for their broker connections and other files.

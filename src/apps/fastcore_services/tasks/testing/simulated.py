@@ -62,7 +62,8 @@ class Broker(InProcessBroker):
     """
 
     def __init__(self, app: App, start: datetime | None = None, *, queues: Sequence[str] | None = None):
-        self.clock = Clock(round((start.timestamp() if start is not None else time.time()) * 1000), self._advance_to)
+        seconds = time.time() if start is None else start.timestamp()
+        self.clock = Clock(round(seconds * 1000), self._advance_to)
         super().__init__(app, lambda: self.clock.ms, StoreRules(), queues)
 
     def __enter__(self) -> Self:
@@ -121,7 +122,8 @@ class Broker(InProcessBroker):
         with self._mutex:
             now = self.clock.ms
             times = (self._store.next_at(), self._store.next_due(self._queues(), now))
-            at = min((at for at in times if at is not None and at > now), default=end + 1)
+            upcoming = [at for at in times if at is not None and at > now]
+            at = min(upcoming, default=end + 1)
             self.clock.ms = max(now, min(at, end))
             self._store.tick(self.clock.ms)
             return at <= end

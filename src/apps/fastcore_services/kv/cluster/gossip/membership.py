@@ -378,7 +378,9 @@ class Membership:
         seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
         targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
         alone = not any(member.up and member.node != self.node for member in self._table)
-        for node, address in targets if alone else self._random.sample(targets, min(1, len(targets))):
+        if not alone:
+            targets = self._random.sample(targets, min(1, len(targets)))
+        for node, address in targets:
             self._ping(node, address)
 
     # --- helpers ---

@@ -110,15 +110,8 @@ class Gossip:
             time_slice.yield_if_used_up()  # Yield explicitly, because recvfrom never blocks during a packet flood.
             began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
-            if self._intercept(packet):
-                pass
-            elif (datagram := verify_datagram(self._secrets, packet)) is None:
-                self.refused += 1
-                failed_logins.record("peer_secret in gossip", source[0])
-            elif datagram.cluster_id != self.cluster_id:
-                self._on_outsider(datagram, source[:2])
-            elif not isinstance(datagram.message, Greeting):
-                self._execute(self.member.step(time.monotonic(), datagram.message, source[:2]))
+            if not self._intercept(packet):
+                self._handle_packet(packet, source[:2])  # An IPv6 address has two more fields.
             time_slice.charge(began)
 
     def _execute(self, actions: list[Action]) -> None:
@@ -147,16 +140,30 @@ class Gossip:
         else:
             self.unsent += 1
 
+    def _handle_packet(self, packet: bytes, source: Address) -> None:
+        """Authenticate a packet, and pass its message to the membership protocol if it belongs to this cluster."""
+        datagram = verify_datagram(self._secrets, packet)
+        if datagram is None:
+            self.refused += 1
+            host, _ = source
+            failed_logins.record("peer_secret in gossip", host)
+        elif datagram.cluster_id != self.cluster_id:
+            self._on_outsider(datagram, source)
+        elif not isinstance(datagram.message, Greeting):
+            self._execute(self.member.step(time.monotonic(), datagram.message, source))
+
     def _resolve(self, to: Address) -> str:
         """Look up and remember the IP address of a host. Return "" if the lookup fails."""
-        self._recent_lookups[to[0]] = None
+        host, port = to
+        self._recent_lookups[host] = None
         flags = socket.AI_V4MAPPED if self._socket.family == socket.AF_INET6 else 0
         try:
-            found = socket.getaddrinfo(*to, self._socket.family, socket.SOCK_DGRAM, flags=flags)
+            found = socket.getaddrinfo(host, port, self._socket.family, socket.SOCK_DGRAM, flags=flags)
         except OSError:
             return ""
-        ip = str(found[0][4][0])
-        self._addresses[to[0]] = ip
+        *_, socket_address = found[0]
+        ip = str(socket_address[0])
+        self._addresses[host] = ip
         return ip
 
     def _send_packet(self, packet: bytes, to: Address) -> None:

@@ -44,7 +44,8 @@ def describe_skew(skewed: dict[int, float], offsets: Mapping[int, float]) -> Ite
     `skewed` maps each skewed node to the offset that was last logged, in seconds. This function updates it.
     """
     for node, offset in offsets.items():
-        if abs(offset) > SKEW_MAX and (node not in skewed or (skewed[node] > 0) != (offset > 0)):
+        is_reported = node in skewed and (skewed[node] > 0) == (offset > 0)
+        if abs(offset) > SKEW_MAX and not is_reported:
             skewed[node] = offset
             yield WARNING, None, f"clock skew: the clock of node {node} is {describe_offset(offset)}"
         elif node in skewed and abs(offset) < SKEW_MAX / 2:

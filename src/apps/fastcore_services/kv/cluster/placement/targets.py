@@ -45,11 +45,15 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
         raise ValueError(f"replicas must be between 1 and {REPLICAS_MAX}, not {replicas}")
     if not nodes or len({node.id for node in nodes}) < len(nodes):
         raise ValueError("a cluster must have at least one node and no duplicate node IDs")
-    ranges = [(i * SLOTS // groups, (i + 1) * SLOTS // groups - 1) for i in range(groups)]
-    empty = {META: Group((), ()), **{i: Group((), (), slots) for i, slots in enumerate(ranges, 1)}}
+    empty = {META: Group((), ())}
+    for number in range(1, groups + 1):
+        first_slot = (number - 1) * SLOTS // groups
+        last_slot = number * SLOTS // groups - 1
+        empty[number] = Group((), (), (first_slot, last_slot))
     cluster = Cluster(1, replicas, {node.id: node for node in nodes}, empty, replicated)
-    assignment = compute_goals(cluster)
-    return replace(cluster, groups={i: replace(g, voters=assignment[i], goal=assignment[i]) for i, g in empty.items()})
+    goals = compute_goals(cluster)
+    placed = {number: replace(group, voters=goals[number], goal=goals[number]) for number, group in empty.items()}
+    return replace(cluster, groups=placed)
 
 
 def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:

@@ -127,11 +127,12 @@ class Scan:
                 raise falcon.HTTPServiceUnavailable(description="this node has not joined a cluster yet")
             groups = sorted(cluster.data_groups, key=lambda group: group.number)
             sources = [functools.partial(self._scan_group, group) for group in groups]
-        literal = re.split(rb"[*?[\\]", self._pattern)[0]
+        literal = re.split(rb"[*?[\\]", self._pattern)[0]  # The pattern's text before its first special character.
         for space in self._session.service.settings.leaderless:
             prefix = space.prefix.encode()
             kind = "set" if space.kind == "set" else "string"
-            if self._kind in ("", kind) and (literal.startswith(prefix) or prefix.startswith(literal)):
+            may_match = literal.startswith(prefix) or prefix.startswith(literal)
+            if may_match and self._kind in ("", kind):
                 sources += [functools.partial(self._scan_partition, space, number) for number in range(PARTITIONS)]
         return sources
 
@@ -168,8 +169,11 @@ class Scan:
         cluster = self._session.cluster
         cursors = []
         assert cluster is not None
-        nodes = [LOCAL, *(n.id for n in cluster.nodes if n.id != cluster.node and n.state not in ("down", "failed"))]
-        for node in nodes if self._may_list_leaderless else ():
+        nodes = []
+        if self._may_list_leaderless:
+            others = [node for node in cluster.nodes if node.id != cluster.node]
+            nodes = [LOCAL, *(node.id for node in others if node.state not in ("down", "failed"))]
+        for node in nodes:
             try:
                 [reply] = self._session.pipeline(node, [("BACKUP", "KEYS", space.prefix, number, self._position)])
             except UnreachableError:
@@ -180,7 +184,8 @@ class Scan:
             if checked(reply) is None:  # The node has no replica of the partition.
                 continue
             quorum, cursor, *keys = reply
-            self._found |= dict.fromkeys((key for key in keys if redis_glob.matches(self._pattern, key)), LOCAL)
+            matching = [key for key in keys if redis_glob.matches(self._pattern, key)]
+            self._found |= dict.fromkeys(matching, LOCAL)
             cursors.append(cursor)
             if len(cursors) >= quorum:
                 self._position = next(filter(None, cursors), b"")

@@ -130,7 +130,10 @@ class Database:
         with self._writing():
             if self._version(name) != known:
                 raise LookupError(f"the document of room {name!r} was removed during a write")
-            room = (known if known.id else known._replace(id=self._create(name))).appended(updates)
+            previous = known
+            if not known.id:  # The room has no document yet.
+                previous = known._replace(id=self._create(name))
+            room = previous.appended(updates)
             rows = [(room.id, number, update) for number, update in enumerate(updates, known.last + 1)]
             self._db.executemany("INSERT INTO updates VALUES (?, ?, ?)", rows)
             self._db.execute(

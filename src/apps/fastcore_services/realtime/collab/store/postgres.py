@@ -258,7 +258,10 @@ class _Writer:
         return _read(self._run, name, known)
 
     def append(self, name: str, known: Version, updates: Sequence[bytes]) -> Version:
-        version = (known if known.id else known._replace(id=self._create(name))).appended(updates)
+        previous = known
+        if not known.id:  # The room has no document yet.
+            previous = known._replace(id=self._create(name))
+        version = previous.appended(updates)
         parameters = {
             "after": known.last,
             "updates": list(updates),

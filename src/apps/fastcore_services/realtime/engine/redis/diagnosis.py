@@ -27,6 +27,8 @@ def explain(error: object) -> str:
         return f"the channel has moved to the cluster node {error.host}:{error.port}"
     if isinstance(error, redis.exceptions.ReadOnlyError):
         return "the server is a replica, and refuses writes"
-    if isinstance(error, redis.ResponseError | redis.ConnectionError) and (change := remedy(error)):
-        return f"{str(error).rstrip('.')}; {change}"
+    if isinstance(error, redis.ResponseError | redis.ConnectionError):
+        change = remedy(error)
+        if change:
+            return f"{str(error).rstrip('.')}; {change}"
     return str(error)

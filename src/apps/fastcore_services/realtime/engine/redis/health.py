@@ -96,11 +96,13 @@ class HealthMonitor:
             health = self.health()
             self._report(health)
             for rank, state in enumerate(BACKBONE_STATES):
-                if self._gauges[state].value > (state == health.state):
+                own_count = int(state == health.state)  # The gauges count workers, including this one.
+                if self._gauges[state].value > own_count:
                     required = min(required, rank)
             # Even if a cluster is down for all workers, this one needs a connection to a node to notice its recovery.
             needs_connection |= self._connections.value > 0
-            if BACKBONE_STATES.index(health.state) <= required and (self._count_connections() or not needs_connection):
+            is_as_good = BACKBONE_STATES.index(health.state) <= required
+            if is_as_good and (self._count_connections() or not needs_connection):
                 return
             if time.monotonic() > deadline:
                 raise EngineError("; ".join(health.problems))

@@ -222,8 +222,8 @@ class Link:
         while not attempt(seconds):
             if self.is_busy and attempt(STALL_SECONDS):
                 break
-            now = time.monotonic()
-            seconds = min(self.last_reply_time, began + WAIT_TIMEOUTS_MAX * self._timeout) + self._timeout - now
+            silent_since = min(self.last_reply_time, began + WAIT_TIMEOUTS_MAX * self._timeout)
+            seconds = silent_since + self._timeout - time.monotonic()
             if seconds <= 0 or not (self.is_busy or self._reads.locked()):
                 return bool(attempt(0))
         return True

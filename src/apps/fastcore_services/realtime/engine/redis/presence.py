@@ -200,6 +200,8 @@ class RedisPresence:
 
     def _renewals(self) -> Iterator[Command]:
         for channel, entries in groupby(self._table.own_entries(), itemgetter(0)):
-            current = ((client, info) for _, client, _ in entries if (info := self._table.info(channel, client)))
+            # The entries are read again for each command, because clients may leave while the previous one is sent.
+            reread = ((client, self._table.info(channel, client)) for _, client, _ in entries)
+            current = ((client, info) for client, info in reread if info)
             while batch := list(islice(current, CLIENTS_PER_COMMAND)):
                 yield channel, scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, *chain(*batch))

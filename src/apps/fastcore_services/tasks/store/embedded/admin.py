@@ -106,14 +106,16 @@ class AdminMixin(JobsMixin):
         return Page(found, None)
 
     def _has_state(self, job: Job, state: State, now: int) -> bool:
-        if job.died or job.jid in self._memory.leases:
-            return state == ("dead" if job.died else "leased")
-        if job.run_at <= now:
-            waiting = self._memory.waiting
-            if job.jid in waiting.throttled:
-                return state == "held_back"
-            return state == "ready" and waiting.admitted_at.get(job.jid, now) <= now
-        return state == ("retries" if job.failures else "scheduled")
+        if job.died:
+            return state == "dead"
+        if job.jid in self._memory.leases:
+            return state == "leased"
+        if job.run_at > now:
+            return state == ("retries" if job.failures else "scheduled")
+        waiting = self._memory.waiting
+        if job.jid in waiting.throttled:
+            return state == "held_back"
+        return state == "ready" and waiting.admitted_at.get(job.jid, now) <= now
 
     def _in_state(self, state: State, job_filter: Filter, now: int, after: str) -> Iterator[tuple[str, str]]:
         """Yield (job id, pagination cursor) for candidate jobs after the cursor `after`.

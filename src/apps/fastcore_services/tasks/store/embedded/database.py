@@ -196,7 +196,10 @@ class Database:
         exceeds every token issued since the backup, also by earlier restores of it. It stays below 2**53, so clients
         that parse JSON numbers as doubles read it exactly.
         """
-        return max(int.from_bytes(self.meta.get(TOKEN, b""), "big"), now * 1000 if RESTORED in self.meta else 0)
+        stored = int.from_bytes(self.meta.get(TOKEN, b""), "big")
+        if RESTORED in self.meta:
+            return max(stored, now * 1000)
+        return stored
 
     def errors(self) -> AbstractContextManager[None]:
         """Translate a full disk or oversized write into RejectedError, and other errors into StoreUnavailableError."""

@@ -138,8 +138,12 @@ class FairIndex:
         oldest = self.unkeyed.next_run_at(queue)
         if oldest is None or oldest > now:
             return {}
-        heads = [self.unkeyed.page(queue, None, 1, due=due)[0][0] for due in (now, oldest)]
-        return {share_name(queue, head.priority, ""): head for head in heads}
+        heads = {}
+        for due in (now, oldest):
+            page, _ = self.unkeyed.page(queue, None, 1, due=due)
+            head = page[0]
+            heads[share_name(queue, head.priority, "")] = head
+        return heads
 
     def next_run_at(self, queue: str) -> int | None:
         """Return the earliest due time in the queue, or None if it is empty or paused."""

@@ -159,7 +159,9 @@ class QueueIndex:
         if not self.ready.discard(job.jid):
             was_throttled = self.throttled.discard(job.jid)
             self.held_back[job.queue] -= was_throttled
-        elif (limit := job.limit) is not None:
+            return
+        limit = job.limit
+        if limit is not None:
             limited = self.key_limits[limit.key].queues[job.queue]
             limited.admitted -= 1
             self.admitted_at.pop(job.jid, None)

@@ -86,6 +86,7 @@ class WorkflowRecords:
         return [(int.from_bytes(key[:8], "big"), key[8:].decode()) for key in keys]
 
     def write(self, batch: lsm.WriteBatch, run: WorkflowRun) -> None:
+        """Add the changes of `run` to `batch`. Only a new workflow has a `plan`, whose definitions are written once."""
         db = self._db
         workflow = run.workflow
         id = run.workflow.id

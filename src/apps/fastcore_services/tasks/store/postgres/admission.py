@@ -24,6 +24,7 @@ class Admission:
         self._committer = committer
 
     def __call__(self, rows: list[JobRow], now: int) -> set[str]:
+        # The other jobs were started by the claim itself, and need no further statement.
         special = [row for row in rows if row.state == TAKEN or _needs_change(row.job, now)]
         started = {row.job.jid for row in rows}
         if special:

@@ -91,6 +91,7 @@ class Claims:
         """Job-leasing queries whose results may have been lost with their connection, by query sequence number."""
 
     def _claim_all(self, fetches: list[list[ClaimRequest]]) -> Sequence[list[list[JobRow]]]:
+        """Serve concurrent fetches with shared queries. Return, for each fetch, the rows of each of its requests."""
         requests = list(chain.from_iterable(fetches))
         size = min(BATCH_BYTES_MAX, CLAIM_BYTES_MAX * len(fetches))
         now = max(request.now for request in requests)
@@ -109,7 +110,7 @@ class Claims:
             self._mark_uncertain(set())
             raise
         if self._db.lost_results != lost_results:
-            self._mark_uncertain({row.token for rows in claimed for row in rows})
+            self._mark_uncertain({row.token for row in chain.from_iterable(claimed)})
         for row in chain.from_iterable(claimed):
             job = row.job
             if not job.linked and len(self.recent) < LEASED_JOBS_MAX:

@@ -162,8 +162,14 @@ class Committer:
     def _commit_workflows_once(
         self, txn: Transaction, ids: set[str], change: Callable[[WorkflowChanges], T]
     ) -> tuple[Outcome, T, list[str]]:
+        """Commit `txn` together with `change` to the workflows `ids`, and repeat that if they conflict.
+
+        Returns the outcome, the result of `change`, and the ids of the workflows that have a backlog. A conflict on the
+        rows of `txn` itself is raised, because only the caller can read those again.
+        """
         with contextlib.ExitStack() as locks:
-            for lock in [self._workflow_locks.setdefault(id, threading.Lock()) for id in sorted(ids)]:
+            ordered_locks = [self._workflow_locks.setdefault(id, threading.Lock()) for id in sorted(ids)]
+            for lock in ordered_locks:
                 locks.enter_context(lock)
             while True:
                 extended = txn.copy()
@@ -173,13 +179,16 @@ class Committer:
                     result = change(changes)
                     changes.finish()
                     records.write(extended.change, changes)
-                    extended.ended += [id for run in changes.runs.values() for id in run.ended]
+                    for run in changes.runs.values():
+                        extended.ended += run.ended
                     outcome = self._commit(extended)
                 except ConflictError as conflict:
-                    if not conflict.names.isdisjoint(txn.change.names()[0]):
+                    exclusive, _ = txn.change.names()
+                    if not conflict.names.isdisjoint(exclusive):
                         raise
                 else:
-                    return outcome, result, [id for id, run in changes.runs.items() if run.workflow.backlog]
+                    backlogged = [id for id, run in changes.runs.items() if run.workflow.backlog]
+                    return outcome, result, backlogged
 
     # --- groups ---
 

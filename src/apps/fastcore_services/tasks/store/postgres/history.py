@@ -14,10 +14,15 @@ class HistoryTable:
         """The position before which no record is left."""
 
     def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
-        positions = [key[0] for key, *_ in records]
-        jids = [key[1] for key, *_ in records]
-        texts = [text for _, text, _ in records]
-        row_ids = [row_id for *_, row_id in records]
+        positions = []
+        jids = []
+        texts = []
+        row_ids = []
+        for (position, jid), text, row_id in records:
+            positions.append(position)
+            jids.append(jid)
+            texts.append(text)
+            row_ids.append(row_id)
         # The row lock makes a concurrent FLUSH wait for this write, whose records it then deletes.
         [(self._deleted,)] = self._db.run(
             "SELECT fastcore.write_history(array_agg(ordinal), array_agg(jid), array_agg(record), %s::integer,"
@@ -28,7 +33,9 @@ class HistoryTable:
         )
 
     def get(self, jid: str) -> bytes | None:
-        rows = [] if "\0" in jid else self._db.run("SELECT record FROM fastcore.history WHERE jid = %s", (jid,))
+        if "\0" in jid:  # PostgreSQL rejects NUL, so no record has this id.
+            return None
+        rows = self._db.run("SELECT record FROM fastcore.history WHERE jid = %s", (jid,))
         return rows[0][0] if rows else None
 
     def page(self, before: Key | None, limit: int) -> list[tuple[Key, bytes]]:

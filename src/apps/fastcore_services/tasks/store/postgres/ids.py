@@ -98,7 +98,13 @@ class JobIds:
         New jobs get `error`. A job whose id is already in use gets the same reply as if the store had space.
         """
         holders = self.holders(jobs, now)
-        return {job.jid: self.resolve_conflict(job, holders[job.jid]) if job.jid in holders else error for job in jobs}
+        replies: dict[str, RejectedError | None] = {}
+        for job in jobs:
+            if job.jid in holders:
+                replies[job.jid] = self.resolve_conflict(job, holders[job.jid])
+            else:
+                replies[job.jid] = error
+        return replies
 
     def holder_of_step(self, job: Job, now: int) -> IdHolder | None:
         """Check whether the id of `job`, the next job of a workflow, is already in use.

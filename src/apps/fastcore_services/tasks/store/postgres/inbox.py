@@ -130,6 +130,10 @@ class Inbox:
         return all(self._move([row], base, now) for row in rows)
 
     def _move_together(self, rows: list[Row], base: Transaction, now: int, rejection: str = "") -> bool:
+        """Move inbox `rows` to their queues in one transaction. Return False if another broker has interfered.
+
+        If `rejection` is not empty, the jobs are stored as dead with that message.
+        """
         jobs: list[Job] = []
         for xid, id, jid, text, size, *_ in rows:
             if text is None:

@@ -144,7 +144,9 @@ class Lanes:
 
     def poll(self, queues: Iterable[str]) -> None:
         """Query the database for the time at which the next job is due, for each priority of the given queues."""
-        versions = {lane.id: lane.version for queue in queues for lane in self.of_queue(queue)}
+        versions: dict[int, int] = {}
+        for queue in queues:
+            versions |= {lane.id: lane.version for lane in self.of_queue(queue)}
         if versions:
             for id, due in self._db.run("SELECT * FROM fastcore.next_due_times(%s)", (list(versions),)):
                 self.by_id[id].update_due(due, versions[id])
@@ -184,8 +186,11 @@ class Lanes:
         oldest: dict[int, int] = {}
         for lane in lanes:
             due = lane.due or 0
-            oldest[lane.priority % KEYED] = min(due, oldest.get(lane.priority % KEYED, due))
-        return sorted(lanes, key=lambda lane: oldest[lane.priority % KEYED]) if len(oldest) > 1 else []
+            priority = lane.priority % KEYED
+            oldest[priority] = min(due, oldest.get(priority, due))
+        if len(oldest) < 2:
+            return []
+        return sorted(lanes, key=lambda lane: oldest[lane.priority % KEYED])
 
     def fair_share(self, queue: str, n: int) -> int:
         """Return how many of the queue's next `n` jobs to claim oldest first, so that low priorities do not starve."""

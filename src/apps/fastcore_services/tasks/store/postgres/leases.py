@@ -178,6 +178,7 @@ def _log_rejected(lease: tuple[str, int], error: RejectedError) -> None:
 
 
 def _batches(leases: Tokens) -> Iterator[Tokens]:
+    """Yield `leases` in batches of BATCH_JOBS, in the order of their fencing tokens."""
     items = iter(sorted(leases.items(), key=lambda lease: lease[1]))
     while batch := dict(islice(items, BATCH_JOBS)):
         yield batch

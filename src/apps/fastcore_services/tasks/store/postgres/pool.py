@@ -50,7 +50,10 @@ class ConnectionPool(pool.ConnectionPool):
 
     def storable_json(self, text: str) -> str:
         """Return equivalent JSON that the database's encoding can represent."""
-        return text if self._is_utf8 else re.sub(r"[^\x00-\x7f]+", lambda match: json.dumps(match[0])[1:-1], text)
+        if self._is_utf8:
+            return text
+        # Replace each run of non-ASCII characters with its escapes, which `json.dumps` returns in quotes.
+        return re.sub(r"[^\x00-\x7f]+", lambda match: json.dumps(match[0])[1:-1], text)
 
     def check_storable(self, text: str) -> None:
         """Raise RejectedError if the database cannot store `text`. Only doubtful text needs a query."""
@@ -64,7 +67,8 @@ class ConnectionPool(pool.ConnectionPool):
         return now - min(self._started.copy().values(), default=now) >= BLOCKED_SECONDS
 
     def _run(self, execute: Callable[[psycopg.Connection[Row], bytes, P], T], statement: str, parameters: P) -> T:
-        self._started[key := object()] = time.monotonic()
+        key = object()
+        self._started[key] = time.monotonic()
         try:
             return super()._run(execute, statement, parameters)
         finally:

@@ -5,6 +5,7 @@ nor counted, and the leader discards them in the background. A job that is reque
 """
 
 from collections.abc import Iterable
+from typing import Any
 
 from fastcore_services.tasks.store.jobs import PURGE_CHUNK
 from fastcore_services.tasks.store.postgres.batching import isolate_rejected
@@ -45,9 +46,13 @@ class Purges:
         """Discard the purged jobs that have one of these ids or uniqueness keys. Return whether there were any."""
         unique = [key for key in keys if key]
         names = [jid for jid in jids if "\0" not in jid]
+
+        def select(some_names: list[str]) -> list[Any]:
+            return self._db.run(_PURGED, (some_names, unique))
+
         found = False
         # No job has an id that PostgreSQL rejects.
-        while rows := isolate_rejected(lambda part: self._db.run(_PURGED, (part, unique)), names, lambda *_: None):
+        while rows := isolate_rejected(select, names, lambda name, error: None):
             self._discard(rows, now)
             found = True
         return found

@@ -10,6 +10,7 @@ import contextlib
 import logging
 import random
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
@@ -161,8 +162,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             except InvalidJobError as error:
                 parsed.append(error)
         jobs = [job for job in parsed if isinstance(job, Job)]
-        replies = chain.from_iterable(self._push_or_reject(run, now) for run in self._independent_runs(jobs))
-        return [next(replies) if isinstance(job, Job) else job for job in parsed]
+        replies: deque[RejectedError | None] = deque()
+        for run in self._independent_runs(jobs):
+            replies.extend(self._push_or_reject(run, now))
+        return [replies.popleft() if isinstance(job, Job) else job for job in parsed]
 
     def _independent_runs(self, jobs: list[Job]) -> Iterator[list[Job]]:
         """Split `jobs` into consecutive lists that can each share a transaction without changing any job's reply."""

@@ -47,7 +47,9 @@ class Transaction(Lifecycle[JobRow]):
         """Return a copy that can be extended without affecting this transaction."""
         clone = Transaction(self._lanes, self._rules, self.now, self._rng, self._ids)
         clone.change.add(self.change)
-        vars(clone).update({name: part.copy() for name, part in vars(self).items() if type(part) in (list, set, dict)})
+        for name, attribute in vars(self).items():
+            if type(attribute) in (list, set, dict):
+                setattr(clone, name, attribute.copy())
         return clone
 
     def load(self, jids: list[str]) -> dict[str, JobRow]:
