@@ -64,7 +64,7 @@ class DemandEstimator:
         loads = [self._loads[queue.name] for queue in queues if queue.name in self._loads]
         arrivals = sum(load.arrivals(now) for load in loads)
         work = sum(load.arrivals(now) * load.service(now) for load in loads)
-        backlog = 0.0
+        backlog: float = 0
         for queue in queues:
             if queue.name in self._loads:
                 backlog += queue.ready * self._loads[queue.name].service(now)

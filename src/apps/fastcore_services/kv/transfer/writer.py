@@ -108,9 +108,8 @@ class Writer:
         elif self.store.is_sharded:
             self.commit()
             commands = create_request_reader().feed(batch.requests)
-            requests = [
-                (crc16_slot(words[1]), pack(*words)) for words in commands
-            ]  # The key follows the command's name.
+            # The key follows the command's name.
+            requests = [(crc16_slot(words[1]), pack(*words)) for words in commands]
             self._check_replies(batch, self.store.pipeline(requests))
         else:
             self.commit(batch)

@@ -287,12 +287,11 @@ class DocumentCache:
                     change = entry.document.apply(data)
                     # `integrated` can include pending updates that this one released, which are already counted.
                     added = min(len(data), len(change.integrated)) + sum(map(len, change.pending))
-                    refusal = (
-                        self._check_limits(entry.document, change, size, added, write.stored_max) if added else None
-                    )
-                    if refusal:
-                        entry.document.undo(change)
-                        raise StorageLimitError(*refusal)
+                    if added:
+                        refusal = self._check_limits(entry.document, change, size, added, write.stored_max)
+                        if refusal:
+                            entry.document.undo(change)
+                            raise StorageLimitError(*refusal)
                     size += added
                     if change.integrated:
                         rows.append((change.integrated, True))

@@ -10,7 +10,6 @@ import contextlib
 import logging
 import random
 import time
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
@@ -162,10 +161,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             except InvalidJobError as error:
                 parsed.append(error)
         jobs = [job for job in parsed if isinstance(job, Job)]
-        replies: deque[RejectedError | None] = deque()
-        for run in self._independent_runs(jobs):
-            replies.extend(self._push_or_reject(run, now))
-        return [replies.popleft() if isinstance(job, Job) else job for job in parsed]
+        # The runs are pushed lazily, so a request without a valid job does not reach the database.
+        replies = chain.from_iterable(self._push_or_reject(run, now) for run in self._independent_runs(jobs))
+        return [next(replies) if isinstance(job, Job) else job for job in parsed]
 
     def _independent_runs(self, jobs: list[Job]) -> Iterator[list[Job]]:
         """Split `jobs` into consecutive lists that can each share a transaction without changing any job's reply."""
