@@ -168,6 +168,7 @@ class KvService:
         return True
 
     def _serve_save_requests(self) -> None:
+        """Save the keys whenever that is requested. If the save is later marked as failed, accept writes again."""
         is_saved = False
         while True:
             if unsaved_data.save_state() is unsaved_data.Save.REQUESTED:

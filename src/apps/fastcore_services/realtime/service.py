@@ -175,6 +175,7 @@ class RealtimeService:
             self._disk_logger = background.spawn(log_disk_space, collab.directory)
 
     def _disconnect_clients(self) -> None:
+        """Disconnect this worker's clients, spread over `timeouts.drain` if another worker may take them over."""
         assert self.node is not None
         serving = self.node.metrics.serving_workers
         timeouts = self.settings.timeouts
@@ -183,7 +184,8 @@ class RealtimeService:
         # Let the master signal all exiting workers, so that clients do not reconnect to one of them.
         gevent.sleep(DRAIN_DELAY_SECONDS)
         seconds = timeouts.drain / 1000
-        if not (serving.value or self._may_have_successor or "drain" in timeouts.model_fields_set):
+        is_drain_configured = "drain" in timeouts.model_fields_set
+        if not serving.value and not self._may_have_successor and not is_drain_configured:
             seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
         closing_seconds = min(seconds / 3, CLOSING_SECONDS)
         editors = self.rooms.editors if self.rooms else tuple

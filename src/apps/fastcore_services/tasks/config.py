@@ -120,10 +120,11 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
     yield from check_grpc(settings.grpc, has_password, ("grpc",))
-    others = [*settings.listen, settings.control, *settings.grpc.listen]
+    taken = [*settings.listen, settings.control]
     for number, address in enumerate(settings.grpc.listen):
-        if any(collide(address, other) for other in others[: len(settings.listen) + 1 + number]):
+        if any(collide(address, other) for other in taken):
             yield ("grpc", "listen", number), f"{address} collides with another address"
+        taken.append(address)
     if not has_password:
         for number, address in enumerate(settings.listen):
             if not address.is_loopback:

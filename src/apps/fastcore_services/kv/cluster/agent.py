@@ -369,11 +369,14 @@ class Agent:
     # --- metadata leader ---
 
     def _coordinate(self, cluster: Cluster, alive: Collection[int], unfit: Collection[int]) -> None:
+        """As the metadata leader, plan the next replica moves and leadership transfers, and submit them."""
         if self._leader_since is None:
             self._leader_since = self._now
         if self._host.metadata is None:
             self._writer.initialize(cluster)
-        if self._encoded_metadata is None or self._encoded_metadata != self._host.metadata or not self._writer.is_idle:
+        if self._encoded_metadata is None or self._encoded_metadata != self._host.metadata:
+            return  # A plan for outdated metadata would be rejected.
+        if not self._writer.is_idle:
             return
         cluster = state.decode(self._encoded_metadata)
         actions = plan_actions(
@@ -383,7 +386,8 @@ class Agent:
             self._options,
             unfit,
         )
-        for command in (*actions.commands, *agreed_skips(cluster, self.status_table.statuses(self._now))):
+        skips = agreed_skips(cluster, self.status_table.statuses(self._now))
+        for command in (*actions.commands, *skips):
             self._writer.submit(command, lambda epoch, rejection: None, self._now)
         if self._now >= self._leaders_balanced_at + IDLE_INTERVAL:
             self._leaders_balanced_at = self._now

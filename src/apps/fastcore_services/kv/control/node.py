@@ -92,10 +92,10 @@ class NodeViews:
         send_json(resp, found)
 
     def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:
-        entries = [
-            SlowlogEntry(number, datetime.fromtimestamp(at, UTC).isoformat(), took / 1e6, command, address, name)
-            for number, at, took, command, address, name in self._execute("SLOWLOG", "GET", RESULTS_MAX)
-        ]
+        entries = []
+        for number, at, microseconds, command, address, name in self._execute("SLOWLOG", "GET", RESULTS_MAX):
+            started = datetime.fromtimestamp(at, UTC).isoformat()
+            entries.append(SlowlogEntry(number, started, microseconds / 1e6, command, address, name))
         send_json(resp, entries)
 
     def _clients(self, req: falcon.Request, resp: falcon.Response) -> None:

@@ -170,6 +170,7 @@ class Diagnosis:
     # --- entries ---
 
     def _replay(self, number: int) -> None:
+        """Rebuild the keys of group `number`, and record the damage and the entries that cannot be applied."""
         source = self.sources[number]
         outcome = replay(source, self.timeout, self.agreed_skips(number))
         self.outcomes[number] = outcome
@@ -180,8 +181,11 @@ class Diagnosis:
                 outcome = replay(self.sources[0], self.timeout)
                 self.outcomes[0] = outcome
         if outcome.has_gap and not self.log.damage:
-            self.damage.append(f"{f'group {number}: ' * self.is_clustered}the log does not continue from the snapshot")
-        for position, term, payload in self.read_entries(number) if outcome.unappliable else ():
+            prefix = f"group {number}: " if self.is_clustered else ""
+            self.damage.append(f"{prefix}the log does not continue from the snapshot")
+        if not outcome.unappliable:
+            return
+        for position, term, payload in self.read_entries(number):
             if reason := outcome.unappliable.get((position, term)):
                 name = f"entry {number}:{position}:{term}" if self.is_clustered else f"the entry at position {position}"
                 text = f"{name} cannot be applied: {reason}. Its commands: {describe_commands(payload)}"

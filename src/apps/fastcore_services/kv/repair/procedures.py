@@ -158,6 +158,7 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
 
 
 def _repair_member(diagnosis: Diagnosis) -> Plan:
+    """Return the repair for a cluster node. Raises RepairError with advice if the operator has to choose."""
     groups = _voting_groups(diagnosis)
     if diagnosis.record and groups and all(group.members == (diagnosis.record.node,) for group in groups.values()):
         description = ["No other node has a replica of this node's groups."]
@@ -224,6 +225,10 @@ def _replaced_files(diagnosis: Diagnosis, leaderless_sources: Sequence[Diagnosis
 
 
 def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
+    """Return the plan that replaces a standalone node's files with one snapshot of what can be recovered.
+
+    With `truncate`, the replay stops at the first damage instead of skipping it.
+    """
     source = diagnosis.sources[0]
     outcome = diagnosis.outcomes[0]
     losses = _describe_losses(diagnosis)
@@ -394,6 +399,7 @@ def _voting_groups(diagnosis: Diagnosis) -> dict[int, Group]:
 
 
 def _check_others_have_quorum(diagnosis: Diagnosis) -> None:
+    """Raise RepairError if any group would lose its quorum without this node."""
     nodes = diagnosis.cluster.nodes if diagnosis.cluster else {}
     stuck = []
     for number, group in _voting_groups(diagnosis).items():
@@ -410,6 +416,7 @@ def _check_others_have_quorum(diagnosis: Diagnosis) -> None:
 
 
 def _replace(diagnosis: Diagnosis) -> Plan:
+    """Return the plan that discards this node's replicas, so that it rejoins the cluster as a new member."""
     _check_others_have_quorum(diagnosis)
     description = [
         "Repair: set this node's data aside. It rejoins under a new ID and receives the data from the other nodes.",

@@ -82,6 +82,7 @@ class RdbImport:
         return text
 
     def _read(self, phase: str, batcher: Batcher) -> Iterator[Batch | LargeValue]:
+        """Parse all files from their start, and yield the batches of `batcher`. Progress is shown as `phase`."""
         done = 0
         total = sum(file.seek(0, os.SEEK_END) for file in self._files.values())
         with self._phases(phase) as progress:

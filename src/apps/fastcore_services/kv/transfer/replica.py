@@ -96,6 +96,7 @@ class Replica(threading.Thread):
                 self.closed.wait(delay)
 
     def _synchronize(self, server: Connection) -> None:
+        """Send PSYNC, and either continue the replication stream or download a snapshot and start a new one."""
         estimate = estimate_size(server)
         # Without `listening-port`, Sentinel cannot reach this replica, so it never promotes it.
         announce_options(server, ("capa", "psync2"))

@@ -255,6 +255,7 @@ class Methods:
         return report
 
     def _responses(self, publication: Publication, outcomes: list[Outcome]) -> list[bytes]:
+        """Return the encoded response for each channel of a broadcast, and count the successful ones in the metrics."""
         results: list[bytes] = []
         for chunk in in_chunks(publication.channels, CHUNK):
             published = []
@@ -297,7 +298,8 @@ class Methods:
         return encode({"channels": {name: {"num_clients": count} for name, count in totals.items()}})
 
     def info(self, request: requests.Info) -> bytes:
-        return encode({"nodes": sorted(self._node.messenger.query("info"), key=lambda node: str(node["name"]))})
+        nodes = self._node.messenger.query("info")
+        return encode({"nodes": sorted(nodes, key=lambda node: str(node["name"]))})
 
     # --- clients ---
 

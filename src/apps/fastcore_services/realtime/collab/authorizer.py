@@ -74,6 +74,7 @@ class Authorizer:
         return permit
 
     def _check_token(self, room: str, token: str) -> Permit:
+        """Return the access that `token` grants to `room`. Raises AccessDeniedError with the editor's close code."""
         if self._node.tokens is None:
             raise AccessDeniedError(UNAUTHORIZED, "token authentication is not configured on this server")
         try:

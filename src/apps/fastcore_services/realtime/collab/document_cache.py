@@ -254,6 +254,7 @@ class DocumentCache:
                     write.result.set(error)
 
     def _commit(self, entry: _Entry, batch: Sequence[_Write], size: int) -> None:
+        """Apply and store `batch`, announce the new updates, and give each write its result."""
         with self._locked(entry, size) as writer:
             rows, errors = self._apply(entry, batch)
             version = entry.version
@@ -267,7 +268,8 @@ class DocumentCache:
             self._on_stored(entry.name, Changes(version.last - len(rows), version.position, integrated))
             # Only one worker stores each multiple of `compact_after`, so workers do not repeat each other's work.
             has_long_log = (version.bytes - entry.snapshot_bytes) * SNAPSHOT_TO_LOG_RATIO >= entry.snapshot_bytes
-            if has_long_log and version.last % self._settings.compact_after < len(rows):
+            has_passed_multiple = version.last % self._settings.compact_after < len(rows)
+            if has_long_log and has_passed_multiple:
                 self._rebuild_later(entry.name, compacts=True)
         for write, error in zip(batch, errors, strict=True):
             write.result.set(error)

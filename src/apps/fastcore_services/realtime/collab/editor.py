@@ -149,6 +149,7 @@ class Editor:
             self.client.resume()
 
     def _handle_inbox(self, queued: Reservation) -> None:
+        """Handle the queued messages until none is left. Any error closes the connection with a fitting code."""
         try:
             self._time_slice.yield_if_used_up()
             while self._inbox:
@@ -157,7 +158,8 @@ class Editor:
                 self._handle_with_retries(batch)
                 self._time_slice.charge(began)
                 self._time_slice.yield_if_used_up()
-                self._adjust_inbox_size(queued, -sum(len(message.body) + MESSAGE_BYTES for message in batch))
+                batch_bytes = sum(len(message.body) + MESSAGE_BYTES for message in batch)
+                self._adjust_inbox_size(queued, -batch_bytes)
         except MalformedError as error:
             self.reject(MALFORMED, str(error))
         except StorageLimitError as error:
@@ -230,6 +232,7 @@ class Editor:
             self._send_awareness()
 
     def _update_awareness(self, update: bytes) -> None:
+        """Apply the editor's awareness update, and publish the changes. Its first entry shows its own client ID."""
         received = read_editor_entries(update)
         if self.client.closing or not received:
             return

@@ -90,6 +90,7 @@ class Relay:
             self._queued_bytes += len(encoded)
 
     def _send_queue(self, room: str) -> None:
+        """Publish a room's queued messages in batches of about BATCH_BYTES, and then delete its queue."""
         queue = self._queues[room]
         try:
             while queue:

@@ -141,19 +141,22 @@ class Room:
             self._reader = gevent.spawn(self._read_missed)
 
     def _read_missed(self) -> None:
+        """Read from the store the updates that the relay has not delivered, until the room has caught up."""
         try:
             while self._is_behind and self.editors and self.position is not None:
                 self._is_behind = False
                 changes = self._documents.changes_since(self.name, self.position)
-                if changes:
-                    if sum(map(len, changes.updates)) > UPDATE_BYTES_MAX:
-                        [message] = [sync_message(UPDATE, update) for update in changes.updates]
-                        if _waiting_updates.full():
-                            self._send_directly(message, 0)
-                        else:
-                            _waiting_updates.spawn(self._send_directly, message, WAIT_SECONDS)
-                        changes = changes._replace(updates=[])
-                    self.deliver(changes)
+                if not changes:
+                    continue
+                if sum(map(len, changes.updates)) > UPDATE_BYTES_MAX:
+                    [update] = changes.updates
+                    message = sync_message(UPDATE, update)
+                    if _waiting_updates.full():
+                        self._send_directly(message, 0)
+                    else:
+                        _waiting_updates.spawn(self._send_directly, message, WAIT_SECONDS)
+                    changes = changes._replace(updates=[])
+                self.deliver(changes)
         except StoreUnavailableError:
             pass  # The store has logged the outage, and the next poll tries again.
         except Exception:

@@ -90,6 +90,7 @@ def _emulated_headers(session: "Session", request: ConnectRequest) -> dict[str, 
 
 
 def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
+    """Identify the client by its token, or else through the connect webhook, or else as anonymous."""
     node = session.node
     if request.token:
         return _verify_token(session, request.token)
@@ -106,6 +107,7 @@ def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
 
 
 def _verify_token(session: "Session", token: str) -> Identity:
+    """Return the identity in a connection token. Raises CommandError or DisconnectError if it is not accepted."""
     verifier = session.node.tokens
     if verifier is None:
         raise DisconnectError(codes.INVALID_TOKEN, "the client sent a token, but the tokens setting is missing")
@@ -142,6 +144,7 @@ def _subscribe_server_side(
 def _subscribe_all(
     session: "Session", request: ConnectRequest, principal: Identity, channels: dict[str, Grant]
 ) -> dict[str, SubscribeResult]:
+    """Create the server-side subscriptions to `channels`, which share one budget for recovery."""
     results = {}
     budget = RecoveryBudget()
     for name, grant in channels.items():

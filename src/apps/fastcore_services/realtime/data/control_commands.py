@@ -183,13 +183,14 @@ def _subscribe(
         session.log_refusal("subscribe", codes.INTERNAL.code, str(failure), channel, failure.level)
         confirmation.has_failed = True
         return
-    body = {
+    body: dict[str, Any] = {
         "recoverable": result.recoverable,
         "positioned": result.positioned,
         "epoch": result.epoch,
         "offset": result.offset,
-        **({} if result.data is UNSET else {"data": result.data}),
     }
+    if result.data is not UNSET:
+        body["data"] = result.data
     session.push(channel, "subscribe", encode(body))
     for publication in result.publications:
         session.push(channel, "pub", bytes(publication))

@@ -135,6 +135,7 @@ class HttpStreams:
             )
 
     def _emulate(self, environ: dict[str, Any], is_binary: bool) -> None:
+        """Pass the commands in an emulation request to their session. Raises UpgradeRejectedError if that fails."""
         # JSON commands are nested in a string, where escaping can double their size.
         body_max = 2 * self._message_max + ENVELOPE_BYTES
         body: bytes = environ["wsgi.input"].read(body_max + 1)

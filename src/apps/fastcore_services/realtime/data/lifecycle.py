@@ -134,6 +134,7 @@ class Lifecycle:
             self._flush()
 
     def _flush(self, *, ignores_shares: bool = False) -> None:
+        """Move the pending entries to the shared schedule. A batch that cannot be moved becomes pending again."""
         batch: list[Entry] = []
         try:
             if self._pending.has_queued:

@@ -69,6 +69,7 @@ class Refresher:
                 self._unfinished.discard(target)
 
     def _refresh(self, session: "Session", subscription: Subscription | None, *, is_retry: bool) -> None:
+        """Ask the webhook to extend an expired subscription, or the connection if `subscription` is None."""
         expires = (subscription or session).expires
         if not _is_current(session, subscription, expires) or not 0 < expires <= time.time():
             return

@@ -112,6 +112,7 @@ def _inspect(store: JobStore, now: int, jid: str) -> JobDetails:
 
 
 def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
+    """Describe a job from the history. Fields that were stored incompletely appear as text under `truncated`."""
     if not track.updated_at or parse_time(track.updated_at) < job.finished:
         track = Track(job.jid, "unknown")  # Any status is that of an earlier job with the same id.
     details = job_details(None, track, None)

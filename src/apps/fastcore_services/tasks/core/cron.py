@@ -140,7 +140,11 @@ class Schedule(Struct, omit_defaults=True):
 
     def to_enqueue(self, due: list[int], now: int) -> list[int]:
         """Return the runs to enqueue out of `due`: up to `self.missed` missed ones, and the latest if it is on time."""
-        return due if now - due[-1] < LATE_MS else due[max(0, len(due) - self.missed) :]
+        is_on_time = now - due[-1] < LATE_MS
+        if is_on_time:
+            return due
+        dropped = max(0, len(due) - self.missed)
+        return due[dropped:]
 
     def build_run(self, tick: int, now: int) -> Job:
         """Return the job of the run at `tick`. It is dead if this release cannot read the job that was stored."""

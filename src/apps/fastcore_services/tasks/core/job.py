@@ -341,6 +341,7 @@ def check_queue_names(names: Iterable[str]) -> None:
 
 
 def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
+    """Validate the JSON `text` of a job's `custom` field, and copy its options to `job`. Raises InvalidJobError."""
     try:
         custom = _CUSTOM.decode(text)
     except msgspec.DecodeError as error:

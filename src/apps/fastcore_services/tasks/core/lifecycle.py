@@ -232,6 +232,7 @@ class Lifecycle(ABC, Generic[S]):
         self._fail(stored, Failed(stored.job.jid, None, "ReservationExpired", message))
 
     def _fail(self, stored: S, report: Failed) -> None:
+        """Record a failed attempt, and then requeue the job, delete it or mark it as dead."""
         job = stored.job
         previous = stored.job.failure
         backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]

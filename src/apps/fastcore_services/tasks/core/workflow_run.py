@@ -249,6 +249,7 @@ class WorkflowRun:
         return self._steps[number].output_bytes
 
     def _end(self, number: int, state: StepState, output: bytes = b"", cause: int | None = None) -> None:
+        """Put a step in a final state, and queue the successors that wait for nothing else."""
         step = self._set_state(number, state)
         step.cause = cause
         step.output_bytes = len(output)
@@ -258,7 +259,8 @@ class WorkflowRun:
             return
         if state == "success" and number == self.workflow.result_step:
             self.workflow.has_result = True
-        successors = self._load_definitions([number])[0].successors
+        [definition] = self._load_definitions([number])
+        successors = definition.successors
         for other, successor in zip(successors, self._load(successors), strict=True):
             self.changed_steps[other] = successor
             successor.waits -= 1
@@ -278,14 +280,23 @@ class WorkflowRun:
                     self._set_state(other, "pending")
                     reopened.append(other)
 
-    def _set_state(self, number: int, state: StepState) -> Step:
+    def _count(self, step: Step, state: StepState, change: int) -> None:
+        """Add `change` to the workflow's counter that includes `step` while it is in `state`, if there is one."""
         workflow = self.workflow
+        if state == "active":
+            workflow.active += change
+        elif state == "success" and step.jid:
+            workflow.succeeded += change
+        elif state == "failed" and step.is_required:
+            workflow.failed += change
+        elif state == "cancelled" and step.is_required:
+            workflow.removed += change
+
+    def _set_state(self, number: int, state: StepState) -> Step:
+        """Change a step's state, reset what describes its end, and keep the workflow's counters in line."""
         step = self._steps[number]
-        for counted, change in ((step.state, -1), (state, 1)):
-            workflow.active += change * (counted == "active")
-            workflow.succeeded += change * (counted == "success" and bool(step.jid))
-            workflow.failed += change * (counted == "failed" and step.is_required)
-            workflow.removed += change * (counted == "cancelled" and step.is_required)
+        self._count(step, step.state, -1)
+        self._count(step, state, +1)
         step.state = state
         step.updated = self._now
         step.cause = None

@@ -108,6 +108,7 @@ class Dispatcher:
         return handler(self, client, rest, now)
 
     def _hello(self, client: "ClientConnection", command: bytes, rest: bytes, now: int) -> bytes:
+        """Handle a connection's first command: check the password, and register the client if it is a worker."""
         if command.upper() != b"HELLO":
             raise BadRequestError("the first command must be HELLO")
         hello = read_hello(rest)
@@ -117,33 +118,37 @@ class Dispatcher:
             failed_logins.record("password", client.address)
             raise BadRequestError("wrong password")
         if hello.wid:  # Faktory's Ruby and Go producers send an empty one.
-            if len(hello.wid) > 255 or "\0" in hello.wid:
-                raise BadRequestError(
-                    "invalid worker id in HELLO: wid must be a string of 1 to 255 characters, without NUL"
-                )
-            if hello.epoch and hello.holds is None:
-                raise BadRequestError(
-                    "invalid HELLO: the field `epoch` requires the field `holds`, the list of job ids that the "
-                    "worker currently has"
-                )
-            if hello.beat_timeout is not None and not BEAT_TIMEOUT_MIN <= hello.beat_timeout <= BEAT_TIMEOUT_MAX:
-                raise BadRequestError(
-                    f"beat_timeout must be between {BEAT_TIMEOUT_MIN:g} and {BEAT_TIMEOUT_MAX} seconds"
-                )
-            timeout = None if hello.beat_timeout is None else int(hello.beat_timeout * 1000)
-            fields = {name: value for name, value in read_members(rest).items() if name not in ("pwdhash", "holds")}
-            client.worker = self.store.hello(hello.wid, fields, now, timeout)
-            if hello.holds is not None:
-                if not self.store.release_unheld(client.worker, frozenset(hello.holds), hello.epoch, now):
-                    raise RejectedError(
-                        "STALE",
-                        "outdated connection: the worker has already connected with an epoch above "
-                        f"{hello.epoch}; reconnect with a higher epoch",
-                    )
-                client.epoch = hello.epoch
-                client.worker.epoch = max(hello.epoch, client.worker.epoch)
+            self._register_worker(client, hello, rest, now)
         client.supports_extensions = hello.fastcore is not None
         client.authenticate()
         if client.connection is not None:
             client.connection.set_deadline(None)
         return OK
+
+    def _register_worker(self, client: "ClientConnection", hello: Hello, rest: bytes, now: int) -> None:
+        """Validate a worker's HELLO, whose JSON is `rest`, and requeue its jobs that it says it does not hold."""
+        assert hello.wid
+        if len(hello.wid) > 255 or "\0" in hello.wid:
+            raise BadRequestError(
+                "invalid worker id in HELLO: wid must be a string of 1 to 255 characters, without NUL"
+            )
+        if hello.epoch and hello.holds is None:
+            raise BadRequestError(
+                "invalid HELLO: the field `epoch` requires the field `holds`, the list of job ids that the "
+                "worker currently has"
+            )
+        if hello.beat_timeout is not None and not BEAT_TIMEOUT_MIN <= hello.beat_timeout <= BEAT_TIMEOUT_MAX:
+            raise BadRequestError(f"beat_timeout must be between {BEAT_TIMEOUT_MIN:g} and {BEAT_TIMEOUT_MAX} seconds")
+        timeout = None if hello.beat_timeout is None else int(hello.beat_timeout * 1000)
+        fields = {name: value for name, value in read_members(rest).items() if name not in ("pwdhash", "holds")}
+        client.worker = self.store.hello(hello.wid, fields, now, timeout)
+        if hello.holds is None:
+            return
+        if not self.store.release_unheld(client.worker, frozenset(hello.holds), hello.epoch, now):
+            raise RejectedError(
+                "STALE",
+                "outdated connection: the worker has already connected with an epoch above "
+                f"{hello.epoch}; reconnect with a higher epoch",
+            )
+        client.epoch = hello.epoch
+        client.worker.epoch = max(hello.epoch, client.worker.epoch)

@@ -110,6 +110,7 @@ class InlineExecutor:
     # --- execution ---
 
     def _execute_forever(self) -> None:
+        """Run an iteration whenever there is work. Its replies are held back until its writes are synced."""
         self._set_timer()
         while not self._stopping:
             self._has_work.wait()
@@ -347,6 +348,7 @@ class InlineExecutor:
         return True
 
     def _sync_and_reply_forever(self) -> None:
+        """Sync the store, and then send the replies that were held back. The reply None closes its connection."""
         while not self._stopping or self._unsynced_replies:
             self._has_replies.wait()
             self._has_replies.clear()
@@ -367,7 +369,8 @@ class InlineExecutor:
                     client.send_replies(by_client.pop(client, []))
                     client.close()
                 else:
-                    reply = self._read_only() if self.failed and not data.startswith(b"-") else data
+                    is_error = data.startswith(b"-")
+                    reply = self._read_only() if self.failed and not is_error else data
                     by_client.setdefault(client, []).append(reply)
             for client, replies in by_client.items():
                 client.send_replies(replies)

@@ -40,6 +40,8 @@ def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHan
 
 
 def _with_error_handling(call: Callable[..., Awaitable[Any]], is_stream: bool) -> Callable[..., Awaitable[Any]]:
+    """Wrap a gRPC method so that it has the caller's trace context, and its exceptions become status codes."""
+
     async def wrapper(request: Any, context: "grpc.aio.ServicerContext") -> Any:
         metadata = dict(context.invocation_metadata() or ())
         trace_context.set(read_trace_context(metadata.get))

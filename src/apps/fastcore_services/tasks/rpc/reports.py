@@ -8,7 +8,10 @@ from fastcore_services.tasks.rpc.values import compact_json, to_seconds
 
 
 def _lease(report: Any) -> dict[str, Any]:
-    return {"jid": report.id, **({"token": report.token} if report.token else {})}
+    fields = {"jid": report.id}
+    if report.token:
+        fields["token"] = report.token
+    return fields
 
 
 def done(report: Any) -> dict[str, Any]:

@@ -162,6 +162,7 @@ class WorkStream:
             await self._beat_once()
 
     async def _beat_once(self) -> None:
+        """Send a heartbeat, and forward the cancellations and the directive in its reply to the worker."""
         try:
             reply = await self._command_client.request_with_retry("BEAT", to_json({"wid": self._wid}))
         except CallError:

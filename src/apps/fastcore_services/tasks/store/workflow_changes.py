@@ -80,6 +80,7 @@ class WorkflowChanges:
         return self._reader.workflow(plan.workflow.id) if run is None else run.workflow
 
     def _id_conflict(self, existing: Workflow | None) -> RejectedError | None:
+        """Return the error for a new workflow with the id of `existing`, or None if it may replace that one."""
         if existing is None:
             return None
         if existing.is_resumable:
@@ -95,6 +96,7 @@ class WorkflowChanges:
         return None
 
     def _job_conflict(self, plan: Plan) -> RejectedError | None:
+        """Return an error if an id in `plan`, or the unique key of one of its first jobs, is already taken."""
         chosen = set(plan.chosen_ids)
         taken = self._txn.ids_in_use([job for job in plan.jobs.values() if job.jid in chosen])
         taken += self._reader.job_states([plan.workflow.id], self._now)

@@ -189,10 +189,12 @@ def _track(reader: WorkflowReader, jid: str) -> list[Track]:
 
 
 def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
+    """Return a workflow's status: that of its result step, or of the first required step that has stopped it."""
     id = workflow.id
     track = Track(id, "cancelled" if workflow.is_cancelled else "pending", workflow=id)
     if workflow.has_result:
-        track = _track_step(reader, id, id, workflow.result_step, reader.steps(id, [workflow.result_step])[0])
+        [result_step] = reader.steps(id, [workflow.result_step])
+        track = _track_step(reader, id, id, workflow.result_step, result_step)
     elif workflow.state != "running" and not workflow.is_cancelled:
         for number, step in enumerate(reader.steps(id, range(workflow.size))):
             if step.is_required and step.state == workflow.state:
@@ -206,6 +208,10 @@ def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
 
 
 def _track_step(reader: WorkflowReader, jid: str, id: str, number: int, step: Step) -> Track:
+    """Return the status of step `number` of the workflow `id`, under the name `jid`.
+
+    A blocked step reports the end of the step that has caused this.
+    """
     track = Track(jid, "pending", updated_at=format_time(step.updated), workflow=id)
     if step.cause is not None:
         number = step.cause

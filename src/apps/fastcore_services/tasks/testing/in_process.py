@@ -149,6 +149,7 @@ class InProcessBroker(LocalBroker):
         return None
 
     def _process(self, job: ReceivedJob) -> None:
+        """Run one attempt of `job`, and report its outcome to the broker."""
         try:
             outcome, _ = self._attempt(job)
         except KeyboardInterrupt:

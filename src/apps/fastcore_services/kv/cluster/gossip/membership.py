@@ -233,6 +233,7 @@ class Membership:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _handle(self, message: Message, source: Address) -> None:
+        """Merge the updates that a message carries, and then act on the message itself."""
         for update in message.updates:
             self._apply_update(update)
         match message:
@@ -253,7 +254,8 @@ class Membership:
                     self._probe = None
                     self._adjust_health(-1)
             case Nack(_, number):
-                self._nacks += bool(self._probe and self._probe.number == number)
+                if self._probe and self._probe.number == number:
+                    self._nacks += 1
 
     def _apply_update(self, update: MemberUpdate) -> None:
         before = self._table.known.get(update.node)

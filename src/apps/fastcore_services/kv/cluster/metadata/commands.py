@@ -117,6 +117,7 @@ def _count_full_replicas(cluster: Cluster) -> int:
 
 
 def _execute(cluster: Cluster, command: Command) -> Cluster:
+    """Return the metadata after `command`. Raises CommandRejectedError if it is not allowed."""
     match command:
         case Join(node):
             return _join(cluster, node)
@@ -198,6 +199,7 @@ def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> 
 
 
 def _move(cluster: Cluster, move: Move) -> Cluster:
+    """Apply one membership change to a group. Every node must pass through the learner role, in and out."""
     group = _group(cluster, move.group)
     if move.version != group.version:
         raise CommandRejectedError(
@@ -217,6 +219,7 @@ def _move(cluster: Cluster, move: Move) -> Cluster:
 
 
 def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
+    """Record that a group skips a log entry, and exclude the failed members, which may have applied it."""
     group = _group(cluster, skip.group)
     entry = (skip.index, skip.term)
     if entry in group.skipped:

@@ -70,6 +70,7 @@ class MetadataWriter:
         self._busy = False
 
     def _write(self) -> None:
+        """Apply all pending commands to the metadata, and commit the result with one Raft request at a time."""
         old = self._host.metadata
         if self._busy or not self._pending or old is None:
             return

@@ -91,6 +91,8 @@ class DataViews:
     def _endpoint(
         self, path: str, summary: str, kind: type[R], action: Callable[[Session, R, AuditFields], Any], result: type
     ) -> Endpoint:
+        """Return a POST endpoint that decodes a `kind` body, logs in, and replies with the result of `action`."""
+
         def handle(req: falcon.Request, resp: falcon.Response) -> None:
             settings = self._service.settings
             access.check_enabled(settings)

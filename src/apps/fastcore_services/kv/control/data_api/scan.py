@@ -147,6 +147,7 @@ class Scan:
         self._position = b"" if cursor == b"0" else cursor
 
     def _scan_group(self, group: GroupView) -> None:
+        """Take one SCAN step in a Raft group. If the cursor's node has become unhealthy, start over on the leader."""
         if not self._position or self._node not in (group.leader, *group.healthy):
             self._node = group.leader
             self._position = b""
@@ -157,7 +158,8 @@ class Scan:
         # would silently skip the group.
         commands = [("READONLY",), self._scan_command(self._position or group.number), ("READWRITE",)]
         try:
-            cursor, keys = checked(self._session.pipeline(self._node, commands)[1])
+            _, reply, _ = self._session.pipeline(self._node, commands)
+            cursor, keys = checked(reply)
         except UnreachableError as error:
             self._skip(f"Some keys are missing: {error.description}.")
             return

@@ -98,7 +98,8 @@ class Session(contextlib.ExitStack):
 
     def execute(self, *command: str | bytes | int) -> Any:
         """Run a command on the node that serves its keys, and return its reply unless that is an error."""
-        return checked(self.route([command])[0][1])
+        [(_, reply)] = self.route([command])
+        return checked(reply)
 
     def route(self, commands: Sequence[Command], node: int = LOCAL) -> list[tuple[int, Any]]:
         """Send `commands` to `node` and follow redirects. Return the final node and the reply for each command."""
@@ -117,12 +118,16 @@ class Session(contextlib.ExitStack):
         return [results[index] for index in range(len(commands))]
 
     def _redirect_target(self, reply: Any) -> int | None:
-        if not (isinstance(reply, ReplyError) and str(reply).startswith("MOVED ") and self.sharded_cluster):
+        """Return the node to which a MOVED `reply` points, or None for any other reply or an unknown address."""
+        is_redirect = isinstance(reply, ReplyError) and str(reply).startswith("MOVED ")
+        if not is_redirect or not self.sharded_cluster:
             return None
-        # The credentials go only to members of the cluster.
-        address = _split_address(str(reply).rpartition(" ")[2])
-        members = (node.id for node in self.sharded_cluster.nodes if _split_address(node.clients) == address)
-        return next(map(self._normalize, members), None)
+        _, _, target = str(reply).rpartition(" ")
+        address = _split_address(target)
+        for node in self.sharded_cluster.nodes:  # The credentials go only to members of the cluster.
+            if _split_address(node.clients) == address:
+                return self._normalize(node.id)
+        return None
 
     def _normalize(self, node: int) -> int:
         return LOCAL if self.cluster and node == self.cluster.node else node
@@ -155,6 +160,7 @@ class Session(contextlib.ExitStack):
         return replies
 
     def _connect(self, node: int) -> None:
+        """Open a connection to `node` and log in. A node that is unreachable is not tried again in this session."""
         if node in self._failures:
             raise self._failures[node]
         # The local connection starts with all permissions. RESET turns it into that of an ordinary new client.
@@ -190,7 +196,8 @@ class Session(contextlib.ExitStack):
         return connection
 
     def _open_remote(self, node: int) -> socket.socket:
-        address = next((one.clients for one in self.cluster.nodes if one.id == node), "") if self.cluster else ""
+        members = self.cluster.nodes if self.cluster else []
+        address = next((member.clients for member in members if member.id == node), "")
         if not address:
             raise ConnectionRefusedError("it is not a member of the cluster")
         host, port = _split_address(address)

@@ -135,6 +135,7 @@ class Cluster:
         self._is_poll_due.set()
 
     def _poll_slots(self) -> None:
+        """Keep the slot map up to date, every POLL_SECONDS and whenever a refresh is requested."""
         while True:
             self._is_poll_due.wait(POLL_SECONDS)
             self._is_poll_due.clear()

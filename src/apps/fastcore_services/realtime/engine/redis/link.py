@@ -269,6 +269,7 @@ class Link:
         self._check_server(hello)
 
     def _run(self) -> None:
+        """Connect, read until the connection fails, and reconnect with exponential backoff, forever."""
         backoff = 0.0
         logged = ""
         while True:
@@ -297,7 +298,7 @@ class Link:
                 if self._connection is not None:
                     self._connection.disconnect()
                 self._on_disconnected()
-            backoff = min(2 * backoff, BACKOFF_MAX_SECONDS) or 0.05
+            backoff = min(2 * backoff, BACKOFF_MAX_SECONDS) if backoff else 0.05
             # Jitter keeps the workers from reconnecting simultaneously.
             gevent.sleep(backoff * random.uniform(0.5, 1))  # noqa: S311
 
@@ -342,6 +343,7 @@ class Link:
                     return
 
     def _read(self) -> None:
+        """Dispatch replies and push messages until the connection fails or stalls."""
         self._probed_at = time.monotonic()
         for number, frame in enumerate(read_frames(self._connection), 1):
             # The socket's timeout does not notice if this worker was frozen, or if only its commands are lost.

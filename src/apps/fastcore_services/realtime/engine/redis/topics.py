@@ -474,6 +474,7 @@ class Topics:
             self._mark_open(topic)
 
     def _on_position(self, topic: Topic, link: Link, since: int, reply: Any) -> None:
+        """Handle the channel's position in Redis: deliver the publications after offset `since`, and open the topic."""
         if topic.link is not link:
             return
         if isinstance(reply, Exception):
@@ -508,6 +509,7 @@ class Topics:
         topic.is_open.set()
 
     def _restore_subscriptions(self) -> None:
+        """Subscribe again to the lost topics whose servers are up, forever."""
         while True:
             self._is_retry_due.wait(RETRY_SECONDS)
             self._is_retry_due.clear()

@@ -207,7 +207,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
         if 0 < epoch < worker.epoch:
             return False
-        self.report(worker, Report(released=[Released(jid) for jid in sorted(worker.jobs.difference(holds))]), now)
+        unheld = sorted(worker.jobs.difference(holds))
+        self.report(worker, Report(released=[Released(jid) for jid in unheld]), now)
         return True
 
     def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
@@ -348,6 +349,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return refused
 
     def _report(self, txn: Transaction, worker: Worker | None, report: Report) -> dict[str, RejectedError]:
+        """Add the reported outcomes to `txn`, and return the error for each one that is refused, by job id."""
         if worker is not None:
             worker.seen = txn.now
         memory = self._memory
@@ -369,7 +371,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._remove_worker(worker, now, graceful)
 
     def _remove_worker(self, worker: Worker, now: int, graceful: bool = False) -> None:
-        self._change_in_chunks(sorted(worker.jobs), Transaction.take_back if graceful else Transaction.lose_worker, now)
+        change = Transaction.take_back if graceful else Transaction.lose_worker
+        self._change_in_chunks(sorted(worker.jobs), change, now)
         del self.workers.by_wid[worker.wid]
 
     def excuse_workers(self, now: int) -> None:

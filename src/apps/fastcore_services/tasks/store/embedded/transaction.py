@@ -167,7 +167,10 @@ class Transaction(Lifecycle[StoredJob]):
 
     def unique_holder(self, job: Job) -> str:
         holder = self._unique_keys.get(job.unique)
-        return (self._db.unique.get(job.unique) or b"").decode() if holder is None else holder
+        if holder is not None:  # This transaction has taken or released the key.
+            return holder
+        stored = self._db.unique.get(job.unique) or b""
+        return stored.decode()
 
     def _link(self, job: Job, forced: bool) -> RejectedError | None:
         """Take a new job's uniqueness lock and add it to its batch, or return why its options forbid accepting it."""

@@ -33,6 +33,7 @@ class Admission:
         return started
 
     def _start(self, rows: list[JobRow], now: int) -> set[str]:
+        """Start the claimed jobs that their limits and expiry allow, and return their ids."""
         while True:
             limit_states = self._limits.load_for_jobs(row.job for row in rows if row.state == TAKEN)
             txn = self._committer.begin(now)
@@ -56,9 +57,8 @@ class Admission:
                 continue
             for name in full:
                 self._limits.park(name, now)
-            self._committer.reopen(
-                full.union(name for name, limit_state in limit_states.items() if limit_state.has_parked), now
-            )
+            with_parked = {name for name, limit_state in limit_states.items() if limit_state.has_parked}
+            self._committer.reopen(full | with_parked, now)
             return started
 
 

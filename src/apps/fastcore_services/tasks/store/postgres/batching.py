@@ -78,6 +78,7 @@ class CallBatcher(Generic[RequestT, ResultT]):
         return call.result  # type: ignore[return-value]
 
     def _run_batch(self) -> None:
+        """Execute the oldest waiting calls together. The first of them is the caller's own; the others are woken."""
         with self._lock:
             calls = self._waiting[: self._max_size]
             self._waiting = self._waiting[self._max_size :]

@@ -97,6 +97,11 @@ class Committer:
         return self._commit(txn, closed)
 
     def _commit(self, txn: Transaction, closed: str = "") -> Outcome:
+        """Commit `txn`, together with the callbacks of the batches that it completes.
+
+        `closed` is the id of a batch that the transaction closes, if any. Raises ConflictError unless every conflict is
+        one that another attempt can resolve: a batch's, or that of a callback's id.
+        """
         finishing = {closed} if closed else set[str]()
         while True:
             extended = self._with_callbacks(txn, finishing, closed) if finishing else txn

@@ -135,6 +135,7 @@ class Sessions:
         self._write(None)
 
     def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
+        """Write the pending heartbeats in one statement for all `callers`. If that fails, they stay pending."""
         self._membership.follow_clock_if_set()
         workers = self._unrecorded
         greeted = self._greeted

@@ -192,6 +192,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         return replies
 
     def _push_distinct(self, jobs: Sequence[Job], now: int, is_repeated: bool = False) -> list[RejectedError | None]:
+        """Enqueue jobs with distinct ids in one transaction, and return the error, or None, for each.
+
+        `is_repeated` is set for the second attempt at jobs whose first conflict may have been with a job that is gone.
+        """
         ids = self._committer.ids
         if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
             return list(ids.reject_new(jobs, too_many_jobs(self._rules.jobs_max), now).values())
@@ -371,6 +375,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         by_jid: dict[str, JobReport] = {}
         for item in report.outcomes():
             by_jid.setdefault(item.jid, item)
+        # A job that has succeeded needs no lookup if this broker still has the row from its claim.
         cached: dict[str, JobRow] = {}
         for jid, item in by_jid.items():
             row = self._claims.recent.pop(jid, None)
@@ -466,7 +471,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         """
         watched = dict(self._watched)
         rows = self._db.run("SELECT jid FROM fastcore.jobs WHERE jid = ANY (%s) AND state <> 'd'", (list(watched),))
-        for jid in watched.keys() - {jid for (jid,) in rows if watched[jid] > now - WATCHED_MS}:
+        still_watched = {jid for (jid,) in rows if watched[jid] > now - WATCHED_MS}
+        for jid in watched.keys() - still_watched:
             self._watched.pop(jid, None)
             self.ended.add(jid)
 

@@ -163,7 +163,8 @@ class Transaction(Lifecycle[JobRow]):
 
     def delete(self, stored: JobRow) -> None:
         self._release_limits(stored.job)
-        self.change.ends.append(End(stored.job.jid, stored.state, stored.token, None if stored.token else stored.id))
+        row_id = None if stored.token else stored.id  # A fencing token already identifies the row.
+        self.change.ends.append(End(stored.job.jid, stored.state, stored.token, row_id))
 
     def _mark_cancelled(self, stored: JobRow) -> None:
         self.move(stored, CANCELLED)

@@ -125,6 +125,7 @@ class Wakeups:
                 self._closing.wait(SEND_INTERVAL_SECONDS)
 
     def _listen(self) -> None:
+        """Receive other brokers' notifications until `close`, and reconnect after errors and failovers."""
         while not self._closing.is_set():
             generation = self._db.generation
             with contextlib.suppress(psycopg.Error, StoreUnavailableError), self._db.connect() as connection:

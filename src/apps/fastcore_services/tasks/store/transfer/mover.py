@@ -111,6 +111,7 @@ class Mover:
         return earlier or Moved(secrets.token_hex(16), destination)
 
     def _fill(self, moved: Moved) -> dict[str, int]:
+        """Copy every table, move the sequences past the copied values, and return the number of rows by table."""
         counts = {table.name: self._copy(table) for table in TABLES}
         for sequence, used in (
             ("'fastcore.tokens'", self._db.highest_token(self._now)),
