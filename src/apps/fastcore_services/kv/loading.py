@@ -34,7 +34,7 @@ def reject_clients(listeners: Sequence[socket], tls: bool) -> None:
         readable, _, _ = select.select(listeners, [], [])
         for listener in readable:
             try:
-                client, _ = listener.accept()
+                client = listener.accept()[0]
                 rejecting.spawn(_reject, client, b"" if tls else LOADING)
             except OSError:
                 # The process has probably run out of file descriptors. Wait for some rejected connections to close.
