@@ -61,7 +61,8 @@ class Run:
         # read end's I/O signal to the child's process group.
         self._kill_pipe: tuple[int, ...] = os.pipe()
         reader = self._kill_pipe[0]
-        environment = {name: value for name, value in {**os.environ, **child.environment}.items() if value is not None}
+        variables = {**os.environ, **child.environment}
+        environment = {name: value for name, value in variables.items() if value is not None}
 
         def prepare() -> None:
             fcntl.fcntl(reader, fcntl.F_SETOWN, -os.getpid())

@@ -54,7 +54,8 @@ class ControlClient:
         self._noun = noun
         self._token = settings.control_token or getattr(settings, "password", None)
         tls = settings.control_tls
-        self.uses_credentials = bool(self._token or arguments.cert or (tls and tls.requires_client_certificate()))
+        needs_certificate = tls and tls.requires_client_certificate()
+        self.uses_credentials = bool(self._token or arguments.cert or needs_certificate)
         try:
             self._tls = _tls_context(arguments, tls)
         except (OSError, ValueError) as error:
@@ -68,12 +69,15 @@ class ControlClient:
         """
         headers = {"Content-Type": "application/json", "Host": "localhost"}
         if self._token:
-            headers["Authorization"] = f"Bearer {self._token.get_secret_value().encode().strip().decode('latin-1')}"
+            token = self._token.get_secret_value().encode().strip()
+            headers["Authorization"] = f"Bearer {token.decode('latin-1')}"
         with self._reaching():
             connection = Connection(self._address, timeout, self._tls, wire_bytes_max=math.inf)
         with io.BufferedReader(connection) as stream:
             with self._reaching():
-                body = json.dumps(payload or {}).encode() if method in ("POST", "PUT") else b""
+                body = b""
+                if method in ("POST", "PUT"):
+                    body = json.dumps(payload or {}).encode()
                 response = connection.request(method, path, headers.items(), body)
                 if response.status >= 400:
                     raise self._error(path, response._replace(body=stream.read()))

@@ -62,11 +62,15 @@ def become_backup_owner(backups: str | Path, uses_credentials: bool, data: str |
         uses_credentials: Whether the backup is requested with a password, token or certificate that root has read.
         data: The service's data directory, if it is known. Its owner can read the data anyway.
     """
-    if uses_credentials and (owner := find_other_owner(backups)) is not None:
-        data_owner = find_other_owner(data) if data is not None and Path(data).is_dir() else None
-        if data_owner is None or data_owner[0] != owner[0]:
+    owner = find_other_owner(backups) if uses_credentials else None
+    if owner is not None:
+        user = owner[0]
+        data_owner = None
+        if data is not None and Path(data).is_dir():
+            data_owner = find_other_owner(data)
+        if data_owner is None or data_owner[0] != user:
             raise CommandError(
-                f"{backups}: the directory belongs to user {owner[0]}, who could then read a backup that was made with "
+                f"{backups}: the directory belongs to user {user}, who could then read a backup that was made with "
                 "root's credentials; use a directory that belongs to root, or run the command as that user",
                 NO_PERMISSION,
             )

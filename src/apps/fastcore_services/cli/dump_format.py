@@ -8,14 +8,18 @@ _ESCAPES = {"\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 _PLAIN = {written[1]: plain.encode() for plain, written in _ESCAPES.items()}
 
 
+def _escape_character(character: str) -> str:
+    if character in _ESCAPES:
+        return _ESCAPES[character]
+    if character.isprintable():
+        return character
+    return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+
+
 def escaped(data: bytes) -> str:
     """Return `data` as text, with backslashes and unprintable bytes escaped as \\\\, \\n, \\r, \\t or \\xNN."""
     text = data.decode("utf-8", "surrogateescape")
-    return "".join(
-        _ESCAPES.get(c)
-        or (c if c.isprintable() else "".join(f"\\x{b:02x}" for b in c.encode("utf-8", "surrogateescape")))
-        for c in text
-    )
+    return "".join(map(_escape_character, text))
 
 
 def unescaped(text: str) -> bytes:

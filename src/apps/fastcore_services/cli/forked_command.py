@@ -26,7 +26,8 @@ def run(arguments: Sequence[str], environment: Mapping[str, str], kept_fds: Coll
         signal.set_wakeup_fd(-1)
         for number in signal.valid_signals():
             if callable(signal.getsignal(number)):
-                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+                handler = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
+                signal.signal(number, handler)
         for fd in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208
             if fd > 2 and fd not in kept_fds:
                 os.closerange(fd, fd + 1)

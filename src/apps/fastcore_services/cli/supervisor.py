@@ -124,9 +124,12 @@ class Supervisor:
         """Run `child` to its end and return its exit status, or kill it after `seconds` and return None."""
         run = Run(child, self._relay, self._original_mask)
         try:
-            while (status := run.process.poll()) is None and time.monotonic() < run.started_at + seconds:
+            deadline = run.started_at + seconds
+            while True:
+                status = run.process.poll()
+                if status is not None or time.monotonic() >= deadline:
+                    return status
                 self._supervise()
-            return status
         finally:
             run.kill()
 
@@ -149,8 +152,11 @@ class Supervisor:
                 self._reload()
                 continue
             self._check_children()
-            due = [at for at in (watch_at, *(run.restart_at for run in self._runs.values())) if at]
-            self._pause(max(0, min(due) - time.monotonic()) if due else None)
+            deadlines = [run.restart_at for run in self._runs.values() if run.restart_at]
+            if watch_at:
+                deadlines.append(watch_at)
+            seconds = max(0, min(deadlines) - time.monotonic()) if deadlines else None
+            self._pause(seconds)
 
     def record(self, child: Child, state: process_table.State) -> None:
         """Update the child's row in the process table."""
@@ -240,10 +246,13 @@ class Supervisor:
         poller.register(self._signals, select.POLLIN)
         if self._relay is not None:
             poller.register(self._relay, select.POLLIN)
-        ready = dict(poller.poll(None if seconds is None else seconds * 1000))
+        timeout_ms = None if seconds is None else seconds * 1000
+        ready = dict(poller.poll(timeout_ms))
         if self._relay is not None:
             self._relay.copy()
-        for number in os.read(self._signals, 4096) if self._signals in ready else b"":
+        if self._signals not in ready:
+            return
+        for number in os.read(self._signals, 4096):
             if number == signal.SIGUSR1:  # Forward the log rotation signal, which would kill most other programs.
                 for child in self._runs:
                     if not child.is_user_command:

@@ -57,10 +57,11 @@ class Analytics:
         A view is rejected if its window has already closed, or if its timestamp is too far in the future.
         """
         now = time.time()
-        accepted = sum(
-            self._windows.add(now if view.at is None else view.at, now, view.page, view.visitor, view.ms)
-            for view in views
-        )
+        accepted = 0
+        for view in views:
+            viewed_at = now if view.at is None else view.at
+            if self._windows.add(viewed_at, now, view.page, view.visitor, view.ms):
+                accepted += 1
         self._rejected += len(views) - accepted
         return accepted
 

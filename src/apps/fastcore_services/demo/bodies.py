@@ -15,7 +15,8 @@ def read(req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
 
     Requiring application/json prevents CSRF, because it forces a CORS preflight.
     """
-    if (req.content_type or "").partition(";")[0].strip().lower() != falcon.MEDIA_JSON:
+    media_type, _, _ = (req.content_type or "").partition(";")
+    if media_type.strip().lower() != falcon.MEDIA_JSON:
         raise falcon.HTTPUnsupportedMediaType(description="the request must have Content-Type: application/json")
     data: Any = req.bounded_stream.read(max_bytes + 1)
     if len(data) > max_bytes:

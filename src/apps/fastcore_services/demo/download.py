@@ -50,17 +50,20 @@ def fetch_package(registry: str, package: str, pinned: modules.Modules) -> dict[
 
     Only regular files with expected names are read, so an archive cannot choose where a file is written.
     """
-    url = f"{registry}/{package}/-/{package.rpartition('/')[2]}-{pinned.versions[package]}.tgz"
+    _, _, unscoped_name = package.rpartition("/")
+    url = f"{registry}/{package}/-/{unscoped_name}-{pinned.versions[package]}.tgz"
     files = {}
     try:
         with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:  # noqa: S310
             tarball = response.read(MAX_BYTES)
         with tarfile.open(fileobj=io.BytesIO(tarball), mode="r:gz") as archive:
             for member in archive:
-                name = member.name.partition("/")[2]
+                _, _, name = member.name.partition("/")
                 path = f"{package}/{name}"
                 is_needed = path in pinned.integrity or METADATA.fullmatch(name)
-                if is_needed and member.isfile() and (file := archive.extractfile(member)):
+                if not is_needed or not member.isfile():
+                    continue
+                if file := archive.extractfile(member):
                     files[path] = file.read(MAX_BYTES)
     except (OSError, ValueError, EOFError, http.client.HTTPException, tarfile.TarError, zlib.error) as error:
         if isinstance(error, urllib.error.HTTPError):

@@ -44,7 +44,8 @@ class Modules(NamedTuple):
 
 def pinned() -> Modules:
     """Return the contents of `modules.json`."""
-    return Modules(**json.loads(resources.files("fastcore_services.demo").joinpath("modules.json").read_text()))
+    file = resources.files("fastcore_services.demo") / "modules.json"
+    return Modules(**json.loads(file.read_text()))
 
 
 def default_directory() -> Path:
@@ -62,7 +63,8 @@ def is_current(directory: Path) -> bool:
 
 def checksum(data: bytes) -> str:
     """Return the Subresource Integrity hash of `data`."""
-    return f"sha384-{base64.b64encode(hashlib.sha384(data).digest()).decode()}"
+    digest = hashlib.sha384(data).digest()
+    return f"sha384-{base64.b64encode(digest).decode()}"
 
 
 def read(directory: Path) -> Modules:
@@ -82,7 +84,9 @@ def _resolve_import(directory: Path, resolved: Modules, imported: str, file: Pat
     package = _package(imported)
     manifest = json.loads((directory / package / "package.json").read_text())
     resolved.versions[package] = manifest["version"]
-    file = file or Path(package, _exported(manifest, "." + imported.removeprefix(package)))
+    if not file:
+        subpath = "." + imported.removeprefix(package)
+        file = Path(package, _exported(manifest, subpath))
     resolved.imports[imported] = str(file)
     _scan_file(directory, resolved, file)
 

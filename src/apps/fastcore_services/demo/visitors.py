@@ -36,12 +36,13 @@ def views(rng: random.Random, now: float) -> list[View]:
     """
     load = 1 + 0.6 * sin(2 * pi * now / WAVE)
     count = round(rng.gauss(60 * PERIOD * load, 2))
-    return [
-        View(
-            page=rng.choices(PAGES, POPULARITY)[0],
-            visitor=f"visitor {int(rng.triangular(0, PEOPLE, now / 10 % PEOPLE))}",
-            ms=rng.lognormvariate(3.4 + 0.4 * load, 0.6),
-            at=now - (rng.uniform(1, 8) if rng.random() < LATE_FRACTION else rng.uniform(0, PERIOD)),
-        )
-        for _ in range(count)
-    ]
+    simulated = []
+    for _ in range(count):
+        [page] = rng.choices(PAGES, POPULARITY)
+        most_active = now / 10 % PEOPLE  # The crowd of visitors drifts over time.
+        visitor = int(rng.triangular(0, PEOPLE, most_active))
+        load_ms = rng.lognormvariate(3.4 + 0.4 * load, 0.6)
+        is_late = rng.random() < LATE_FRACTION
+        age = rng.uniform(1, 8) if is_late else rng.uniform(0, PERIOD)
+        simulated.append(View(page=page, visitor=f"visitor {visitor}", ms=load_ms, at=now - age))
+    return simulated

@@ -241,9 +241,10 @@ class EngineMetrics:
     def _publish_grpc(self, engine: Upstream) -> None:
         for status, total in zip(GRPC_STATUSES, engine.grpc_calls(), strict=True):
             if total or status in ("OK", "UNAVAILABLE"):  # Series are limited, so the others appear on first use.
-                self._metrics.counter(
+                counter = self._metrics.counter(
                     f"{self._prefix}_grpc_calls", "gRPC calls by upstream and status", upstream=engine.name, code=status
-                ).inc(self._delta(engine, "", status, total))
+                )
+                counter.inc(self._delta(engine, "", status, total))
         text = "HTTP/2 connections closed because a PING got no reply"
         counter = self._metrics.counter(f"{self._prefix}_upstream_ping_timeouts", text, upstream=engine.name)
         for endpoint in engine.endpoints():

@@ -56,16 +56,17 @@ def flags(arguments: argparse.Namespace, *extra: str) -> "Flags":
 
     This covers --workers, --listen, --control and the flags named in `extra`.
     """
-    return {
-        (name,): (f"--{name}", value)
-        for name in ("workers", "listen", "control", *extra)
-        if (value := getattr(arguments, name, None)) is not None
-    }
+    given: dict[tuple[str | int, ...], tuple[str, object]] = {}
+    for name in ("workers", "listen", "control", *extra):
+        value = getattr(arguments, name, None)
+        if value is not None:
+            given[(name,)] = (f"--{name}", value)
+    return given
 
 
 def format_table(rows: Sequence[Sequence[str]], text_columns: int) -> Iterator[str]:
     """Yield the lines of a table. The first `text_columns` columns are aligned left, and the others right."""
-    widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for cells in rows:
         aligned = [
             cell.ljust(width) if i < text_columns else cell.rjust(width)

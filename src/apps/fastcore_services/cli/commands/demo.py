@@ -62,7 +62,11 @@ def run(arguments: argparse.Namespace) -> int:
         "control_socket_disable": True,
         "worker_tmp_dir": heartbeat_directory(),
     }
-    ServiceApplication(lambda: Plan(options, LogSettings(None, "auto"), functools.partial(_load, settings))).run()
+
+    def make_plan() -> Plan:
+        return Plan(options, LogSettings(None, "auto"), functools.partial(_load, settings))
+
+    ServiceApplication(make_plan).run()
     return OK
 
 

@@ -86,7 +86,11 @@ def run(arguments: argparse.Namespace) -> int:
 
     if arguments.action == "list":
         after = ""
-        while page := call("GET", "?" + urlencode({"search": arguments.search, "after": after, "limit": BATCH})):
+        while True:
+            query = urlencode({"search": arguments.search, "after": after, "limit": BATCH})
+            page = call("GET", f"?{query}")
+            if not page:
+                break
             _print(*page)
             after = page[-1]["name"]
     elif arguments.action == "load":
@@ -116,10 +120,13 @@ def _request(arguments: argparse.Namespace) -> tuple[str, str, Any]:
 
 
 def _load(call: Call, lines: list[bytes]) -> None:
+    """Store the consumers in `lines` of JSON. A dry run comes first, so that an invalid file changes nothing."""
     consumers: dict[int, Any] = {}
     for number, line in enumerate(lines, 1):
+        if not line.strip():
+            continue
         try:
-            consumers |= {number: json.loads(line)} if line.strip() else {}
+            consumers[number] = json.loads(line)
         except ValueError as error:
             raise CommandError(f"line {number}: invalid JSON: {error}", FAILED) from None
     numbers = list(consumers)
@@ -127,11 +134,16 @@ def _load(call: Call, lines: list[bytes]) -> None:
         for start in range(0, len(numbers), BATCH):
             batch = numbers[start : start + BATCH]
             try:
-                _print(*call("PUT", query, [consumers[number] for number in batch])["consumers"])
+                result = call("PUT", query, [consumers[number] for number in batch])
+                _print(*result["consumers"])
             except CommandError as error:
-                if not (at := re.search(r"`\$\[(\d+)\]", str(error))):
+                # The gateway names a position in the batch, but the user needs the line in the file.
+                position = re.search(r"`\$\[(\d+)\]", str(error))
+                if not position:
                     raise
-                raise CommandError(f"line {batch[int(at[1])]}: {str(error).replace(at[0], '`$')}", FAILED) from None
+                line_number = batch[int(position[1])]
+                message = str(error).replace(position[0], "`$")
+                raise CommandError(f"line {line_number}: {message}", FAILED) from None
         if query:
             _check_repeated_keys(consumers)
 

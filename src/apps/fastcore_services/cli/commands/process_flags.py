@@ -77,11 +77,12 @@ def _parse_umask(text: str) -> int:
 
 def process_flags(arguments: argparse.Namespace) -> "Flags":
     """Return the settings that the process options override, as {setting path: (flag name, value)}."""
-    return {
-        (name,): (flag, value)
-        for name, flag in SETTINGS.items()
-        if (value := getattr(arguments, PREFIX + name)) is not None
-    }
+    given: dict[tuple[str | int, ...], tuple[str, object]] = {}
+    for name, flag in SETTINGS.items():
+        value = getattr(arguments, PREFIX + name)
+        if value is not None:
+            given[(name,)] = (flag, value)
+    return given
 
 
 def reject_unused_process_flags(arguments: argparse.Namespace) -> None:

@@ -29,16 +29,22 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 def run(arguments: argparse.Namespace) -> int:
     """Print one line for each process, and return the exit status."""
     directory = Path(arguments.var).absolute()
-    if not (rows := process_table.read(directory)):
+    rows = process_table.read(directory)
+    if not rows:
         raise CommandError(f"`fastcore up` is not running in {directory}; start it, or pass its --var", UNAVAILABLE)
     table = [list(HEADINGS)]
     status = OK
     for row in rows:
-        if not (is_ready := _is_ready(row)):
+        is_ready = _is_ready(row)
+        if not is_ready:
             status = FAILED
-        uptime = row.pid and str(datetime.timedelta(seconds=max(0, int(time.time() - row.started_at))))
-        cells = row.name, row.state, "yes" if is_ready else "no", row.pid, row.address, uptime, row.restarts
-        table.append(["-" if cell is None else str(cell) for cell in (*cells, row.last_exit, row.command)])
+        uptime = None
+        if row.pid:
+            seconds = max(0, int(time.time() - row.started_at))
+            uptime = datetime.timedelta(seconds=seconds)
+        ready = "yes" if is_ready else "no"
+        cells = row.name, row.state, ready, row.pid, row.address, uptime, row.restarts, row.last_exit, row.command
+        table.append(["-" if cell is None else str(cell) for cell in cells])
     print(*format_table(table, len(HEADINGS)), sep="\n")
     return status
 

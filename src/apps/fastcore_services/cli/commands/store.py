@@ -157,7 +157,8 @@ def _print_check(directory: str, report: "CheckReport") -> None:
         print(f"{directory}: ok ({summary})")
     else:
         print(f"{directory}: {_count(report.damages, 'problem')} ({summary})")
-        print(_advise_kv_repair(directory) or NEXT_STEPS.format(dir=shlex.quote(str(Path(directory).resolve()))))
+        quoted_path = shlex.quote(str(Path(directory).resolve()))
+        print(_advise_kv_repair(directory) or NEXT_STEPS.format(dir=quoted_path))
 
 
 def _advise_kv_repair(directory: str) -> str:
@@ -188,6 +189,11 @@ an older value may reappear. An undamaged store is not modified."""
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
 
 
+def _key_as_json(key: bytes | None) -> object:
+    """Return a key in the form that it has in a dump, or None for an open end of a range."""
+    return None if key is None else json.loads(json_line(key, b""))
+
+
 def _repair(arguments: argparse.Namespace) -> int:
     from fastcore.lsm.integrity import repair
 
@@ -199,8 +205,8 @@ def _repair(arguments: argparse.Namespace) -> int:
         losses = [
             {
                 **loss._asdict(),
-                "first": None if loss.first is None else json.loads(json_line(loss.first, b"")),
-                "last": None if loss.last is None else json.loads(json_line(loss.last, b"")),
+                "first": _key_as_json(loss.first),
+                "last": _key_as_json(loss.last),
             }
             for loss in report.losses
         ]
@@ -215,12 +221,18 @@ def _print_repair(directory: str, report: "RepairReport") -> None:
         print(f"{directory}: nothing is damaged, nothing was changed")
         return
     done = [f"{_count(report.tables_intact, 'table')} intact"]
-    done += [f"{_count(report.tables_salvaged, 'table')} salvaged"] if report.tables_salvaged else []
-    done += [f"{_count(report.tables_lost, 'table')} lost"] if report.tables_lost else []
-    done += [f"{_count(report.log_records, 'log record')} read into tables"] if report.log_records else []
-    done += [f"{_count(report.keyspaces_rebuilt, 'keyspace')} rebuilt"] if report.keyspaces_rebuilt else []
-    done += ["manifest rebuilt"] if report.manifest_lost else []
-    done += ["log replaced"] if report.log_replaced else []
+    if report.tables_salvaged:
+        done.append(f"{_count(report.tables_salvaged, 'table')} salvaged")
+    if report.tables_lost:
+        done.append(f"{_count(report.tables_lost, 'table')} lost")
+    if report.log_records:
+        done.append(f"{_count(report.log_records, 'log record')} read into tables")
+    if report.keyspaces_rebuilt:
+        done.append(f"{_count(report.keyspaces_rebuilt, 'keyspace')} rebuilt")
+    if report.manifest_lost:
+        done.append("manifest rebuilt")
+    if report.log_replaced:
+        done.append("log replaced")
     for loss in report.losses[:PROBLEMS_SHOWN]:
         print(f"lost: {loss.file}:{loss.offset}: {loss.reason}{_format_range(loss.keyspace, loss.first, loss.last)}")
     if len(report.losses) > PROBLEMS_SHOWN:
@@ -254,7 +266,10 @@ def _add_stats(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -
 def _stats(arguments: argparse.Namespace) -> int:
     with _open(arguments) as store:
         stats = store.stats()
-    print(json.dumps(_as_dict(stats), indent=2) if arguments.json else _table(stats))
+    if arguments.json:
+        print(json.dumps(_as_dict(stats), indent=2))
+    else:
+        print(_table(stats))
     return OK
 
 
@@ -405,7 +420,8 @@ def _backup(arguments: argparse.Namespace) -> int:
             info = backup(store, arguments.backups, progress=progress)
     copied = f"{readable_bytes(info.copied_bytes)} in {_count(info.copied_tables, 'table')} copied"
     print(f"{arguments.backups}: backup {info.number} ({readable_bytes(info.bytes)}; {copied})")
-    if arguments.keep and (removed := purge(arguments.backups, keep=arguments.keep)):
+    removed = purge(arguments.backups, keep=arguments.keep) if arguments.keep else []
+    if removed:
         print(f"removed: {', '.join(map(str, removed))}")
     return OK
 

@@ -92,8 +92,11 @@ def restore(arguments: argparse.Namespace) -> int:
     from fastcore_services.kv.transfer.restore import restore as restore_backup
 
     path = Path(arguments.dir)
-    if rdb := next((file for file in (path, path / "dump.rdb") if _is_rdb_file(file)), None):
-        raise CommandError(f"{rdb} is an RDB file of Redis, not a backup of fastcore; use `fastcore kv import {rdb}`")
+    for file in (path, path / "dump.rdb"):
+        if _is_rdb_file(file):
+            raise CommandError(
+                f"{file} is an RDB file of Redis, not a backup of fastcore; use `fastcore kv import {file}`"
+            )
     with _translate_errors(), Progress("restore") as progress, connect(arguments) as store:
         manifest = restore_backup(path, store, progress, arguments.skip_settings)
     print(f"restored {manifest.keys:,} keys from {arguments.dir}")
@@ -110,7 +113,8 @@ def _is_rdb_file(path: Path) -> bool:
 def _parse_address(text: str, default_port: int) -> tuple[str, int]:
     """Parse HOST, HOST:PORT, an IPv6 address, or [ADDRESS]:PORT."""
     if match := re.fullmatch(r"\s*(?:\[(.+)\]|([^:]+)):(\d{1,5})\s*", text):
-        return match[1] or match[2], int(match[3])
+        ipv6_address, host, port = match.groups()
+        return ipv6_address or host, int(port)
     return text.strip(" []"), default_port
 
 

@@ -98,23 +98,27 @@ def write_settings(directory: Path, count: int, mode: str = "replicated") -> lis
 
 
 def _make_settings(directory: Path, count: int, mode: str) -> dict[Path, dict[str, Any]]:
+    """Return the settings of each node of a new local cluster, by the path of its config file."""
     if mode == "replicated" and count > REPLICAS_MAX:
         raise CommandError(f"--nodes must be at most {REPLICAS_MAX}, not {count}, unless --mode is sharded", CONFIG)
     secret = write_secret(directory / PEERS_SECRET)
     ports = free_ports("127.0.0.1", 3 * count)
-    peers = [f"{i + 1}=127.0.0.1:{ports[3 * i + 2]}" for i in range(count)]
+    addresses = [f"127.0.0.1:{port}" for port in ports]
+    # Each node takes three consecutive addresses: for its clients, its control plane and its peers.
+    node_addresses = list(zip(addresses[0::3], addresses[1::3], addresses[2::3], strict=True))
+    peers = [f"{node}={peer}" for node, (_, _, peer) in enumerate(node_addresses, 1)]
     nodes = {}
-    for i in range(count):
-        client, control, peer = (f"127.0.0.1:{port}" for port in ports[3 * i : 3 * i + 3])
-        nodes[directory / f"node-{i + 1:02}.yaml"] = {
+    for node, (client, control, peer) in enumerate(node_addresses, 1):
+        name = f"node-{node:02}"
+        nodes[directory / f"{name}.yaml"] = {
             "mode": mode,
-            "node": i + 1,
+            "node": node,
             "peers": peers,
             "peer_listen": peer,
             "peer_secret": file_reference(secret),
             "listen": [client],
             "control": control,
-            "data": str((directory / f"node-{i + 1:02}").resolve()),
+            "data": str((directory / name).resolve()),
             "limits": SMALL_LIMITS,
         }
     return nodes

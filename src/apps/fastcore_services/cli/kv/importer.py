@@ -67,9 +67,12 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def _parse_database(text: str) -> tuple[int, int]:
-    if not (match := re.fullmatch(r"(\d{1,9})(?::(\d{1,9}))?", text)):
+    """Parse SOURCE or SOURCE:TARGET into the numbers of the source and target databases."""
+    match = re.fullmatch(r"(\d{1,9})(?::(\d{1,9}))?", text)
+    if not match:
         raise argparse.ArgumentTypeError(f"must be a database number or two, as in 20:1, not {text!r}")
-    return int(match[1]), int(match[2] or match[1])
+    source, target = match.groups()
+    return int(source), int(target or source)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -85,7 +88,8 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.follow and (databases or arguments.scan or arguments.existing != "fail"):
         raise CommandError("--follow cannot be combined with --db, --scan, --replace or --skip-existing", USAGE)
     source = _parse_url(arguments) if "://" in arguments.source else None
-    identity = repr((source.address if source else Path(arguments.source).resolve(), databases, arguments.follow))
+    location = source.address if source else Path(arguments.source).resolve()
+    identity = repr((location, databases, arguments.follow))
     source_id = hashlib.sha256(identity.encode()).hexdigest()[:32]
     with ExitStack() as stack:
         with _translate_errors("nothing was imported"):
@@ -173,7 +177,10 @@ def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
 def _check_url_database(arguments: argparse.Namespace, source: "RedisSource") -> None:
     """Raise CommandError if it matters whether a URL that ends with a database means only that one."""
     db = urlsplit(arguments.source).path.lstrip("/")
-    if db and not arguments.db and (others := [str(other) for other in source.list_databases() if other != int(db)]):
+    if not db or arguments.db:
+        return
+    others = [str(other) for other in source.list_databases() if other != int(db)]
+    if others:
         raise CommandError(
             f"the URL names database {db}, but the source also has keys in database {', '.join(others)}; add --db {db} "
             f"to import only that one, or remove /{db} to import all",

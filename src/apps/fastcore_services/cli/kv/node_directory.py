@@ -129,7 +129,8 @@ def write_secret(file: Path, secret: str = "") -> Path:
     A new file is readable only by its owner.
     """
     ignore_file(file)
-    durable.write(file, f"{secret or secrets.token_urlsafe(32)}\n".encode())
+    secret = secret or secrets.token_urlsafe(32)
+    durable.write(file, f"{secret}\n".encode())
     return file.resolve()
 
 

@@ -37,12 +37,14 @@ def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv remove` and return its exit status."""
     control = ControlClient(arguments)
     node = _fetch_node(control, arguments.node)
-    if (cluster := control.cluster()).replicated:
+    cluster = control.cluster()
+    if cluster.replicated:
         _check_majority_remains(cluster, node)
         # Only draining lowers the number of replicas. A node that has merely failed keeps its replica.
         control.request("POST", f"/cluster/nodes/{node.id}/drain")
     if node.state in ("up", "down"):
-        control.request("POST", f"/cluster/nodes/{node.id}/{'drain' if node.state == 'up' else 'fail'}")
+        action = "drain" if node.state == "up" else "fail"
+        control.request("POST", f"/cluster/nodes/{node.id}/{action}")
     try:
         _wait_until_empty(control, str(node.id))
     except KeyboardInterrupt:

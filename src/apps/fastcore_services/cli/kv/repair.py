@@ -77,9 +77,11 @@ def _parse_seconds(text: str) -> float:
 
 
 def _parse_entry(text: str) -> EntryId:
-    if not (match := re.fullmatch(r"(\d{1,4}):(\d{1,15}):(\d{1,15})", text)):
+    match = re.fullmatch(r"(\d{1,4}):(\d{1,15}):(\d{1,15})", text)
+    if not match:
         raise argparse.ArgumentTypeError(f"the log entry must be GROUP:INDEX:TERM, not {text!r}")
-    return int(match[1]), int(match[2]), int(match[3])
+    group, index, term = map(int, match.groups())
+    return group, index, term
 
 
 def run(arguments: argparse.Namespace) -> int:

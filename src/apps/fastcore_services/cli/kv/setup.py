@@ -108,13 +108,17 @@ def join(arguments: argparse.Namespace) -> int:
     secrets = Path(arguments.secrets or arguments.dir)
     secret = _read_peer_secret(secrets)
     greeting, local_ip = _probe_seeds(addresses, secret)
-    if not Address(arguments.host or local_ip, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
+    host = arguments.host or local_ip
+    password_file = secrets / CLIENTS_SECRET
+    password = None
+    if password_file.is_file():
+        password = read_secret(password_file)
+    elif not Address(host, 0).is_loopback:
         raise CommandError(
-            f"{secrets / CLIENTS_SECRET} is missing: a node that other machines can reach needs this password file; "
+            f"{password_file} is missing: a node that other machines can reach needs this password file; "
             "copy it from a running node",
             NO_INPUT,
         )
-    password = read_secret(secrets / CLIENTS_SECRET) if (secrets / CLIENTS_SECRET).is_file() else None
     with _new_directory(arguments.dir) as directory:
         secret_file = write_secret(directory / PEERS_SECRET, secret)
         if password is not None:
@@ -123,7 +127,7 @@ def join(arguments: argparse.Namespace) -> int:
             "mode": "replicated" if greeting.replicated else "sharded",
             "join": [str(address) for address in addresses],
         }
-        _, settings = _make_settings(directory, arguments, arguments.host or local_ip, secret_file, seeds)
+        _, settings = _make_settings(directory, arguments, host, secret_file, seeds)
         write_settings(directory / CONFIG_FILE, settings)
     print(f"The cluster is reachable; nodes that are up: {greeting.members_up}. Start the new node:")
     print(f"  fastcore kv -c {shlex.quote(str(directory / CONFIG_FILE))}")
@@ -156,11 +160,13 @@ def _make_settings(
         "peer_listen": str(peer),
         "peer_secret": file_reference(secret),
         "listen": [str(client)],
-        **({"password": file_reference(password.resolve())} if password.exists() else {}),
-        "control": f"127.0.0.1:{control.port}",
-        "data": str((directory / "data").resolve()),
-        **({"zone": arguments.zone} if arguments.zone else {}),
     }
+    if password.exists():
+        settings["password"] = file_reference(password.resolve())
+    settings["control"] = f"127.0.0.1:{control.port}"
+    settings["data"] = str((directory / "data").resolve())
+    if arguments.zone:
+        settings["zone"] = arguments.zone
     return peer, settings
 
 

@@ -48,7 +48,9 @@ def run(arguments: argparse.Namespace) -> int:
         cluster = control.cluster()
         report = {"health": assess_health(cluster), **msgspec.structs.asdict(cluster)}
         text = msgspec.json.encode(report).decode() if arguments.json else "\n".join(format_status(cluster))
-        print(f"{CLEAR if arguments.watch and sys.stdout.isatty() else ''}{text}", flush=True)
+        if arguments.watch and sys.stdout.isatty():
+            text = CLEAR + text
+        print(text, flush=True)
         if not arguments.watch:
             return OK if assess_health(cluster) == HEALTHY else FAILED
         try:
@@ -76,13 +78,13 @@ def format_status(cluster: ClusterView) -> Iterator[str]:
         yield f"Cluster {cluster.cluster_id}"
         yield from _describe_replicated(cluster) if cluster.replicated else _describe_sharded(cluster)
     for diagnostic in diagnose_cluster(cluster):
-        yield diagnostic.problem if diagnostic.severe or diagnostic.degraded else f"Warning: {diagnostic.problem}"
+        prefix = "" if diagnostic.severe or diagnostic.degraded else "Warning: "
+        yield prefix + diagnostic.problem
         yield f"  {diagnostic.advice}"
-    yield (
-        "The cluster is unavailable through this node."
-        if cluster.membership_error
-        else f"The cluster is {assess_health(cluster)}."
-    )
+    if cluster.membership_error:
+        yield "The cluster is unavailable through this node."
+    else:
+        yield f"The cluster is {assess_health(cluster)}."
 
 
 def _describe_replicated(cluster: ClusterView) -> Iterator[str]:

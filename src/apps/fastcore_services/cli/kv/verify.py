@@ -45,7 +45,10 @@ def run(arguments: argparse.Namespace) -> int:
     control = ControlClient(arguments)
     control.cluster()  # Called only for its error: it fails with a clear message if the node is not part of a cluster.
     results, missing = collect_checksums(control.request, arguments.timeout)
-    mismatches = [Mismatch(number, *result) for number, result in results.items() if len(set(result[1].values())) > 1]
+    mismatches = []
+    for number, (index, checksums) in results.items():
+        if len(set(checksums.values())) > 1:
+            mismatches.append(Mismatch(number, index, checksums))
     if arguments.json:
         groups = [{"group": i, "index": index, "checksums": values} for i, (index, values) in sorted(results.items())]
         print(msgspec.json.encode(groups).decode())
@@ -75,13 +78,19 @@ def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results
     seen: dict[tuple[int, int], dict[int, str]] = {}
     started = time.monotonic()
     retry_after = RETRY_SECONDS
-    while pending and (elapsed := time.monotonic() - started) < timeout:
+    while pending:
+        elapsed = time.monotonic() - started
+        if elapsed >= timeout:
+            break
         time.sleep(POLL_SECONDS)
-        for group in msgspec.convert(call("GET", "/cluster"), ClusterView, str_keys=True).groups:
+        cluster = msgspec.convert(call("GET", "/cluster"), ClusterView, str_keys=True)
+        for group in cluster.groups:
+            replicas = {*group.voters, *group.learners}
             for node, (index, value) in group.checksums.items():
                 values = seen.setdefault((group.number, index), {})
                 values[node] = value
-                if index > pending.get(group.number, index) and values.keys() >= {*group.voters, *group.learners}:
+                is_requested = group.number in pending and index > pending[group.number]
+                if is_requested and values.keys() >= replicas:
                     results[group.number] = index, values
                     del pending[group.number]
         if pending and elapsed > retry_after:

@@ -92,7 +92,8 @@ def backup(arguments: argparse.Namespace) -> int:
     with _translate_errors():
         info = backup_from(download, arguments.dir)
         print(f"{arguments.dir}: backup {info.number}, {readable_bytes(info.bytes)}")
-        if arguments.keep and (removed := purge(arguments.dir, keep=arguments.keep)):
+        removed = purge(arguments.dir, keep=arguments.keep) if arguments.keep else []
+        if removed:
             print(f"removed: {', '.join(map(str, removed))}")
     return OK
 

@@ -48,7 +48,8 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         db = Database(settings.data, lambda: now / 1000, SEGMENT_BYTES)
         with db.store:
-            print(f"{settings.data}: {_unlock(db) if arguments.unlock else _move(db, settings, now)}")
+            outcome = _unlock(db) if arguments.unlock else _move(db, settings, now)
+            print(f"{settings.data}: {outcome}")
     except lsm.LockedError:
         raise CommandError(f"{settings.data}: the directory is in use; stop its broker first") from None
     except OSError as error:

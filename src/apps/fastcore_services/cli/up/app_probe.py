@@ -59,12 +59,14 @@ def probe() -> AppInfo:
     environment = dict(os.environ)
     path = list(sys.path)
     # gunicorn's `chdir` would change the meaning of relative entries.
-    inherited = [str(Path(entry).absolute()) for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
+    python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    inherited = [str(Path(entry).absolute()) for entry in python_path if entry]
     server = AppServer("wsgi")
     if server.cfg.is_ssl:
         return AppInfo(error="gunicorn's certfile and keyfile must not be set; configure TLS on the gateway instead")
     os.environ.update(server.cfg.env)
-    sys.path[:0] = [str(Path(entry).resolve()) for entry in (server.cfg.pythonpath or "").split(",") if entry]
+    configured_path = (server.cfg.pythonpath or "").split(",")
+    sys.path[:0] = [str(Path(entry).resolve()) for entry in configured_path if entry]
     app = server.load_wsgiapp()
     info = AppInfo(interface="asgi" if _is_asgi(app) else "wsgi", task_apps=sorted(find_task_apps()))
     if info.interface == "wsgi" and _is_factory(app):
@@ -84,10 +86,13 @@ def probe() -> AppInfo:
 def _is_asgi(app: Any) -> bool:
     if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(app.__call__):
         return True
-    try:  # Middleware may be a plain function that returns a coroutine.
-        return list(inspect.signature(app.__call__ if not inspect.isroutine(app) else app).parameters)[:1] == ["scope"]
+    # Middleware may be a plain function that returns a coroutine.
+    function = app if inspect.isroutine(app) else app.__call__
+    try:
+        parameters = list(inspect.signature(function).parameters)
     except ValueError:
         return False
+    return parameters[:1] == ["scope"]
 
 
 def _is_factory(app: Any) -> bool:
@@ -102,6 +107,7 @@ def _is_factory(app: Any) -> bool:
 
 
 def _inspect_django(settings: Any, info: AppInfo) -> None:
+    """Add the task App and the static and media directories of a Django project to `info`."""
     from django.apps import apps
 
     info.is_django = True
@@ -116,7 +122,10 @@ def _inspect_django(settings: Any, info: AppInfo) -> None:
             info.static[settings.STATIC_URL] = str(root)
         if not settings.DEBUG and not (root and root.is_dir()):
             info.warnings.append("static files are missing: set STATIC_ROOT and run `manage.py collectstatic`")
-    if media_root is None or not _is_local_prefix(prefix := settings.MEDIA_URL):
+    if media_root is None:
+        return
+    prefix = settings.MEDIA_URL
+    if not _is_local_prefix(prefix):
         return
     # Only the application knows which uploads are public, so the gateway serves none that it is not sure about.
     info.media[prefix] = None

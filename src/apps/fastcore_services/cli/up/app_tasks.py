@@ -21,13 +21,14 @@ def find_task_apps() -> dict[str, Any]:
 
     # A module is moved to the end of `sys.modules` when its import finishes. The last module that has an App is
     # therefore the most likely one to import the modules that add tasks to it.
-    found = {
-        id(value): (f"{module_name}:{name}", value)
-        for module_name, module in list(sys.modules.items())
-        if module_name.partition(".")[0] not in ("fastcore", "fastcore_client")
-        for name, value in list(getattr(module, "__dict__", {}).items())
-        if issubclass(type(value), App)
-    }
+    found = {}
+    for module_name, module in list(sys.modules.items()):
+        package, _, _ = module_name.partition(".")
+        if package in ("fastcore", "fastcore_client"):
+            continue
+        for name, value in list(getattr(module, "__dict__", {}).items()):
+            if issubclass(type(value), App):
+                found[id(value)] = (f"{module_name}:{name}", value)
     return dict(found.values())
 
 

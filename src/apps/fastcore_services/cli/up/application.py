@@ -90,7 +90,8 @@ class Application:
         child = Child("worker", command, environment=self.worker_environment(info), directory=info.directory)
         child.row = Row(role="application", command=f"fastcore worker {target}")
         with contextlib.suppress(ValueError):  # The worker reports an invalid value itself.
-            child.stop_seconds = parse_duration(_worker_option(target, "grace") or 0) / 1000 + 2 * EXIT_SECONDS
+            grace_ms = parse_duration(_worker_option(target, "grace") or 0)
+            child.stop_seconds = grace_ms / 1000 + 2 * EXIT_SECONDS
         # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
         if chosen := _worker_option(target, "health"):
             try:
@@ -100,7 +101,8 @@ class Application:
         else:
             command.append(f"--health={health}")
         # The probe does not support the TLS that the other health options enable.
-        if "--health-" not in target and not any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ):
+        has_health_variables = any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ)
+        if "--health-" not in target and not has_health_variables:
             child.is_ready = functools.partial(passes_readyz, health)
             child.row.health = str(health)
         return child
@@ -133,7 +135,9 @@ class Application:
 def _worker_option(target: str, name: str) -> str | None:
     """Return the value of a worker option, from the command line in `target` or from its variable."""
     option = re.search(rf"--{name}[= ]+(\S+)", target)
-    return option[1] if option else os.environ.get(f"FASTCORE_WORKER_{name.upper()}")
+    if option:
+        return option[1]
+    return os.environ.get(f"FASTCORE_WORKER_{name.upper()}")
 
 
 def explain_missing_worker(info: AppInfo) -> str:

@@ -43,9 +43,11 @@ class Banner:
         return url(self.gateway.control, tls=self.gateway.control_tls is not None)
 
     def _login(self) -> str:
-        if self._console() and (parameter := self._token_parameter("#")):
-            return f"{self._console()}/{parameter}"
-        return f"{self._console() or self.gateway.control}   log in with FASTCORE_CONTROL_TOKEN"
+        console = self._console()
+        parameter = self._token_parameter("#") if console else ""
+        if parameter:
+            return f"{console}/{parameter}"
+        return f"{console or self.gateway.control}   log in with FASTCORE_CONTROL_TOKEN"
 
     def _token_parameter(self, separator: str) -> str:
         """Return the end of a login link. A token that the user has chosen may be valid elsewhere, so it is omitted."""
@@ -53,9 +55,11 @@ class Banner:
         return f"{separator}token={quote(token.get_secret_value())}" if self.gateway.control_token == token else ""
 
     def _demo_examples(self) -> list[str]:
+        """Return the banner's lines with commands and pages to try, for the services that are running."""
         services = self.services
         console = self._console()
-        front = next((url(each.address) for each in self.gateway.listen if not each.address.path), "")
+        tcp_addresses = [listener.address for listener in self.gateway.listen if not listener.address.path]
+        front = url(tcp_addresses[0]) if tcp_addresses else ""
         queue = services.tasks and url(services.tasks.settings.control)
         examples = [f"source {shlex.quote(str(self.files.environment))}"]
         if front:
@@ -72,7 +76,8 @@ class Banner:
             examples.append(f"redis-cli -p {services.kv.address.port} set greeting hello")
         if front:
             installed = shlex.quote(str(Path(sys.executable).with_name("fastcore")))
-            examples.append(f"{'fastcore' if shutil.which('fastcore') else installed} bench {front}/")
+            program = "fastcore" if shutil.which("fastcore") else installed
+            examples.append(f"{program} bench {front}/")
         lines = ["Try:", *(f"  {line}" for line in examples), ""]
         if front and services.realtime:
             lines += ["Open in two windows:"]

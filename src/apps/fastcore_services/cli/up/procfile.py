@@ -20,11 +20,13 @@ def read_procfile(file: str) -> dict[str, str]:
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
         if not line or line.startswith("#"):
             continue
-        if "\0" in line or not (entry := ENTRY.fullmatch(line)):
+        entry = ENTRY.fullmatch(line)
+        if "\0" in line or not entry:
             raise CommandError(f"{file}:{number}: a line must have the form NAME: COMMAND, not {line!r}", CONFIG)
-        if entry[1] in commands:
-            raise CommandError(f"{file}:{number}: an earlier line already has the name {entry[1]}", CONFIG)
-        commands[entry[1]] = entry[2]
+        name, command = entry.group(1, 2)
+        if name in commands:
+            raise CommandError(f"{file}:{number}: an earlier line already has the name {name}", CONFIG)
+        commands[name] = command
     commands.pop("release", None)
     if not commands:
         raise CommandError(f"{file}: there is no process to run; add a line such as `web: COMMAND`", CONFIG)

@@ -54,7 +54,11 @@ def demo_routes(demo: Address, realtime: Address | None, tasks: Address | None) 
     Args:
         tasks: The HTTP address of the task queue, or None to omit the /tasks routes.
     """
-    routes = (DEMO_TASK_ROUTES if tasks else "") + (DEMO_REALTIME_ROUTES if realtime else "")
+    routes = ""
+    if tasks:
+        routes += DEMO_TASK_ROUTES
+    if realtime:
+        routes += DEMO_REALTIME_ROUTES
     upstreams = _upstreams(demo=demo, realtime=realtime, tasks=tasks)
     return _settings(upstreams, routes + "  - {name: demo, path: /, upstream: demo}\n")
 
@@ -80,17 +84,16 @@ def app_routes(app: Address, realtime: Address | None, info: AppInfo) -> str:
         routes[prefix] = {**static, "upstream": "app", "response_headers": UPLOAD_HEADERS}
     for prefix in info.private:
         routes[prefix] = {"respond": {"status": 404, "body": "Not Found"}}
-    files = "".join(
-        f"  - {json.dumps({'name': _route_name(prefix, number), 'path': prefix, **route}, ensure_ascii=False)}\n"
-        for number, (prefix, route) in enumerate(routes.items())
-    )
-    return _settings(
-        APP_UPSTREAM.format(address=app) + _upstreams(realtime=realtime),
-        (APP_REALTIME_ROUTES if realtime else "")
-        + "  # The application and its files.\n"
-        + files.replace("${", "$${")
-        + ("" if "/" in routes else "  - {name: app, path: /, upstream: app}\n"),
-    )
+    text = APP_REALTIME_ROUTES if realtime else ""
+    text += "  # The application and its files.\n"
+    for number, (prefix, route) in enumerate(routes.items()):
+        named_route = {"name": _route_name(prefix, number), "path": prefix, **route}
+        line = f"  - {json.dumps(named_route, ensure_ascii=False)}\n"
+        text += line.replace("${", "$${")  # A path must not be taken for a reference to a variable.
+    if "/" not in routes:
+        text += "  - {name: app, path: /, upstream: app}\n"
+    upstreams = APP_UPSTREAM.format(address=app) + _upstreams(realtime=realtime)
+    return _settings(upstreams, text)
 
 
 def _upstreams(**targets: Address | None) -> str:

@@ -122,7 +122,8 @@ class Service:
         """Read the config file again, and return the changed settings that a reload of the service cannot apply."""
         new = Service(self.name, self.file)
         # The defaults are variables of the running process, which override its file.
-        if changed := [key for key in sorted(self._default_keys) if new.is_set(key) != self.is_set(key)]:
+        changed = [key for key in sorted(self._default_keys) if new.is_set(key) != self.is_set(key)]
+        if changed:
             return changed
         new.variables = self.variables
         return [key for key in SHARED_SETTINGS if getattr(new.settings, key, None) != getattr(self.settings, key, None)]
@@ -188,7 +189,10 @@ class Services:
         self._in_development = in_development
         self.warnings: list[str] = []
         self.all = [Service(name, config_files[name], awaits_token=True) for name in config_files]
-        self.tasks, self.realtime, self.kv = map({each.name: each for each in self.all}.get, LOADERS)
+        by_name = {service.name: service for service in self.all}
+        self.tasks = by_name.get("tasks")
+        self.realtime = by_name.get("realtime")
+        self.kv = by_name.get("kv")
         # The demos issue tokens without a login, so an application must not share their secret.
         self._token_secret = files.ensure_secret("realtime-tokens" if with_demo else "realtime-app-tokens")
         self.generated_token = SecretStr(files.ensure_secret("control"))
@@ -198,16 +202,18 @@ class Services:
         if self.kv:
             self.kv.add_defaults(data_api={"access": "token"})
         if self.realtime:
+            namespaces = {"namespaces": DEMO_NAMESPACES} if with_demo else {}
             self.realtime.add_defaults(
                 workers=1,
                 trusted_proxies=["127.0.0.1"],
                 api_key=files.ensure_secret("realtime-api"),
                 tokens={"keys": [{"alg": "HS256", "key": self._token_secret}]},
                 collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
-                **({"namespaces": DEMO_NAMESPACES} if with_demo else {}),
+                **namespaces,
             )
-        for service in self.all if in_development else ():
-            service.add_defaults(log_level="warning")
+        if in_development:
+            for service in self.all:
+                service.add_defaults(log_level="warning")
         self._assign_addresses()
 
     def allocate(self, name: str) -> Address:

@@ -103,8 +103,10 @@ class Stack:
         names = [name for name in LOADERS if name not in self._arguments.without]
         config_files = {name: getattr(self._arguments, f"{name}_config") for name in names}
         with_web = bool(self._web_command)
-        own = with_web or bool(self._other_commands and not self._arguments.app)
-        self._services = Services(config_files, self._files, front, with_demo=self._with_demo, in_development=own)
+        runs_own_commands = with_web or bool(self._other_commands and not self._arguments.app)
+        self._services = Services(
+            config_files, self._files, front, with_demo=self._with_demo, in_development=runs_own_commands
+        )
         self._realtime = self._services.realtime.address if self._services.realtime else None
         self._app_address = chosen or self._services.allocate("app")
         self._configure_gateway()
@@ -174,7 +176,9 @@ class Stack:
         variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
         variables["STATE_DIRECTORY"] = str(self._files.directory.absolute() / "gateway")
         self._gateway, _ = self._load_gateway(variables)
-        ports = {target.address.port for upstream in self._gateway.upstreams.values() for target in upstream.targets}
+        ports: set[int] = set()
+        for upstream in self._gateway.upstreams.values():
+            ports.update(target.address.port for target in upstream.targets)
         if self._config and self._arguments.app and self._app_address.port not in ports:
             raise CommandError(
                 f"{self._config} has no upstream for the application, which listens on {self._app_address}; "
@@ -218,7 +222,8 @@ class Stack:
             children.append(application.server(info, self._app_address))
             rows["application"] = f"{arguments.app} ({info.interface.upper()})"
             if not target and len(info.task_apps) == 1:
-                target = info.task_apps[0] if info.task_apps[0].startswith(DJANGO_TASKS) else app_tasks.TARGET
+                [task_app] = info.task_apps
+                target = task_app if task_app.startswith(DJANGO_TASKS) else app_tasks.TARGET
         wants_worker = not arguments.no_worker and (self._services.tasks or arguments.worker)
         if target and wants_worker:
             children.insert(0, application.worker(target, info, self._services.allocate("worker_health")))
@@ -233,7 +238,10 @@ class Stack:
     def _start_other_commands(self) -> dict[str, str]:
         """Start the Procfile's entries other than `web`, and return their descriptions for the banner."""
         taken = {"up", "gateway", *LOADERS, *(child.name for child in self._reloadable)}
-        rows = {f"{name}.1" if name in taken else name: command for name, command in self._other_commands.items()}
+        rows = {}
+        for name, command in self._other_commands.items():
+            unique_name = f"{name}.1" if name in taken else name
+            rows[unique_name] = command
         self._others = [
             self._application.user_command(name, command, 5000 + 100 * number)  # These are the ports of honcho.
             for number, (name, command) in enumerate(rows.items(), 1)
@@ -284,7 +292,8 @@ class Stack:
         for warning in info.warnings:
             log.warning("%s", warning)
         for prefix, uploads in info.media.items():
-            if uploads is None and not any(other.startswith(prefix) and info.media[other] for other in info.media):
+            serves_a_part = any(other.startswith(prefix) and path for other, path in info.media.items())
+            if uploads is None and not serves_a_part:
                 log.info("the application handles %s; if all uploads are public, pass --media %s=DIR", prefix, prefix)
         self._files.write_gateway(routes.app_routes(self._app_address, self._realtime, info))
 

@@ -44,15 +44,18 @@ class WebAddress:
                 return True
         everyone = list(_listening())
         links = dict(_open_sockets(group))
-        if listening := {each: name for each, name in everyone if name in links and each.port not in self._passed_over}:
+        listening = {
+            address: name for address, name in everyone if name in links and address.port not in self._passed_over
+        }
+        if listening:
             best = min(listening, key=self._rank)
             self.found = best
             self._link = links[listening[best]]
             self._target = listening[best]
-            self._passed_over |= {each.port for each in listening} - {best.port}
+            self._passed_over |= {address.port for address in listening} - {best.port}
             if best.port in (self._offered.port, *USUAL_PORTS):
                 self._settled_at = 0
-        elif self.found and any(each.port == self.found.port for each, _ in everyone):
+        elif self.found and any(address.port == self.found.port for address, _ in everyone):
             self.found = None
         return bool(listening)
 
@@ -62,26 +65,35 @@ class WebAddress:
 
 def _open_sockets(group: int) -> Iterator[tuple[str, str]]:
     """Yield the name, such as "socket:[1234]", and the path in /proc of each socket of a group or its descendants."""
-    for pid in (pids := group_members(group)):
+    pids = group_members(group)
+    for pid in pids:  # The list grows as the loop finds descendants.
         with contextlib.suppress(OSError):
             for file in Path(f"/proc/{pid}/task").glob("*/children"):
-                pids.extend({*map(int, file.read_text().split())} - {*pids})
+                children = set(map(int, file.read_text().split()))
+                pids.extend(children - set(pids))
             for name in os.listdir(f"/proc/{pid}/fd"):  # noqa: PTH208
                 with contextlib.suppress(OSError):
-                    if (target := os.readlink(link := f"/proc/{pid}/fd/{name}")).startswith("socket:"):  # noqa: PTH115
+                    link = f"/proc/{pid}/fd/{name}"
+                    target = os.readlink(link)  # noqa: PTH115
+                    if target.startswith("socket:"):
                         yield target, link
+
+
+def _parse_host(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """Parse an address of /proc/net/tcp, which consists of hexadecimal 32-bit words in the machine's byte order."""
+    words = struct.iter_unpack(">I", bytes.fromhex(text))
+    return ipaddress.ip_address(b"".join(struct.pack("=I", word) for (word,) in words))
 
 
 def _listening() -> Iterator[tuple[Address, str]]:
     """Yield the name of each listening socket, after the address at which a local client reaches it (proc_net(5))."""
     for table, loopback in (("tcp", "127.0.0.1"), ("tcp6", "::1")):
         with contextlib.suppress(OSError):  # IPv6 may be disabled.
-            for row in map(str.split, Path("/proc/net", table).read_text().splitlines()):
-                if row[3] == LISTENING:
-                    host, port = row[1].split(":")
-                    words = struct.iter_unpack(">I", bytes.fromhex(host))
-                    address = ipaddress.ip_address(b"".join(struct.pack("=I", word) for (word,) in words))
-                    yield (
-                        Address(loopback if address.is_unspecified else str(address), int(port, 16)),
-                        f"socket:[{row[9]}]",
-                    )
+            for line in Path("/proc/net", table).read_text().splitlines():
+                _, local_address, _, state, _, _, _, _, _, inode, *_ = line.split()
+                if state != LISTENING:
+                    continue
+                hex_host, hex_port = local_address.split(":")
+                address = _parse_host(hex_host)
+                host = loopback if address.is_unspecified else str(address)
+                yield Address(host, int(hex_port, 16)), f"socket:[{inode}]"

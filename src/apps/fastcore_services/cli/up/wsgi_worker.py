@@ -17,8 +17,9 @@ class WsgiWorker(ThreadWorker):  # type: ignore[misc]
 
     def wait_for_and_dispatch_events(self, timeout: float) -> None:
         # Without connections, only the heartbeat needs a timer. A signal ends the wait.
-        is_idle = self.alive and not self.nr_conns
-        super().wait_for_and_dispatch_events(min(self.timeout or IDLE_SECONDS, IDLE_SECONDS) if is_idle else timeout)
+        if self.alive and not self.nr_conns:
+            timeout = min(self.timeout or IDLE_SECONDS, IDLE_SECONDS)
+        super().wait_for_and_dispatch_events(timeout)
 
     def notify(self) -> None:
         super().notify()

@@ -35,7 +35,8 @@ class HostAddresses:
         if not is_running and time.monotonic() - self._started > ADDRESS_SECONDS:
             self._started = time.monotonic()
             self._lookup = gevent.spawn(self._look_up)
-        if self._lookup is not None and (seconds := self._started + LOOKUP_WAIT_SECONDS - time.monotonic()) > 0:
+        seconds = self._started + LOOKUP_WAIT_SECONDS - time.monotonic()
+        if self._lookup is not None and seconds > 0:
             self._lookup.join(seconds)
 
     def includes(self, peer: str) -> bool:

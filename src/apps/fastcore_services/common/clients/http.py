@@ -94,7 +94,9 @@ class Connection(io.RawIOBase):
         if self._parser.our_state is h11.DONE:
             self._parser.start_next_cycle()
         self._received = 0
-        framing = [("Content-Length", str(len(body)))] if body or method in ("POST", "PUT") else []
+        framing = []
+        if body or method in ("POST", "PUT"):
+            framing.append(("Content-Length", str(len(body))))
         try:
             encoded = [(name.encode(), value.encode("latin-1").strip(b" \t")) for name, value in (*headers, *framing)]
             events = h11.Request(method=method, target=target, headers=encoded), h11.Data(body), h11.EndOfMessage()
@@ -103,9 +105,11 @@ class Connection(io.RawIOBase):
             # The messages of h11 can quote a header, which may hold a secret.
             raise ValueError("the request's target or one of its headers has an invalid character") from None
         self._socket.sendall(data)
-        while not isinstance(head := self._next_event(), h11.Response):
-            pass  # It is an interim response.
-        return Response(head.status_code, [(n.decode(), v.decode("latin-1")) for n, v in head.headers.raw_items()])
+        head = self._next_event()
+        while not isinstance(head, h11.Response):  # Skip interim responses.
+            head = self._next_event()
+        decoded = [(name.decode(), value.decode("latin-1")) for name, value in head.headers.raw_items()]
+        return Response(head.status_code, decoded)
 
     def readable(self) -> bool:
         return True

@@ -217,9 +217,13 @@ class Client:
 
 
 def _execute(client: Any, commands: Sequence[Command], wrong_type: bytes | None) -> list[Any]:
+    """Run `commands` in a pipeline, and raise the first error. If `wrong_type` is given, it replaces WRONGTYPE."""
     replies = _pipeline(client, [_with_script_hash(command) for command in commands])
-    if missing := [at for at, reply in enumerate(replies) if isinstance(reply, redis.exceptions.NoScriptError)]:
-        for at, reply in zip(missing, _pipeline(client, [commands[at] for at in missing]), strict=True):
+    # A script is sent by its hash first, and in full only if the server does not know it.
+    missing = [at for at, reply in enumerate(replies) if isinstance(reply, redis.exceptions.NoScriptError)]
+    if missing:
+        retried = _pipeline(client, [commands[at] for at in missing])
+        for at, reply in zip(missing, retried, strict=True):
             replies[at] = reply
     for at, reply in enumerate(replies):
         if isinstance(reply, Exception):
@@ -238,18 +242,24 @@ def _with_script_hash(command: Command) -> Command:
 
 
 def _evaluate(client: Any, pipelines: Pipelines, data: bytes, count: int, scripts: Mapping[bytes, str]) -> list[Any]:
+    """Send the `count` encoded EVALSHA calls in `data`. Repeat with EVAL those that the server did not execute."""
     if type(client) is redis.Redis:
         replies = pipelines.exchange({client.connection_pool: (data, count)})[client.connection_pool]
     else:
         replies = _exchange_in_cluster(client, pipelines, RequestReader().feed(data))
-    if ReplyError in map(type, replies):
-        errors = {at: reply for at, reply in enumerate(replies) if isinstance(reply, ReplyError)}
-        if fatal := [error for error in errors.values() if not str(error).startswith(NOT_EXECUTED)]:
-            raise fatal[0]
-        calls = RequestReader().feed(data)
-        again = [("EVAL", scripts[calls[at][1]], 1, *calls[at][3:]) for at in errors]
-        for at, reply in zip(errors, _execute(client, again, None), strict=True):
-            replies[at] = reply
+    if ReplyError not in map(type, replies):
+        return replies
+    errors = {at: reply for at, reply in enumerate(replies) if isinstance(reply, ReplyError)}
+    for error in errors.values():
+        if not str(error).startswith(NOT_EXECUTED):
+            raise error
+    calls = RequestReader().feed(data)
+    again = []
+    for at in errors:
+        _, script_hash, _, *arguments = calls[at]
+        again.append(("EVAL", scripts[script_hash], 1, *arguments))
+    for at, reply in zip(errors, _execute(client, again, None), strict=True):
+        replies[at] = reply
     return replies
 
 

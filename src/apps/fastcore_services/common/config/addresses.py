@@ -50,4 +50,8 @@ def _unmapped(address: Address) -> Address:
 
 def _covers(wide: Address, narrow: Address) -> bool:
     """Return whether `wide` includes the host of `narrow`. [::] includes IPv4 addresses, but 0.0.0.0 no IPv6 ones."""
-    return wide.host == narrow.host or (wide.is_any and (":" in wide.host or ":" not in narrow.host))
+    if wide.host == narrow.host:
+        return True
+    is_wide_ipv6 = ":" in wide.host
+    is_narrow_ipv6 = ":" in narrow.host
+    return wide.is_any and (is_wide_ipv6 or not is_narrow_ipv6)

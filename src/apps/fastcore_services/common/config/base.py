@@ -40,9 +40,13 @@ class Section(MaskableModel):
         # would do the same, but it parses the source code at every start-up.
         schema = handler(core_schema)
         properties = handler.resolve_ref_schema(schema).get("properties", {})
-        for base in reversed(cls.__mro__[: cls.__mro__.index(Section)]):
+        sections = cls.__mro__[: cls.__mro__.index(Section)]
+        for base in reversed(sections):
             for name, text in _attribute_docstrings(base):
-                if name in cls.model_fields and (key := cls.model_fields[name].alias or name) in properties:
+                if name not in cls.model_fields:
+                    continue
+                key = cls.model_fields[name].alias or name
+                if key in properties:
                     properties[key]["description"] = text
         return schema
 

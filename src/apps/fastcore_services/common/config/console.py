@@ -23,8 +23,10 @@ def _address_of(url: str) -> Address:
         raise ValueError("the URL must not contain credentials; the console passes on the token of its user")
     if parts.path not in ("", "/") or parts.query or parts.fragment:
         raise ValueError("the URL must be the root of a control plane, without a path, query or fragment")
-    default_port = ":443" if parts.scheme == "https" else ":80"
-    return parse_address(parts.netloc + (default_port if parts.port is None else ""))
+    if parts.port is not None:
+        return parse_address(parts.netloc)
+    default_port = 443 if parts.scheme == "https" else 80
+    return parse_address(f"{parts.netloc}:{default_port}")
 
 
 def _control_url(url: str) -> str:

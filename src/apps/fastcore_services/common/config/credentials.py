@@ -16,7 +16,8 @@ def is_weak(secret: str) -> bool:
 
 def accepted_values(settings: object, name: str) -> list[str]:
     """Return the values of the secret settings `name` and `<name>_alternate`, omitting any that is not set."""
-    return [value.get_secret_value() for key in (name, f"{name}_alternate") if (value := getattr(settings, key, None))]
+    secrets = [getattr(settings, key, None) for key in (name, f"{name}_alternate")]
+    return [secret.get_secret_value() for secret in secrets if secret]
 
 
 def is_accepted(given: bytes, accepted: Iterable[str]) -> bool:

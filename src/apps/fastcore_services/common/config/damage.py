@@ -30,8 +30,12 @@ def is_blank(data: bytes) -> bool:
 def is_empty(text: str) -> bool:
     """Return whether a YAML text has no settings: only comments, directives, `---`, `...`, NUL bytes or `null`."""
     lines = text.removeprefix("\ufeff").replace("\0", " ").splitlines()
-    contents = (line.partition("#")[0] for line in lines if not line.startswith("%"))
-    return all(word.lower() in ("---", "...", "null", "~") for line in contents for word in line.split())
+    words = []
+    for line in lines:
+        if not line.startswith("%"):
+            content, _, _ = line.partition("#")
+            words += content.split()
+    return all(word.lower() in ("---", "...", "null", "~") for word in words)
 
 
 def find_damage(text: str) -> str | None:

@@ -105,12 +105,17 @@ def _accepts_any_text(annotation: Any) -> bool:
     arguments = get_args(annotation)
     if origin is Literal:
         return False
-    return annotation in (str, Any) or any(map(_accepts_any_text, arguments[:1] if origin is Annotated else arguments))
+    if origin is Annotated:
+        arguments = arguments[:1]  # The others are metadata.
+    return annotation in (str, Any) or any(map(_accepts_any_text, arguments))
 
 
 def _shown_url(url: str, text: Expanded) -> str:
     """Return `url` with its scheme and host, but with its path only if the config file itself contains that."""
-    if (parts := _URL_PATH.fullmatch(mask_url(url))) is None:
+    parts = _URL_PATH.fullmatch(mask_url(url))
+    if parts is None:
         return MASK
     origin, path, query = parts.groups()
-    return origin + (path if not path or f"/{path}" in text.written else MASK) + query
+    if path and f"/{path}" not in text.written:
+        path = MASK
+    return origin + path + query

@@ -149,7 +149,8 @@ def load(
             a function of the unvalidated settings, which raises ValueError to reject them.
         layout: Called once the file has been parsed. It may insert other files into the document.
     """
-    if file and (damage := find_damage(text)):
+    damage = find_damage(text) if file else None
+    if damage:
         return Loaded(model, problems=[Problem((), damage, source=file)], document=Document(file))
     loaded = Loaded(model, document=yaml_source.parse(text, file))
     loaded.problems.extend(loaded.document.problems)
@@ -223,13 +224,17 @@ def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
     try:
         return loaded.model.model_validate(loaded.data)
     except ValidationError as error:
-        rejected = expanded.keys() & {prefix for entry in error.errors() for prefix in _prefixes(entry["loc"])}
+        error_paths: set[Path] = set()
+        for entry in error.errors():
+            error_paths.update(_prefixes(entry["loc"]))
+        rejected = expanded.keys() & error_paths
         if not rejected:
             raise
     for path in rejected:
         value = yaml_source.plain_scalar(expanded[path])
         if value is not None and _value_at(loaded.data, path) is expanded[path]:
-            _value_at(loaded.data, path[:-1])[path[-1]] = value
+            parent = _value_at(loaded.data, path[:-1])
+            parent[path[-1]] = value
     return loaded.model.model_validate(loaded.data)
 
 
@@ -257,33 +262,39 @@ def _put(data: dict[str, Any], path: Path, value: Any) -> None:
     data[str(path[-1])] = value
 
 
+def _report_unknown_variable(loaded: Loaded[Any], prefix: str, name: str, names: Mapping[str, Path]) -> None:
+    """Add a problem or a warning for the environment variable `name`, which is not among the known `names`."""
+    # Many container images read a secret from NAME_FILE. Ignoring it would start the service without one.
+    setting = name.removesuffix("_FILE")
+    if setting in names:
+        message = f"not a setting; to read a file, give {setting} the value ${{file:PATH}}"
+        loaded.problems.append(Problem((), message, None, f"environment {name}"))
+        return
+    # An unknown environment variable is not an error, because Kubernetes sets variables such as
+    # FASTCORE_GATEWAY_PORT for a service named fastcore-gateway.
+    known = {other.removeprefix(prefix): other for other in names}
+    close = difflib.get_close_matches(name.removeprefix(prefix), known, 1)
+    hint = f"; did you mean {known[close[0]]}?" if close else ""
+    loaded.warnings.append(f"environment {name} is not a known setting{hint}")
+
+
 def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, str]) -> None:
+    """Override settings with the environment variables that start with `prefix`. Lists and mappings are YAML."""
     names = dict(_variables(loaded.model, prefix))
     for name, value in sorted(environ.items()):
         if not name.startswith(prefix):
             continue
         path = names.get(name)
         if path is None:
-            if name == f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
-                continue
-            # Many container images read a secret from NAME_FILE. Ignoring it would start the service without one.
-            if (setting := name.removesuffix("_FILE")) in names:
-                message = f"not a setting; to read a file, give {setting} the value ${{file:PATH}}"
-                loaded.problems.append(Problem((), message, None, f"environment {name}"))
-                continue
-            # An unknown environment variable is not an error, because Kubernetes sets variables such as
-            # FASTCORE_GATEWAY_PORT for a service named fastcore-gateway.
-            known = {other.removeprefix(prefix): other for other in names}
-            close = difflib.get_close_matches(name.removeprefix(prefix), known, 1)
-            loaded.warnings.append(
-                f"environment {name} is not a known setting" + (f"; did you mean {known[close[0]]}?" if close else "")
-            )
+            if name != f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
+                _report_unknown_variable(loaded, prefix, name, names)
             continue
-        loaded.overrides[path] = f"environment {name}"
+        source = f"environment {name}"
+        loaded.overrides[path] = source
         parsed: Any = value
         if value.lstrip()[:1] in ("[", "{"):
-            document = yaml_source.parse(value, f"environment {name}")
-            loaded.problems.extend(Problem(path, p.message, None, f"environment {name}") for p in document.problems)
+            document = yaml_source.parse(value, source)
+            loaded.problems += [Problem(path, problem.message, None, source) for problem in document.problems]
             parsed = document.data
         elif is_file_reference(value):
             expander = Expander(environ)

@@ -29,7 +29,10 @@ def tracing_defaults(
     Args:
         section: The unvalidated `tracing` section, or None if there is none. An endpoint then enables tracing.
     """
-    variables = {name: value.strip() for name, value in environ.items() if name.startswith("OTEL_") and value.strip()}
+    variables = {}
+    for name, text in environ.items():
+        if name.startswith("OTEL_") and text.strip():
+            variables[name] = text.strip()
     explicit = section or {}
     defaults = {}
 
@@ -41,13 +44,16 @@ def tracing_defaults(
             except ValidationError:  # The message omits the value, because a URL may contain a password.
                 warn(f"environment {variable} is ignored, because its value is not valid for tracing.{setting}")
 
-    if "export" not in explicit and (endpoint := _endpoint(variables, warn)):
-        add("export", *endpoint)
+    if "export" not in explicit:
+        endpoint = _endpoint(variables, warn)
+        if endpoint:
+            add("export", *endpoint)
     if section is None and not defaults:
         return {}
     for option in _options(variables):
         add(*option)
-    if "sample" in model.model_fields and "sample" not in explicit and (SAMPLER in variables or "export" in defaults):
+    lacks_sample = "sample" in model.model_fields and "sample" not in explicit
+    if lacks_sample and (SAMPLER in variables or "export" in defaults):
         defaults["sample"] = SAMPLER, 1.0
         add("sample", *_sample(variables, warn))
     return defaults
@@ -56,11 +62,10 @@ def tracing_defaults(
 def endpoint_variable(environ: Mapping[str, str]) -> str | None:
     """Return the name of the variable that holds the collector's URL, or None if the environment enables no export."""
     exporters = (environ.get("OTEL_TRACES_EXPORTER") or "otlp").lower().split(",")
-    if (
-        environ.get("OTEL_SDK_DISABLED", "").lower() == "true"
-        or environ.get(SAMPLER, "").lower() == "always_off"
-        or not any(name.strip().startswith("otlp") for name in exporters)
-    ):
+    is_disabled = environ.get("OTEL_SDK_DISABLED", "").lower() == "true"
+    samples_nothing = environ.get(SAMPLER, "").lower() == "always_off"
+    uses_otlp = any(name.strip().startswith("otlp") for name in exporters)
+    if is_disabled or samples_nothing or not uses_otlp:
         return None
     return _exporter_variable(environ, "ENDPOINT")
 
@@ -82,9 +87,12 @@ def _exporter_variable(environ: Mapping[str, str], option: str) -> str | None:
 
 
 def _endpoint(variables: Mapping[str, str], warn: Warn) -> tuple[str, str] | None:
-    if (name := endpoint_variable(variables)) is None:
+    """Return the name of the collector's variable and the URL for traces, or None if nothing can be exported."""
+    name = endpoint_variable(variables)
+    if name is None:
         return None
-    if (protocol := _exporter_variable(variables, "PROTOCOL")) and variables[protocol].lower() != PROTOCOL:
+    protocol = _exporter_variable(variables, "PROTOCOL")
+    if protocol and variables[protocol].lower() != PROTOCOL:
         warn(f"environment {name} is ignored, because {protocol} must be {PROTOCOL}, not {variables[protocol]!r}")
         return None
     if not is_exporter_installed():
@@ -93,7 +101,8 @@ def _endpoint(variables: Mapping[str, str], warn: Warn) -> tuple[str, str] | Non
     url = variables[name]
     if "_TRACES_" not in name:
         return name, f"{url.rstrip('/')}/v1/traces"
-    return name, url if url.count("/") > 2 else f"{url}/"
+    has_path = url.count("/") > 2
+    return name, url if has_path else f"{url}/"
 
 
 def _options(variables: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:

@@ -81,9 +81,11 @@ def check_connection(settings: RedisConnection) -> Iterator[Finding]:
     if settings.sentinel and settings.cluster:
         yield ("redis", "cluster"), "cluster cannot be combined with sentinel"
     if settings.sentinel or settings.cluster:
+        # The path is the database number, which is 0 by default.
+        other_parts = {(url.scheme, url.username, url.password, url.path.lstrip("/0"), url.query) for url in urls}
         if any(url.scheme == "unix" for url in urls):
             yield ("redis", "url"), "Sentinel and Cluster require redis:// or rediss:// URLs"
-        elif len({(url.scheme, url.username, url.password, url.path.lstrip("/0"), url.query) for url in urls}) > 1:
+        elif len(other_parts) > 1:
             yield ("redis", "url"), "the URLs of Sentinels or cluster nodes must differ only in host and port"
         elif settings.cluster and (urls[0].path.lstrip("/0") or re.search(r"\bdb=0*[1-9]", urls[0].query)):
             yield ("redis", "url"), "the database number must be 0 in a Redis Cluster"
@@ -94,7 +96,8 @@ def check_connection(settings: RedisConnection) -> Iterator[Finding]:
     if settings.key and not settings.certificate:
         yield ("redis", "key"), "key requires certificate"
     for name in ("ca_file", "certificate", "key"):
-        if (file := getattr(settings, name)) is None:
+        file = getattr(settings, name)
+        if file is None:
             continue
         if any(url.scheme != "rediss" for url in urls):
             yield ("redis", name), f"{name} requires TLS; use rediss:// URLs"

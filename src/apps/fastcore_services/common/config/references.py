@@ -39,7 +39,9 @@ def join(*pieces: tuple[str, Callable[[str], str]]) -> str:
     result = Expanded(text)
     result.written = "".join(getattr(piece, "written", piece) for piece, _ in pieces)
     result.template = "".join(convert(getattr(piece, "template", piece)) for piece, convert in pieces)
-    result.inserted = {key: value for piece, _ in pieces for key, value in getattr(piece, "inserted", {}).items()}
+    result.inserted = {}
+    for piece, _ in pieces:
+        result.inserted.update(getattr(piece, "inserted", {}))
     return result
 
 
@@ -50,7 +52,8 @@ def file_reference(path: str | os.PathLike[str]) -> str:
 
 def is_file_reference(text: str) -> bool:
     """Return whether `text` is one `${file:PATH}` reference and nothing else."""
-    return (found := _REFERENCE.fullmatch(text)) is not None and found["file"] is not None
+    found = _REFERENCE.fullmatch(text)
+    return found is not None and found["file"] is not None
 
 
 class Expander:

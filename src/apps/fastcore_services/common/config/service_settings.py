@@ -168,17 +168,18 @@ class ServiceSettings(Generic[Model]):
         if settings.control_token is None:
             yield "requires control_token, because without that, local clients can read /metrics and more with no token"
         for name in self._secrets:
-            if (
-                name != "metrics_token"
-                and (other := attrgetter(name)(settings))
-                and other.get_secret_value().strip() == token
-            ):
+            if name == "metrics_token":
+                continue
+            other = attrgetter(name)(settings)
+            if other and other.get_secret_value().strip() == token:
                 yield f"must differ from {name}, which allows more than reading /metrics"
 
     def _warn_about_weak_secrets(self, loaded: Loaded[Model]) -> None:
         for name in self._secrets:
-            if (secret := attrgetter(name)(loaded.settings)) and is_weak(secret.get_secret_value()):
-                loaded.warnings.append(f"{loaded.origin(tuple(name.split('.')))}: {name}: {WEAK}")
+            secret = attrgetter(name)(loaded.settings)
+            if secret and is_weak(secret.get_secret_value()):
+                origin = loaded.origin(tuple(name.split(".")))
+                loaded.warnings.append(f"{origin}: {name}: {WEAK}")
 
 
 def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
@@ -192,4 +193,7 @@ def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
 
 
 def _position(problem: Problem) -> tuple[str, int, int]:
-    return (at.file, at.line, at.column) if (at := problem.position) else ("", 0, 0)
+    position = problem.position
+    if not position:
+        return "", 0, 0
+    return position.file, position.line, position.column

@@ -36,6 +36,7 @@ class Statsd(Section):
     def _check_tags(self) -> Self:
         if self.tags and self.format != "dogstatsd":
             raise ValueError("tags require format: dogstatsd")
-        if (size := sum(len(f"{name}:{value},") for name, value in self.tags.items())) > TAGS_BYTES_MAX:
+        size = sum(len(f"{name}:{value},") for name, value in self.tags.items())
+        if size > TAGS_BYTES_MAX:
             raise ValueError(f"the tags have {size} characters, but must have at most {TAGS_BYTES_MAX}")
         return self

@@ -62,8 +62,12 @@ class Tls(Section):
 
     def files(self) -> list[str]:
         """Return the paths of all certificate, key and CA files in these settings."""
-        named = [name for item in self.all_certificates() for name in (item.file, item.key)]
-        return [*named, self.ca_file] if self.ca_file else named
+        paths = []
+        for certificate in self.all_certificates():
+            paths += [certificate.file, certificate.key]
+        if self.ca_file:
+            paths.append(self.ca_file)
+        return paths
 
     def context_settings(self) -> dict[str, Any]:
         """Read the certificate, key and CA files, and return keyword arguments for `tls.ServerContext`.

@@ -63,12 +63,12 @@ def worker_account(prefix: str, file: str | None, flags: Mapping[KeyPath, tuple[
 def check_installation(account: Account, file: str | None) -> Iterator[Finding]:
     """Yield an error if the user cannot run fastcore, or could change what root runs. Call it inside `acting_as`."""
     code = [os.__file__, str(PACKAGE_ROOT), sys.executable]
-    if unreadable := next((path for path in code if not os.access(path, os.R_OK)), None):
-        yield (
-            ("user",),
-            f"{account.name} must be able to read the Python installation, including {os.path.realpath(unreadable)}",
-        )
-    for path in [*filter(None, [file]), *code, *sys.path]:
+    unreadable = next((path for path in code if not os.access(path, os.R_OK)), None)
+    if unreadable:
+        real_path = os.path.realpath(unreadable)
+        yield ("user",), f"{account.name} must be able to read the Python installation, including {real_path}"
+    config_files = [file] if file else []
+    for path in [*config_files, *code, *sys.path]:
         with contextlib.suppress(OSError):
             if writable := find_writable(path):
                 yield ("user",), f"{account.name} must not be able to modify {writable}, because root loads {path}"

@@ -252,14 +252,17 @@ class _Reader:
             return
         at = (*container.path, "<<")
         merged = container.value.pop("<<")
-        for index, mapping in enumerate(merged if isinstance(merged, list) else [merged]):
+        is_list = isinstance(merged, list)
+        mappings = merged if is_list else [merged]
+        for index, mapping in enumerate(mappings):
             if not isinstance(mapping, dict):
                 message = "<< must be a mapping or a list of mappings, as in `<<: *name`"
                 self.document.problems.append(Problem(at, message, self.document.position(at)))
                 continue
             added = {key: value for key, value in mapping.items() if key not in container.value}
             container.value.update(added)
-            self.copy_positions(added, (*at, index) if isinstance(merged, list) else at, container.path)
+            source = (*at, index) if is_list else at
+            self.copy_positions(added, source, container.path)
 
     def copy_positions(self, value: Any, source: Path, target: Path) -> None:
         """Give the members of `value` at `target` the positions that they have at `source`."""
@@ -342,5 +345,6 @@ def _parse_in_python(text: str, file: str, bounds: Bounds) -> Document:
         reason = "a ${...} reference inside [...] or {...} must be quoted" if is_reference else error.problem
         document.problems.append(Problem((), f"invalid YAML: {reason or error.context}", position))
     except (YAMLError, ValueError) as error:
-        document.problems.append(Problem((), f"invalid YAML: {str(error).splitlines()[0]}", Position(file, 1, 1)))
+        first_line = str(error).splitlines()[0]
+        document.problems.append(Problem((), f"invalid YAML: {first_line}", Position(file, 1, 1)))
     return document

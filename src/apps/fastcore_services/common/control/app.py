@@ -88,14 +88,15 @@ def create_control_app(
         resp.append_header("Vary", "Accept")
 
     def status(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = {
+        report: dict[str, Any] = {
             "service": service,
             "version": __version__,
             "uptime_seconds": round(max(0.0, time.time() - plane.started), 3),
             "ready": not not_ready(),
-            **({"degraded": warnings} if (warnings := degraded()) else {}),
-            **plane.status(),
         }
+        if warnings := degraded():
+            report["degraded"] = warnings
+        resp.media = {**report, **plane.status()}
 
     def config(req: falcon.Request, resp: falcon.Response) -> None:
         assert loaded is not None
@@ -107,6 +108,9 @@ def create_control_app(
 
     settings = plane.settings
     console = Console(service, settings)
+    config_endpoints = []
+    if loaded is not None:
+        config_endpoints.append(Endpoint("/config", "Get the effective settings and their origins.", config))
     table = (
         Endpoint("/livez", "Liveness probe. Succeeds if this worker responds.", livez, needs_token=False),
         Endpoint(
@@ -124,7 +128,7 @@ def create_control_app(
             {"type": "string"},
         ),
         Endpoint("/status", "Get the version, uptime and state of the service.", status),
-        *([Endpoint("/config", "Get the effective settings and their origins.", config)] if loaded is not None else []),
+        *config_endpoints,
         *endpoints,
         console.endpoint,
         Endpoint("/openapi.json", "Get this OpenAPI document.", describe),

@@ -74,15 +74,16 @@ class AuditTrail:
         is_excluded = req.uri_template in self._exclude and "login_failed" not in req.context
         if req.method in SAFE_METHODS or self._path == "off" or is_excluded:
             return
-        entry = {
+        entry: dict[str, Any] = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "by": req.env.get("REMOTE_ADDR") or "unix",
-            **({"forwarded_for": client} if (client := forwarded_for(req)) else {}),
-            "method": req.method,
-            "path": req.path,
-            "status": falcon.http_status_to_code(resp.status),
-            **details(req),
         }
+        if client := forwarded_for(req):
+            entry["forwarded_for"] = client
+        entry["method"] = req.method
+        entry["path"] = req.path
+        entry["status"] = falcon.http_status_to_code(resp.status)
+        entry.update(details(req))
         line = json.dumps(entry, default=str)
         if self._path == "-" and logformat.FORMATTER.is_json:
             log.info("%s %s: %d", req.method, req.path, entry["status"], extra={"fields": {"audit": entry}})

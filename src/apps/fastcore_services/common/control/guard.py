@@ -51,7 +51,9 @@ class DataPlaneAuth:
 
 def data_plane_auth(passwords: Sequence[str], tls: Tls | None) -> DataPlaneAuth | None:
     """Return a DataPlaneAuth if clients need a password or a TLS certificate, or None if they need neither."""
-    return DataPlaneAuth(passwords) if passwords or (tls and tls.requires_client_certificate()) else None
+    if passwords or (tls and tls.requires_client_certificate()):
+        return DataPlaneAuth(passwords)
+    return None
 
 
 class Guard:
@@ -70,7 +72,9 @@ class Guard:
         self._data_plane = data_plane
         self._metrics_tokens = metrics_tokens
         self._local = address.is_loopback
-        self._hosts = LOCAL_NAMES | {host.lower() for host in hosts} | ({address.host} if address.host else set())
+        self._hosts = LOCAL_NAMES | {host.lower() for host in hosts}
+        if address.host:
+            self._hosts |= {address.host}
         self._open = frozenset(open_paths)
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -85,20 +89,28 @@ class Guard:
                 "requests to the control port"
             )
         if not self._tokens:
-            if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
-                raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
-            if (client := req.get_header(CLIENT_HEADER)) not in (None, "unix") and not is_local_peer(client or "?"):
-                raise falcon.HTTPForbidden(
-                    description="this instance has no control_token, so it does not serve a console's remote clients; "
-                    "give all instances the same control_token"
-                )
-            is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
-            if self._data_plane and not is_public and self._data_plane.is_required(req.path):
-                _require_password(req, self._data_plane.passwords)
-        elif req.path not in self._open and not (is_read and self._is_scraper(req)) and not self.is_authorized(req):
+            self._check_without_token(req, is_read)
+            return
+        if req.path in self._open or (is_read and self._is_scraper(req)):
+            return
+        if not self.is_authorized(req):
             raise falcon.HTTPUnauthorized(
                 description="send Authorization: Bearer <control_token>", challenges=["Bearer"]
             )
+
+    def _check_without_token(self, req: falcon.Request, is_read: bool) -> None:
+        """Admit only local clients, and ask them for the data plane's password where that is required."""
+        if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
+            raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
+        console_client = req.get_header(CLIENT_HEADER)
+        if console_client not in (None, "unix") and not is_local_peer(console_client or "?"):
+            raise falcon.HTTPForbidden(
+                description="this instance has no control_token, so it does not serve a console's remote clients; "
+                "give all instances the same control_token"
+            )
+        is_public = req.path in self._open or (is_read and req.path in MONITORING_PATHS)
+        if self._data_plane and not is_public and self._data_plane.is_required(req.path):
+            _require_password(req, self._data_plane.passwords)
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
         resp.set_headers(SECURITY_HEADERS)
@@ -133,8 +145,9 @@ def _require_password(req: falcon.Request, passwords: Sequence[str]) -> None:
 
 
 def _log_in(req: falcon.Request, credential: str, tokens: Sequence[str]) -> bool:
+    is_valid = _has_bearer_token(req, tokens)
     # A request without a token guesses nothing. Probes and the console's login page send such requests.
-    if not (is_valid := _has_bearer_token(req, tokens)) and req.auth:
+    if not is_valid and req.auth:
         failed_logins.record(credential, req.env.get("REMOTE_ADDR", ""))
     return is_valid
 

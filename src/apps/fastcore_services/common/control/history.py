@@ -63,10 +63,10 @@ class History(Recorder[Sample]):
         prefix, levels, rates, latency = self._columns
         found = self._metrics.collect({f"{prefix}_{name}" for name in (*levels, *rates, latency)})
         families = {family.name.removeprefix(f"{prefix}_"): family.samples for family in found}
-        sums = {
-            name: sum(item.value for item in families.get(name, ()) if isinstance(item.value, int))
-            for name in (*levels, *rates)
-        }
+        sums = {}
+        for name in (*levels, *rates):
+            samples = families.get(name, ())
+            sums[name] = sum(sample.value for sample in samples if isinstance(sample.value, int))
         [histogram] = families[latency]
         assert isinstance(histogram.value, HistogramValue)
         self._record(self._clock(), Sample(sums, histogram.value))

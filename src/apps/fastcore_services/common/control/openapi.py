@@ -133,14 +133,14 @@ def add_routes(app: "falcon.App[Any, Any]", endpoints: Sequence[Endpoint]) -> No
 
 def document(title: str, endpoints: Sequence[Endpoint], scheme: dict[str, str], *, optional: bool) -> dict[str, Any]:
     """Return the OpenAPI document for `endpoints`. Their token has the security `scheme`, and may be `optional`."""
-    security: list[Any] = [{"token": []}, *([{}] if optional else [])]
+    security: list[Any] = [{"token": []}]
+    if optional:
+        security.append({})  # An empty requirement admits anonymous requests.
     endpoints, components = _resolve_schemas(endpoints)
-    paths = {
-        path: {
-            endpoint.method.lower(): _operation(endpoint, security, single=len(methods) == 1) for endpoint in methods
-        }
-        for path, methods in by_path(endpoints).items()
-    }
+    paths = {}
+    for path, methods in by_path(endpoints).items():
+        single = len(methods) == 1
+        paths[path] = {endpoint.method.lower(): _operation(endpoint, security, single=single) for endpoint in methods}
     return {
         "openapi": "3.1.0",
         "info": {"title": title, "version": __version__},
@@ -154,7 +154,9 @@ def document(title: str, endpoints: Sequence[Endpoint], scheme: dict[str, str], 
 
 def _resolve_schemas(endpoints: Sequence[Endpoint]) -> tuple[list[Endpoint], dict[str, Any]]:
     """Return the endpoints with their types replaced by JSON Schemas, and the components that the schemas refer to."""
-    types = [kind for endpoint in endpoints for kind in (endpoint.schema, endpoint.body) if not _is_schema(kind)]
+    types = []
+    for endpoint in endpoints:
+        types += [kind for kind in (endpoint.schema, endpoint.body) if not _is_schema(kind)]
     generated, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
     schemas = iter(generated)
 

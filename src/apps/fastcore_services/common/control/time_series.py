@@ -64,11 +64,14 @@ class TimeSeries:
         decimal places. `label`, such as a queue name, selects that label's samples instead of the totals.
         """
         rows = self.rows if label is None else self.labelled[label]
-        columns = {
-            name: [None if math.isnan(row[index]) else round(row[index], digits) for row in rows]
-            for index, name in enumerate(names)
-        }
-        return {"at": [format_time(at) for at in self.times][len(self.times) - len(rows) :], **columns}
+        # A label that appeared later has samples only for the most recent times.
+        skipped = len(self.times) - len(rows)
+        times = [format_time(at) for at in self.times]
+        columns: dict[str, Any] = {"at": times[skipped:]}
+        for index, name in enumerate(names):
+            values = [row[index] for row in rows]
+            columns[name] = [None if math.isnan(value) else round(value, digits) for value in values]
+        return columns
 
 
 class Recorder(ABC, Generic[Sample]):
@@ -108,7 +111,9 @@ class Recorder(ABC, Generic[Sample]):
         while True:
             started = time.monotonic()
             self.sample()
-            gevent.sleep(max(1 - self._clock() % 1, (time.monotonic() - started) / self.time_fraction_max))
+            until_next_second = 1 - self._clock() % 1
+            sampling_seconds = time.monotonic() - started
+            gevent.sleep(max(until_next_second, sampling_seconds / self.time_fraction_max))
 
     def _record(self, at: float, sample: Sample) -> None:
         for name, span in self.spans.items():

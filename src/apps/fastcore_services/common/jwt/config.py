@@ -134,12 +134,12 @@ def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
     if sources.leeway > LEEWAY_MAX:
         yield (*path, "leeway"), "must not be more than 5m; synchronize the clocks instead"
     if any(name.startswith("HS") for name in sources.algorithms):
-        yield (
-            (*path, "algorithms"),
-            ("HS algorithms are not allowed for a JWK Set, which is public; put shared secrets in keys"),
-        )
-    if sources.jwks_ca_file is not None and (problem := find_problem(sources.jwks_ca_file)):
-        yield (*path, "jwks_ca_file"), problem
+        message = "HS algorithms are not allowed for a JWK Set, which is public; put shared secrets in keys"
+        yield (*path, "algorithms"), message
+    if sources.jwks_ca_file is not None:
+        problem = find_problem(sources.jwks_ca_file)
+        if problem:
+            yield (*path, "jwks_ca_file"), problem
     for index, key in enumerate(sources.keys):
         try:
             _build_key(key, sources)

@@ -105,6 +105,7 @@ def parse_set(data: bytes, allowed: Collection[str] = ()) -> tuple[list[Key], li
 
 
 def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
+    """Return the verification key for one entry of a JWK Set (RFC 7517). Raises ValueError if it is unusable."""
     if not isinstance(raw, dict):
         raise ValueError("a JWK must be a JSON object")
     kid = raw.get("kid")

@@ -107,7 +107,8 @@ class RemoteKeys:
             keys, skipped = self._parse(self._fetch())
             self.current = KeySet([*self._static, *keys])
             if not keys:
-                raise ValueError("the JWK Set has no usable key" + "".join(f"; {reason}" for reason in skipped[:3]))
+                reasons = "".join(f"; {reason}" for reason in skipped[:3])
+                raise ValueError(f"the JWK Set has no usable key{reasons}")
         except Exception as error:
             self.failures += 1
             if not self.error:

@@ -49,7 +49,11 @@ def restoring() -> Iterator[list[str]]:
     if path := os.environ.get(VARIABLE):
         with contextlib.suppress(FileNotFoundError):
             saved = msgspec.msgpack.decode(Path(path).read_bytes())
-    changed = {file: data for name, data in saved.items() if not _has_contents(file := os.fsdecode(name), data)}
+    changed = {}
+    for name, data in saved.items():
+        file = os.fsdecode(name)
+        if not _has_contents(file, data):
+            changed[file] = data
     with reading_from(changed):
         yield list(changed)
 

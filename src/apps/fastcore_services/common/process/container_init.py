@@ -65,7 +65,8 @@ def remove_stale_pid_file(path: str | None) -> None:
     """
     if path:
         with contextlib.suppress(OSError, ValueError), open(path, "rb") as file:  # noqa: PTH123
-            if (pid := int(file.read())) == os.getpid() or (pid == 1 and _has_our_init()):
+            pid = int(file.read())
+            if pid == os.getpid() or (pid == 1 and _has_our_init()):
                 os.unlink(path)  # noqa: PTH108
 
 
@@ -85,8 +86,10 @@ def _supervise(command: int) -> int:
                 if child.si_code == os.CLD_STOPPED:
                     # Resume the child if Ctrl-Z has suspended it. Skip this if getpgid() returns 0: the child's process
                     # group then belongs to a shell outside the container, and that shell handles job control.
-                    if child.si_status == signal.SIGTSTP and (group := os.getpgid(command)):
-                        _send(-group, signal.SIGCONT)
+                    if child.si_status == signal.SIGTSTP:
+                        group = os.getpgid(command)
+                        if group:
+                            _send(-group, signal.SIGCONT)
                 elif _parent_of(successor) == 1:
                     command = successor
                     successor = 0

@@ -149,7 +149,8 @@ def _describe_owner(address: Address) -> str:
 def _listening_inodes(address: Address) -> set[str]:
     """Return the inodes of the sockets that listen on this port or path. State 0A in /proc/net/tcp is LISTEN."""
     inodes = set()
-    for table in ("unix",) if address.path else ("tcp", "tcp6"):
+    tables = ("unix",) if address.path else ("tcp", "tcp6")
+    for table in tables:
         try:
             lines = (Path("/proc/net") / table).read_text().splitlines()[1:]
         except OSError:
@@ -157,9 +158,13 @@ def _listening_inodes(address: Address) -> set[str]:
         for columns in map(str.split, lines):
             if address.path:
                 if columns[-1] == address.path:
-                    inodes.add(columns[6])
-            elif columns[3] == "0A" and int(columns[1].rpartition(":")[2], 16) == address.port:
-                inodes.add(columns[9])
+                    inode = columns[6]
+                    inodes.add(inode)
+                continue
+            _, local_address, _, state, _, _, _, _, _, inode, *_ = columns
+            _, _, hex_port = local_address.rpartition(":")
+            if state == "0A" and int(hex_port, 16) == address.port:
+                inodes.add(inode)
     return inodes
 
 
@@ -168,7 +173,10 @@ def bound_address(listener: socket.socket) -> Address:
     name = listener.getsockname()
     if isinstance(name, bytes):
         return Address("", 0, f"@{os.fsdecode(name[1:])}")
-    return Address("", 0, str(Path(name).absolute())) if isinstance(name, str) else Address(name[0], name[1])
+    if isinstance(name, str):
+        return Address("", 0, str(Path(name).absolute()))
+    host, port, *_ = name
+    return Address(host, port)
 
 
 def assign_addresses(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[socket.socket, Address]:

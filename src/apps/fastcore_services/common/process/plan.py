@@ -103,5 +103,6 @@ def values_of(settings: object, names: Iterable[str]) -> dict[str, Any]:
 
 def verify_unchanged(running: Mapping[str, Any], new: Mapping[str, Any]) -> None:
     """Raise InvalidSettingsError if a restart-only setting has different values in `running` and `new`."""
-    if changed := [name for name in new if name in running and new[name] != running[name]]:
+    changed = [name for name in new if name in running and new[name] != running[name]]
+    if changed:
         raise InvalidSettingsError(f"changing {', '.join(changed)} needs a restart")

@@ -155,11 +155,13 @@ def find_writable(path: str | Path, *, allow_sticky: bool = False) -> Path | Non
             if status.st_uid == os.getuid():
                 return step
             if stat.S_ISLNK(status.st_mode):
-                if (links := links + 1) > LINKS_MAX:
+                links += 1
+                if links > LINKS_MAX:
                     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
                 pending[:0] = step.readlink().parts
                 continue
-            if os.access(step, os.W_OK) and not (status.st_mode & stat.S_ISVTX and (pending or allow_sticky)):
+            is_protected_by_sticky_bit = status.st_mode & stat.S_ISVTX and (pending or allow_sticky)
+            if os.access(step, os.W_OK) and not is_protected_by_sticky_bit:
                 return step
             current = step
     return None

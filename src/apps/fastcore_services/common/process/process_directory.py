@@ -15,7 +15,9 @@ def process_stat(pid: int) -> list[str]:
 
     Raises OSError if the process does not exist.
     """
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+    text = Path(f"/proc/{pid}/stat").read_text()
+    _, _, after_name = text.rpartition(") ")  # The name may contain spaces and parentheses.
+    return after_name.split()
 
 
 def start_ticks(pid: int) -> int:

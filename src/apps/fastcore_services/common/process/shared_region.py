@@ -30,8 +30,10 @@ def size_region(workers: int, tables: int, series: int = SERIES_MAX) -> None:
         tables: The size of the service's own shared tables, in bytes.
         series: The maximum number of metric series.
     """
-    processes = min(4096, max(2 * SLOTS_MAX, (OLD_GENERATIONS_MAX + 3) * workers))
-    size = DEFAULT_SIZE + section_size(series_max=series, slots_max=processes) - section_size() + tables
+    processes = max(2 * SLOTS_MAX, (OLD_GENERATIONS_MAX + 3) * workers)
+    processes = min(processes, 4096)
+    extra_for_metrics = section_size(series_max=series, slots_max=processes) - section_size()
+    size = DEFAULT_SIZE + extra_for_metrics + tables
     os.environ.setdefault(REGION_PROCESSES, str(processes))
     os.environ.setdefault(REGION_SERIES, str(series))
     os.environ.setdefault(REGION_BYTES, str(size))

@@ -83,8 +83,12 @@ def _update_with_files(update: Callable[[Any], bool], contents: dict[str, bytes]
 
 def watched_tls_files(settings: Section, root_only: RootOnlyFiles) -> dict[str, str]:
     """Return the `file_version` of all files of the TLS blocks that have a root-only file."""
-    blocks = (tls for tls in _tls_blocks(settings) if root_only.versions.keys() & tls.files())
-    return {file: root_only.versions.get(file) or file_version(file) for tls in blocks for file in tls.files()}
+    versions = {}
+    for tls in _tls_blocks(settings):
+        if root_only.versions.keys() & tls.files():
+            for file in tls.files():
+                versions[file] = root_only.versions.get(file) or file_version(file)
+    return versions
 
 
 def _tls_blocks(section: Section) -> Iterator[Tls]:

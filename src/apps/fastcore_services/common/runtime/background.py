@@ -80,7 +80,10 @@ def run_critical(loop: Callable[..., object], *args: Any) -> None:
 
 def exit_if_failed(task: "asyncio.Task[Any]") -> None:
     """End the process if `task` has raised. Use it as the done callback of a critical asyncio task."""
-    if not task.cancelled() and (error := task.exception()) is not None:
+    if task.cancelled():
+        return
+    error = task.exception()
+    if error is not None:
         _exit_after_failure(repr(task.get_coro()), error)
 
 

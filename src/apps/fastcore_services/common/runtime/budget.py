@@ -18,7 +18,6 @@ def account_of(address: str) -> str:
     return socket.inet_pton(socket.AF_INET6, address.partition("%")[0])[:8].hex()
 
 
-_NOBODY = object()  # Any hashable value can name a client, including None.
 URGENT_TURNS = 16  # Urgent calls go first in all but one of this many turns, so that they cannot starve the others.
 
 _Waiters = OrderedDict[Hashable, deque[gevent.event.Event]]
@@ -36,8 +35,10 @@ class Budget:
     def available(self, client: Hashable) -> int:
         """Return how much the client may add to what it holds."""
         held = self._held[client]
-        left = self.total - self.used + held
-        return max(0, min(left - left // 4, self._share_max) - held)
+        unused_by_others = self.total - self.used + held
+        # A quarter of that stays free for further clients.
+        share = min(unused_by_others - unused_by_others // 4, self._share_max)
+        return max(0, share - held)
 
     def acquire(self, client: Hashable, amount: int = 1) -> bool:
         """Charge `amount` and return True, unless it exceeds the client's share."""
@@ -92,7 +93,11 @@ class Permits:
                 return
 
     def _grant(self, waiters: _Waiters) -> bool:
-        if (client := next(filter(self.running.acquire, waiters), _NOBODY)) is _NOBODY:
+        """Wake the oldest waiter of the first client that may run, and move that client to the back of the line."""
+        for client in waiters:
+            if self.running.acquire(client):
+                break
+        else:
             return False
         waiters.move_to_end(client)
         granted = waiters[client][0]

@@ -69,7 +69,11 @@ class MasterWatch:
             self._deadline = None
             return True
         self._deadline = None
-        changed = {file: new for file, old in self._versions.items() if (new := file_version(file)) != old}
+        changed = {}
+        for file, old_version in self._versions.items():
+            version = file_version(file)
+            if version != old_version:
+                changed[file] = version
         if self._writers.must_wait(changed.keys() & self._trusted):
             return False
         self._versions.update(changed)
@@ -83,7 +87,8 @@ def _has_writer(file: str) -> bool:
     """Return whether the file is open for writing, in which case the kernel refuses a read lease (fcntl(2))."""
     age = math.inf
     try:
-        if (listed := files_of(file)) != [file]:
+        listed = files_of(file)
+        if listed != [file]:
             return any(map(_has_writer, listed))
         with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as stream:
             age = abs(time.time() - os.fstat(stream.fileno()).st_mtime)

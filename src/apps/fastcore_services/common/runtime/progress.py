@@ -51,9 +51,12 @@ class Progress:
         if self._bar is not None:
             self._bar.total = total
             self._bar.update(min(done, total) - self._bar.n)
-        elif total and 10 * done // total > self._tenths and time.monotonic() - self._started >= LINE_DELAY_SECONDS:
-            self._tenths = 10 * done // total
-            print(f"{self._label}: {100 * done // total} % of {readable_bytes(total)}", file=self._stream, flush=True)
+        elif total:
+            tenths = 10 * done // total
+            if tenths > self._tenths and time.monotonic() - self._started >= LINE_DELAY_SECONDS:
+                self._tenths = tenths
+                percent = 100 * done // total
+                print(f"{self._label}: {percent} % of {readable_bytes(total)}", file=self._stream, flush=True)
 
     def __enter__(self) -> Self:
         return self

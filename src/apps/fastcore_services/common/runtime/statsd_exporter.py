@@ -48,6 +48,8 @@ class StatsdExporter:
         self._refresh = refresh
         self._stopping = gevent.event.Event()
         prefix = [part for part in settings.prefix.split(".") if part]
+        if not prefix or prefix[-1] != service:
+            prefix.append(service)
         try:
             self._state = worker.region.section(STATE_SECTION, 2)
             self._flusher = Flusher(
@@ -55,7 +57,7 @@ class StatsdExporter:
                 region=worker.region,
                 host=settings.address.host,
                 port=settings.address.port,
-                prefix=".".join(prefix if prefix[-1:] == [service] else [*prefix, service]),
+                prefix=".".join(prefix),
                 strip=(f"fastcore_{service}_", "fastcore_"),
                 tags=settings.tags if settings.format == "dogstatsd" else None,
             )

@@ -55,7 +55,9 @@ def encode_request(resource: Resource, scope: str, spans: bytes) -> bytes:
     empty = ReadableSpan("", INVALID_SPAN_CONTEXT, resource=resource)
     encoded_resource = encode_spans([empty]).resource_spans[0].resource.SerializeToString()
     encoded_scope = encode_field(1, scope.encode()) + encode_field(2, __version__.encode())
-    return encode_field(1, encode_field(1, encoded_resource) + encode_field(2, encode_field(1, encoded_scope) + spans))
+    scope_spans = encode_field(1, encoded_scope) + spans
+    resource_spans = encode_field(1, encoded_resource) + encode_field(2, scope_spans)
+    return encode_field(1, resource_spans)
 
 
 def _read_line() -> bytes:
@@ -73,7 +75,8 @@ def export_spans(scope: str, encode: Callable[[Span], bytes]) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C; the worker stops this process by closing stdin.
     configure_helper_logging()
     hide_exporter_credentials()
-    if not (line := _read_line()):
+    line = _read_line()
+    if not line:
         return  # The parent worker exited before it sent the settings.
     settings = json.loads(line)
     queue = SpanQueue(Region.attach(settings["region"]))
@@ -85,8 +88,9 @@ def export_spans(scope: str, encode: Callable[[Span], bytes]) -> None:
         if batch:
             request = encode_request(resource, scope, b"".join(map(encode, batch)))
             lost = 0 if export_encoded(exporter, request) else len(batch)
+            report = json.dumps({"sent": len(batch) - lost, "lost": lost})
             try:
-                os.write(1, json.dumps({"sent": len(batch) - lost, "lost": lost}).encode() + b"\n")
+                os.write(1, report.encode() + b"\n")
             except BrokenPipeError:
                 # The parent worker has exited. Another worker will start a new exporter, which sends the remaining
                 # spans.
@@ -96,5 +100,6 @@ def export_spans(scope: str, encode: Callable[[Span], bytes]) -> None:
         # The parent worker is stopping. Do not wait for an empty queue, because other workers may keep adding spans.
         if input_closed:
             return
-        if select.select([sys.stdin], [], [], settings["interval"])[0]:
+        readable, _, _ = select.select([sys.stdin], [], [], settings["interval"])
+        if readable:
             input_closed = not os.read(0, 1)

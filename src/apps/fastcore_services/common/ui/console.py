@@ -32,11 +32,11 @@ class Console:
         self._service = service
         self._has_token = settings.control_token is not None
         self._instances = dict(zip(instance_names(settings.console), settings.console, strict=True))
-        self._files = {
-            f"/instances/{name}{file.path}": file.handler
-            for name, instance in self._instances.items()
-            for file in pages.endpoints(instance.service, f"/instances/{name}")
-        }
+        self._files = {}
+        for name, instance in self._instances.items():
+            prefix = f"/instances/{name}"
+            for file in pages.endpoints(instance.service, prefix):
+                self._files[prefix + file.path] = file.handler
         self._files |= {f"/instances/{name}": _add_slash for name in self._instances}
         self.open_paths = list(self._files)
         self.endpoint = Endpoint(

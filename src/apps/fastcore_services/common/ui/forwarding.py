@@ -103,7 +103,10 @@ class Forwarder:
         body = req.bounded_stream.read()
         if len(body) != (req.content_length or 0):
             raise falcon.HTTPBadRequest(description="the request body is shorter than its Content-Length")
-        headers = {name: value for name in (*REQUEST_HEADERS, *PROXY_HEADERS) if (value := req.get_header(name))}
+        headers = {}
+        for name in (*REQUEST_HEADERS, *PROXY_HEADERS):
+            if value := req.get_header(name):
+                headers[name] = value
         # A console with a token may be exposed through a tunnel, which no header reveals.
         if self._has_token or host_name(req.get_header("Host", default="localhost")) not in LOCAL_NAMES:
             headers.setdefault("Forwarded", "for=unknown")

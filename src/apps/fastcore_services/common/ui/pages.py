@@ -35,9 +35,12 @@ def static_files(package: str) -> dict[str, Traversable]:
     """
     root, *subpackages = package.split(".")
     directories = [resources.files(__package__) / "static", resources.files(root).joinpath(*subpackages, "page")]
-    return {
-        file.name: file for directory in directories for file in directory.iterdir() if extension(file.name) in TYPES
-    }
+    files = {}
+    for directory in directories:
+        for file in directory.iterdir():
+            if extension(file.name) in TYPES:
+                files[file.name] = file
+    return files
 
 
 def extension(name: str) -> str:
@@ -63,10 +66,14 @@ def endpoints(service: str, prefix: str = "") -> list[Endpoint]:
 
 @functools.cache
 def _files(service: str) -> list[Endpoint]:
-    return [
-        _endpoint(f"/page/{name}", "Get a static file of the web console.", file.read_bytes(), TYPES[extension(name)])
-        for name, file in sorted(static_files(f"fastcore_services.{service}.control").items())
-    ]
+    endpoints = []
+    files = static_files(f"fastcore_services.{service}.control")
+    for name, file in sorted(files.items()):
+        media_type = TYPES[extension(name)]
+        endpoints.append(
+            _endpoint(f"/page/{name}", "Get a static file of the web console.", file.read_bytes(), media_type)
+        )
+    return endpoints
 
 
 def _endpoint(path: str, summary: str, text: bytes, media_type: str) -> Endpoint:

@@ -83,6 +83,7 @@ class AcmeManager:
             self._load_account()
 
     def _maintain(self, domain: str) -> None:
+        """Keep the domain's gauges current, and order its certificate whenever that is due. This never returns."""
         name = f"{self._prefix}_acme_certificate"
         due = self._metrics.gauge(f"{name}_due", "1 while the certificate is missing or due for renewal", domain=domain)
         expiry = self._metrics.gauge(
@@ -92,7 +93,8 @@ class AcmeManager:
             # Gauges are summed over the workers, so only the leader sets them.
             is_leader = self._metrics.is_leader()
             certificate = self._storage.last_valid.get(domain)
-            due.set(is_leader and (certificate is None or certificate.renew_at <= time.time()))
+            is_due = certificate is None or certificate.renew_at <= time.time()
+            due.set(is_leader and is_due)
             expiry.set(int(certificate.expires) if is_leader and certificate else 0)
             # BlockingIOError means that another process is ordering this certificate.
             with self._logging_storage_errors(domain), contextlib.suppress(BlockingIOError):
@@ -126,7 +128,11 @@ class AcmeManager:
                 cleanup.callback(helper.stop)
                 with gevent.Timeout(ORDER_SECONDS, TimeoutError(f"the order must finish within {ORDER_SECONDS} s")):
                     helper.send_settings(self._settings.model_dump())
-                    reason = " ".join(helper.stdout.read(REASON_BYTES_MAX).decode(errors="replace").split())
-                    return reason or (f"the helper exited with status {status}" if (status := helper.wait()) else None)
+                    output = helper.stdout.read(REASON_BYTES_MAX).decode(errors="replace")
+                    reason = " ".join(output.split())
+                    if reason:
+                        return reason
+                    status = helper.wait()
+                    return f"the helper exited with status {status}" if status else None
         except OSError as error:
             return str(error)

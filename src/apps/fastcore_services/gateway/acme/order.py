@@ -50,10 +50,12 @@ def order_certificate(settings: Acme, domain: str) -> None:
 
 def _describe(error: Exception) -> str:
     if isinstance(error, errors.ValidationError):
-        return "; ".join(
-            str(each.error) for failed in error.failed_authzrs for each in failed.body.challenges if each.error
-        )
-    return str(error.error if isinstance(error, errors.IssuanceError) else error) or type(error).__name__
+        reasons = []
+        for authorization in error.failed_authzrs:
+            reasons += [str(challenge.error) for challenge in authorization.body.challenges if challenge.error]
+        return "; ".join(reasons)
+    cause = error.error if isinstance(error, errors.IssuanceError) else error
+    return str(cause) or type(error).__name__
 
 
 def _exit_with_worker() -> None:

@@ -96,14 +96,17 @@ class Storage:
 
     def needs_order(self, domain: str) -> bool:
         """Return whether the domain has no certificate, or one that is due for renewal."""
-        return (certificate := self.load(domain)) is None or certificate.renew_at <= time.time()
+        certificate = self.load(domain)
+        return certificate is None or certificate.renew_at <= time.time()
 
     def attempts(self, domain: str) -> tuple[int, float]:
         """Return the number of unsuccessful orders, and the seconds until the next. Changed settings reset both."""
         with contextlib.suppress(FileNotFoundError, ValueError, TypeError):
-            count, at, digest = json.loads(read(str(self._directory / f"{domain}.attempts")))
+            file = self._directory / f"{domain}.attempts"
+            count, at, digest = json.loads(read(str(file)))
             if digest == self._settings_digest:
-                delay = min(self._settings.RETRY_SECONDS * 4 ** min(count - 1, 10), RETRY_MAX_SECONDS)
+                backoff = 4 ** min(count - 1, 10)
+                delay = min(self._settings.RETRY_SECONDS * backoff, RETRY_MAX_SECONDS)
                 # The absolute value bounds the wait after the clock was set back.
                 return count, max(0, delay - abs(time.time() - at))
         return 0, 0
@@ -117,9 +120,11 @@ class Storage:
     def lock(self, name: str, *, wait: bool = False) -> IO[bytes]:
         """Take a lock, which closing the result releases. Without `wait`, raises BlockingIOError if it is taken."""
         # Not durable: a lock file has no contents.
-        file = os.fdopen(os.open(self._directory / f"{name}.lock", os.O_WRONLY | os.O_CREAT, 0o600), "wb")
+        fd = os.open(self._directory / f"{name}.lock", os.O_WRONLY | os.O_CREAT, 0o600)
+        file = os.fdopen(fd, "wb")
+        operation = fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+            fcntl.flock(file, operation)
         except OSError:
             file.close()
             raise

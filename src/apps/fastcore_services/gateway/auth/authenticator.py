@@ -518,7 +518,8 @@ def credential(number: int, name: str, provider: Provider, demands: Demands) -> 
         "demands": demands.digest,
         "users": provider.basic._hashes if provider.basic else {},
     }
-    fingerprint = hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).digest()[:16]
+    encoded = json.dumps(inputs, sort_keys=True).encode()
+    fingerprint = hashlib.sha256(encoded).digest()[:16]
     return replace(_locate_credential(number, fingerprint, name, provider), authority=name)
 
 

@@ -37,15 +37,21 @@ cdef class Identity:
 
     @property
     def scopes(self):
-        if isinstance(value := self.scope_claim, str):
+        value = self.scope_claim
+        if isinstance(value, str):
             return frozenset([name for name in (<str>value).split(" ") if name])
-        return frozenset([item for item in value if isinstance(item, str)] if isinstance(value, (list, frozenset)) else ())
+        if isinstance(value, (list, frozenset)):
+            return frozenset([item for item in value if isinstance(item, str)])
+        return frozenset()
 
 
 cpdef check_token_parties(dict claims, tuple issuers, tuple audiences):
     """Check `iss` and `aud` as `check_parties` does, but also refuse a list of audiences with other values than text."""
     check_parties(claims, issuers, audiences, "jwt")
-    if audiences and isinstance(listed := claims.get("aud"), list):
+    if not audiences:
+        return
+    listed = claims.get("aud")
+    if isinstance(listed, list):
         for name in listed:
             if not isinstance(name, str):
                 raise CredentialError("audience")
@@ -76,7 +82,8 @@ cpdef bytes header_lines(dict headers, dict claims, bytes separator=b": ", bytes
         return b""
     cdef list parts = []
     for name, path in headers.items():
-        if (text := _encode_claim(get_claim(claims, path))) is not None:
+        text = _encode_claim(get_claim(claims, path))
+        if text is not None:
             parts += ((<str>name).encode(), separator, text, end)
     joined = b"".join(parts)
     if len(joined) > HEADER_BYTES_MAX:
@@ -93,10 +100,13 @@ cpdef bytes subject_bytes(str subject):
 
 
 cdef bytes _encode_claim(value):
+    """Return a claim as a header value, or None if it is not a scalar or a flat list of scalars."""
     if isinstance(value, list):
         items = [_encode_claim(item) for item in value]
         is_flat = None not in items and list not in [type(item) for item in value]
-        return b",".join([item.replace(b",", b"%2C") for item in items]) if is_flat else None
+        if not is_flat:
+            return None
+        return b",".join([item.replace(b",", b"%2C") for item in items])
     if isinstance(value, bool):
         return b"true" if value else b"false"
     if isinstance(value, (int, float)):

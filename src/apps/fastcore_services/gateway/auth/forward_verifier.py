@@ -21,14 +21,20 @@ class ForwardVerifier:
     def verify(self, credential: bytes, now: float) -> Identity:
         """Return the identity in `credential`, which consists of the service's header lines."""
         lines = credential.replace(b"\t", b" ").split(b"\r\n")[:-1]
-        headers = [(name.decode().lower(), value) for name, _, value in (line.partition(b": ") for line in lines)]
-        claims = {
-            claim: _decode(joined)
-            for claim, wanted in self._claim_headers.items()
-            if (joined := b", ".join(value for name, value in headers if name == wanted.lower()))
-        }
-        forwarded = (line + b"\r\n" for line, (name, _) in zip(lines, headers, strict=True) if name in self._forwarded)
-        return Identity(claims.get("sub", ""), frozenset(), claims, NEVER, request_lines=b"".join(forwarded))
+        values: dict[str, list[bytes]] = {}
+        forwarded = b""
+        for line in lines:
+            raw_name, _, value = line.partition(b": ")
+            name = raw_name.decode().lower()
+            values.setdefault(name, []).append(value)
+            if name in self._forwarded:
+                forwarded += line + b"\r\n"
+        claims = {}
+        for claim, header in self._claim_headers.items():
+            joined = b", ".join(values.get(header.lower(), ()))
+            if joined:
+                claims[claim] = _decode(joined)
+        return Identity(claims.get("sub", ""), frozenset(), claims, NEVER, request_lines=forwarded)
 
 
 def _decode(value: bytes) -> str:

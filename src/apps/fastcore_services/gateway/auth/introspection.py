@@ -64,4 +64,5 @@ class Introspector:
 
 def _basic_auth(client: str, secret: str) -> str:
     """Return an HTTP Basic header value, with the ID and secret form-encoded (RFC 6749, section 2.3.1)."""
-    return "Basic " + base64.b64encode(f"{quote_plus(client)}:{quote_plus(secret)}".encode()).decode()
+    credentials = f"{quote_plus(client)}:{quote_plus(secret)}"
+    return "Basic " + base64.b64encode(credentials.encode()).decode()

@@ -40,11 +40,13 @@ cdef class JwtVerifier:
             raise CredentialError("signature")
         cdef dict claims = json_object(token.payload)
         check_token_parties(claims, self.issuers, self.audiences)
-        if (expires := check_expiry(claims, now, self.leeway)) is None:
+        expires = check_expiry(claims, now, self.leeway)
+        if expires is None:
             raise CredentialError("claim", "exp")
         not_before = numeric_date(claims, "nbf")
         issued = numeric_date(claims, "iat")
-        if max(<double>(not_before or 0.0), <double>(issued or 0.0)) > now + self.leeway:
+        cdef double valid_from = max(<double>(not_before or 0.0), <double>(issued or 0.0))
+        if valid_from > now + self.leeway:
             raise CredentialError("early")
         check_token_claims(claims, self.required, self.allow_bound)
         check_kind(token.typ, claims, self.required, self.media_type is not None)
@@ -52,7 +54,9 @@ cdef class JwtVerifier:
         jti = claims.get("jti")
         if type(subject) is int:
             subject = str(subject)
-        if not isinstance(subject, str) or not subject or not (jti is None or isinstance(jti, str)):
+        cdef bint has_subject = isinstance(subject, str) and subject
+        cdef bint is_jti_valid = jti is None or isinstance(jti, str)
+        if not has_subject or not is_jti_valid:
             raise CredentialError("claim", self.subject)
         return Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti, issued)
 

@@ -46,4 +46,5 @@ class KeySetVersion:
 
     def rekey(self, key: bytes, fingerprint: bytes) -> bytes:
         """Return the cache key for the current set, as fc_auth_rekey does, given the one for an earlier set."""
-        return key[:-BYTES] + bytes(a ^ b for a, b in zip(fingerprint, self.value, strict=True))
+        suffix = bytes(left ^ right for left, right in zip(fingerprint, self.value, strict=True))
+        return key[:-BYTES] + suffix

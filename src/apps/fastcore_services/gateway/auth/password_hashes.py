@@ -42,7 +42,10 @@ def cost_class(hashed: str) -> str:
 
 
 def _matches(password: bytes, hashed: str) -> bool:
-    return bool(_SCHEMES.verify(password[:BCRYPT_PASSWORD_BYTES] if hashed.startswith("$2") else password, hashed))
+    is_bcrypt = hashed.startswith("$2")
+    if is_bcrypt:
+        password = password[:BCRYPT_PASSWORD_BYTES]
+    return bool(_SCHEMES.verify(password, hashed))
 
 
 def main() -> None:

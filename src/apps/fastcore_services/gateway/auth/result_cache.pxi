@@ -77,6 +77,7 @@ cdef class CachingVerifier:
         return packed
 
     cdef bytes accept(self, bytes key, bytes presented, Identity identity, double now, bytes refusals):
+        """Check a verified identity for revocation and its plan. Return its packed auth result, and cache that."""
         subject = subject_bytes(identity.subject)
         fields = header_lines(self.headers, identity.claims) + identity.request_lines
         claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
@@ -116,12 +117,18 @@ cdef class CachingVerifier:
         cdef list bits = [self.scope_bits[scope] for scope in scopes if scope in self.scope_bits]
         cdef dict claims = identity.claims
         if self.has_header_claims and self.rules:  # An auth service can only send a list as a header with commas.
-            claims = {key: text if key == "sub" else [*map(str.strip, text.split(","))] for key, text in claims.items()}
+            claims = {}
+            for key, text in identity.claims.items():
+                claims[key] = text if key == "sub" else [item.strip() for item in text.split(",")]
         for bit, path, accepted in self.rules:
-            if claim_matches(list(scopes) or None if path == self.scope_claim else get_claim(claims, path), accepted):
+            if path == self.scope_claim:
+                value = list(scopes) or None
+            else:
+                value = get_claim(claims, path)
+            if claim_matches(value, accepted):
                 bits.append(bit)
         for bit in bits:
-            mask[bit // 8] |= 1 << bit % 8
+            mask[bit // 8] |= 1 << (bit % 8)
         return bytes(mask)
 
     cdef bytes user_id(self, Identity identity, bytes fields, bytes presented):

@@ -25,7 +25,9 @@ cpdef bytes token_tag(bytes credential):
     A JWT is hashed without its signature. Anyone can derive a second valid ECDSA signature from the first, and could
     otherwise use it to bypass the revocation.
     """
-    return tag("token", ALL_PROVIDERS, credential[:credential.rfind(b".")] if credential.count(b".") == 2 else credential)
+    if credential.count(b".") == 2:
+        credential = credential[:credential.rfind(b".")]
+    return tag("token", ALL_PROVIDERS, credential)
 
 
 cdef class RevocationCheck:
@@ -64,10 +66,14 @@ cdef class RevocationCheck:
         return False
 
     cdef bint is_revoked(self, bytes mark, issued) except -1:
+        """Return whether the table or the file has a revocation of `mark` for a token `issued` at that time."""
         cdef double revoked_at
-        if (value := self.table.fetch(slice_of(mark), fc_monotonic_ns())) is not None:
+        value = self.table.fetch(slice_of(mark), fc_monotonic_ns())
+        if value is not None:
             memcpy(&revoked_at, <const char *><bytes>value, sizeof(revoked_at))
             if issued is None or issued <= revoked_at:
                 return True
         line = self._saved.get(mark) if self._saved else None
-        return line is not None and line.until > time.time() and (issued is None or issued <= line.at)
+        if line is None or line.until <= time.time():
+            return False
+        return issued is None or issued <= line.at

@@ -74,13 +74,16 @@ class RevocationFile:
                 lines = self._read_lines()
                 valid = dict(self._parse_lines(lines))
                 live = unexpired(valid.values(), now)
-                if len(valid) - len(live) > max(EXPIRED_LINES_MAX, len(live)):
-                    invalid = [text for number, text in enumerate(lines, 1) if number not in valid]
-                    durable.write(self._path, b"".join(text + b"\n" for text in [*invalid, *map(_encode, live)]))
+                expired = len(valid) - len(live)
+                if expired > max(EXPIRED_LINES_MAX, len(live)):
+                    kept = [text for number, text in enumerate(lines, 1) if number not in valid]
+                    kept += map(_encode, live)
+                    durable.write(self._path, b"".join(text + b"\n" for text in kept))
                 if missing := not_covered(enforced, live):
                     durable.append_line(self._path, b"\n".join(map(_encode, missing)))
         except OSError as error:
-            live = unexpired((line for _, line in self._parse_lines(self._read_lines())), now)
+            valid = dict(self._parse_lines(self._read_lines()))
+            live = unexpired(valid.values(), now)
             log.error(
                 "auth.revocations: cannot update the revocation file: %s; new revocations may not be saved",
                 describe_error(error),

@@ -103,8 +103,12 @@ class Revocations(RevocationCheck):
         """Return the unexpired revocations from the shared-memory table that all workers use."""
         if not len(self._table):
             return []
-        marks = set(self._index.get_many(b"%d" % slot for slot in range(INDEX_SLOTS)).values())
-        return [record for mark in marks for record in self._find(mark)]
+        slots = (b"%d" % slot for slot in range(INDEX_SLOTS))
+        marks = set(self._index.get_many(slots).values())
+        records: list[RevocationRecord] = []
+        for mark in marks:
+            records += self._find(mark)
+        return records
 
     def _find(self, mark: bytes) -> list[RevocationRecord]:
         if (entry := self._table.find(mark)) is None:

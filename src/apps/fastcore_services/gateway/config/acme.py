@@ -59,7 +59,8 @@ def check_acme(acme: Acme, has_cleartext_listener: bool) -> Iterator[Finding]:
         yield at, "listen must have an address, because the CA sends its challenge to port 80"
     if not acme.agree_to_terms:
         yield (*at, "agree_to_terms"), "read the CA's terms of service, and set agree_to_terms: true"
-    if acme.ca_file is not None and (problem := find_problem(acme.ca_file)):
+    problem = None if acme.ca_file is None else find_problem(acme.ca_file)
+    if problem:
         yield (*at, "ca_file"), problem
     directory = acme.account_directory().absolute()
     existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))

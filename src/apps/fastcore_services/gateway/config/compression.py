@@ -30,7 +30,8 @@ TYPES = (
 
 def _media_type(value: str) -> str:
     major, slash, minor = value.partition("/")
-    if not major or not slash or any(c in value for c in " ;,*\t") or "/" in minor:
+    has_invalid_character = any(character in value for character in " ;,*\t") or "/" in minor
+    if not major or not slash or has_invalid_character:
         raise ValueError(f"invalid media type {value!r}: use a type such as text/html, or text/ for all subtypes")
     return value.lower()
 

@@ -27,12 +27,16 @@ def _attributes(given: Any) -> dict[str, bool | str]:
             raise ValueError(f"unknown cookie attribute {name!r}: must be one of {', '.join(ATTRIBUTES)}")
         pattern = ATTRIBUTES[name]
         text = str(value)
-        if text.lower() == "false" or (text.lower() == "true" and not pattern):
-            attributes[name] = text.lower() == "true"
-        elif pattern and text.lower() != "true" and re.fullmatch(pattern, text):
+        word = text.lower()
+        if word == "false":
+            attributes[name] = False
+        elif not pattern and word == "true":
+            attributes[name] = True
+        elif pattern and word != "true" and re.fullmatch(pattern, text):
             attributes[name] = text
         else:
-            raise ValueError(f"{name} must be false or {f'match {pattern}' if pattern else 'true'}, not {value!r}")
+            allowed = f"match {pattern}" if pattern else "true"
+            raise ValueError(f"{name} must be false or {allowed}, not {value!r}")
     return attributes
 
 

@@ -60,7 +60,9 @@ def find_bypasses(prefixes: Sequence[ProtectedPrefix], settings: Gateway) -> Ite
         members = [settings.routes[index] for index in prefix.group.members]
         protected = [prefix.route, *filter(access_guards_of, members)]
         # A route with a longer literal prefix is either elsewhere, or a deliberate exception.
-        candidates = [rule for segments in own.paths.prefixes for rule in by_literal[segments]]
+        candidates = []
+        for segments in own.paths.prefixes:
+            candidates += by_literal[segments]
         for other in candidates:
             if other.index in prefix.group.members or other.route.internal or prefix.checks <= other.checks:
                 continue
@@ -73,18 +75,25 @@ def _takes_requests(other: _Rule, own: _Rule, rivals: Sequence[_Rule]) -> bool:
     """Return whether `other` may win requests under the prefix `own`, and is not a deliberate exception."""
     if not _may_share_conditions(own.route, other.route) or _is_exception(other, own):
         return False
-    hosts = [host for pair in product(own.hosts, other.hosts) if (host := _narrower(*pair))]
+    narrower_hosts = (_narrower(own_host, other_host) for own_host, other_host in product(own.hosts, other.hosts))
+    hosts = [host for host in narrower_hosts if host]
     if not hosts or not other.paths.may_enter(own.paths):
         return False
-    return not all(any(_hides(rival, other, own, host) for rival in rivals) for host in hosts)
+    for host in hosts:
+        is_hidden = any(_hides(rival, other, own, host) for rival in rivals)
+        if not is_hidden:
+            return True
+    return False
 
 
 def _is_exception(other: _Rule, own: _Rule) -> bool:
     """Return whether `other` is only for CORS preflights, or for a part of the prefix `own`."""
     if methods_of(other.route) == {"OPTIONS"}:
         return True
-    has_own_hosts = all(any(_includes(pattern, host) for pattern in own.hosts) for host in other.hosts)
-    return has_own_hosts and other.paths.prefixes[-1] == own.paths.prefixes[-1]
+    for host in other.hosts:
+        if not any(_includes(pattern, host) for pattern in own.hosts):
+            return False
+    return other.paths.prefixes[-1] == own.paths.prefixes[-1]
 
 
 def _hides(rival: _Rule, other: _Rule, own: _Rule, host: str) -> bool:
@@ -101,13 +110,15 @@ def _hides(rival: _Rule, other: _Rule, own: _Rule, host: str) -> bool:
 
 
 def _may_share_conditions(first: Route, second: Route) -> bool:
+    """Return whether one request could meet the conditions of both routes, apart from their hosts and paths."""
     for one, another in ((methods_of(first), methods_of(second)), (set(first.listeners), set(second.listeners))):
         if one and another and one.isdisjoint(another):
             return False
     if first.scheme and second.scheme and first.scheme != second.scheme:
         return False
-    headers = [{name.lower(): value for name, value in route.headers.items()} for route in (first, second)]
-    return not _contradict(*headers) and not _contradict(first.query, second.query)
+    first_headers = {name.lower(): value for name, value in first.headers.items()}
+    second_headers = {name.lower(): value for name, value in second.headers.items()}
+    return not _contradict(first_headers, second_headers) and not _contradict(first.query, second.query)
 
 
 def _contradict(first: Mapping[str, Condition], second: Mapping[str, Condition]) -> bool:
@@ -155,8 +166,11 @@ def _files(routes: Iterable[Route]) -> Iterator[Path]:
     for route in routes:
         if route.static is None:
             continue
-        path, placeholder, _ = (route.static.directory or route.static.file or "").partition("{host}")
-        yield Path(path.rpartition("/")[0] if placeholder else path).resolve()
+        location = route.static.directory or route.static.file or ""
+        path, placeholder, _ = location.partition("{host}")
+        if placeholder:
+            path, _, _ = path.rpartition("/")
+        yield Path(path).resolve()
 
 
 def _includes(pattern: str, host: str) -> bool:

@@ -66,10 +66,14 @@ class RouteTree(Layout):
         loaded.add_problems(loaded.written_problem(*finding) for finding in self._findings)
 
     def written_path(self, path: Path) -> Path:
-        if len(path) < 2 or path[0] != "routes" or not isinstance(path[1], int) or path[1] >= len(self._places):
+        if len(path) < 2 or path[0] != "routes":
             return path
-        (at, origins) = self._places[path[1]]
+        index = path[1]
+        if not isinstance(index, int) or index >= len(self._places):
+            return path
+        at, origins = self._places[index]
         inner = path[2:]
+        # The longest prefix that has an origin tells where the value was inherited from.
         for end in range(len(inner), 0, -1):
             if origin := origins.get(inner[:end]):
                 return (*origin, *inner[end:])
@@ -156,7 +160,8 @@ class RouteTree(Layout):
             errors.append(((*at, "include"), "include is allowed only in a config file"))
         elif not isinstance(group["routes"], list):
             errors.append(((*at, "routes"), "expected a list"))
-        if isinstance(path := group.get("path"), str) and re.search("[{}*]", path):
+        path = group.get("path")
+        if isinstance(path, str) and re.search("[{}*]", path):
             errors.append(((*at, "path"), "the path of a group must be a literal prefix"))
         try:
             Route.model_validate(Policies().nested({**group, "routes": None}, at).values)
@@ -173,7 +178,8 @@ class RouteTree(Layout):
         """Return the match conditions of `entry` combined with the `outer` ones, which it can only narrow."""
         result = Policies(dict(outer.values), dict(outer.origins))
         prefix = outer.values.get("path")
-        if matchers := [key for key in MATCHERS if entry.get(key) is not None]:
+        matchers = [key for key in MATCHERS if entry.get(key) is not None]
+        if matchers:
             result.drop("path")
         for key in matchers:
             value = entry[key]
@@ -203,18 +209,27 @@ class RouteTree(Layout):
 
 
 def _under_prefix(prefix: str, key: str, value: str) -> str:
+    """Return the value of the path matcher `key`, with the group's `prefix` before it."""
+
     def stem(text: str) -> str:
         return text.rstrip("/")
 
+    def regex_prefix(text: str) -> str:
+        return re.escape(unquote(stem(text))) + start
+
+    def regex_rest(text: str) -> str:
+        without_anchors = re.sub(r"(^(?:\(\?\w+\))?|\|)\^", r"\1", text)
+        return without_anchors + end
+
     if key == "regex":
+        # Alternatives need a group, or only the first one would follow the prefix.
         start, end = ("(?:", ")") if "|" in value else ("", "")
-        return join(
-            (prefix, lambda text: re.escape(unquote(stem(text))) + start),
-            (value, lambda text: re.sub(r"(^(?:\(\?\w+\))?|\|)\^", r"\1", text) + end),
-        )
+        return join((prefix, regex_prefix), (value, regex_rest))
     if not value.startswith("/"):
         return value  # Validation reports it.
-    return prefix if (key, value) == ("path", "/") else join((prefix, stem), (value, str))
+    if key == "path" and value == "/":
+        return prefix
+    return join((prefix, stem), (value, str))
 
 
 def _is_within(key: str, inner: Any, outer: Any) -> bool:
@@ -238,11 +253,15 @@ def _misplaced_defaults(data: dict[str, Any]) -> Iterator[Finding]:
     for key in list(data):
         policy = key.removeprefix("default_")
         is_policy = policy in Route.model_fields and policy not in (*NOT_POLICIES, *ROUTE_ONLY, "upstream")
-        if (is_policy and key not in Gateway.model_fields) or (key == "buffering" and isinstance(data[key], bool)):
+        is_only_policy = is_policy and key not in Gateway.model_fields
+        if is_only_policy or (key == "buffering" and isinstance(data[key], bool)):
             yield (key,), advice % f"{policy}: ..."
             del data[key]
     for key in SHARED_SECTIONS:
         section: Any = Route.model_fields[key].annotation
-        for name in [name for name in section.model_fields if isinstance(data.get(key), dict) and name in data[key]]:
+        if not isinstance(data.get(key), dict):
+            continue
+        misplaced = [name for name in section.model_fields if name in data[key]]
+        for name in misplaced:
             yield (key, name), advice % f"{key}: {{{name}: ...}}"
             del data[key][name]

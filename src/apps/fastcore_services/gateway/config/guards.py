@@ -66,7 +66,10 @@ def protections_of(route: Route) -> set[Hashable]:
 
 def overwritten_names(route: Route, key: str, actions: tuple[str, ...] = ("remove", "rename", "set")) -> set[str]:
     """Return the names whose client values the `actions` of the transforms `key` discard, and not every route does."""
-    names = {name for action in actions for name in getattr(getattr(route, key), action, ())}
+    transforms = getattr(route, key)
+    names: set[str] = set()
+    for action in actions:
+        names.update(getattr(transforms, action, ()))
     if key == "request_headers":
         return {name for name in map(fold_header_name, names) if not FORWARDING.fullmatch(name)}
     return names
@@ -78,8 +81,14 @@ def number_backends(settings: Gateway, maybe_yield: Callable[[], None]) -> dict[
     for name, upstream in settings.upstreams.items():
         servers[name] = {_server(target.address) for target in upstream.targets}
         maybe_yield()
-    users = Counter(server for own in servers.values() for server in own)
-    return {name: n for n, (name, own) in enumerate(servers.items(), 1) if all(users[each] == 1 for each in own)}
+    users: Counter[Hashable] = Counter()
+    for own_servers in servers.values():
+        users.update(own_servers)
+    numbers: dict[str | None, int] = {}
+    for number, (name, own_servers) in enumerate(servers.items(), 1):
+        if all(users[server] == 1 for server in own_servers):
+            numbers[name] = number
+    return numbers
 
 
 def upstreams_of(route: Route) -> set[str]:
@@ -91,11 +100,12 @@ def upstreams_of(route: Route) -> set[str]:
 
 def find_aliases(settings: Gateway) -> dict[str, set[str]]:
     """Return a set of names for each upstream. The sets of two upstreams intersect if they have a server in common."""
-    first_users: dict[Hashable, str] = {}
-    return {
-        name: {first_users.setdefault(_server(target.address), name) for target in upstream.targets}
-        for name, upstream in settings.upstreams.items()
-    }
+    first_users: dict[Hashable, str] = {}  # Each server stands for the name of the first upstream that has it.
+    aliases = {}
+    for name, upstream in settings.upstreams.items():
+        servers = [_server(target.address) for target in upstream.targets]
+        aliases[name] = {first_users.setdefault(server, name) for server in servers}
+    return aliases
 
 
 def _server(address: Address) -> Hashable:

@@ -55,14 +55,16 @@ def find_import_errors(names: Iterable[str], directory: str | None) -> dict[str,
     untried = [name for name in dict.fromkeys(names) if (name, directory) not in _importable]
     if not untried:
         return {}
-    request = json.dumps([untried, directory, list(map(str, sys.path))]).encode()
+    search_path = [str(entry) for entry in sys.path]
+    request = json.dumps([untried, directory, search_path]).encode()
     try:
         output, failure = _run_helper(request)
     except OSError as error:
         output = b""
         failure = f"cannot start a process to try the import: {error.strerror}"
     results = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
-    if stuck := next((name for name in untried if name not in results), None):
+    stuck = next((name for name in untried if name not in results), None)
+    if stuck:
         results[stuck] = f"{stuck}: {failure}"
     _importable.update((name, directory) for name, message in results.items() if not message)
     return {name: message for name, message in results.items() if message}

@@ -57,14 +57,16 @@ def check_imports(routes: Mapping[int, Hooks], directory: str | None) -> Iterato
 
     `routes` maps the index of each route to its hook settings. Modules are looked up in `directory` first.
     """
-    names = {
-        ("routes", index, "hooks", key): name
-        for index, hooks in routes.items()
-        for key in ("on_request", "on_response")
-        if (name := getattr(hooks, key)) is not None
-    }
+    names = {}
+    for index, hooks in routes.items():
+        for key in ("on_request", "on_response"):
+            name = getattr(hooks, key)
+            if name is not None:
+                names["routes", index, "hooks", key] = name
     errors = find_import_errors(names.values(), directory)
-    yield from ((at, errors[name]) for at, name in names.items() if name in errors)
+    for at, name in names.items():
+        if name in errors:
+            yield at, errors[name]
 
 
 def check_hooks(at: Path, hooks: Hooks | None, has_cache: bool) -> Iterator[Finding]:

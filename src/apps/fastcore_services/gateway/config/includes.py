@@ -22,6 +22,11 @@ DEPTH_MAX = 8  # Of groups and includes together.
 FILES_MAX = 10_000
 
 
+def _normalized(path: FilePath) -> FilePath:
+    """Return `path` without `..` segments. Unlike `resolve`, this does not follow symbolic links."""
+    return FilePath(os.path.normpath(path))
+
+
 class Includes:
     """Turns each entry with `include` into a group, whose `routes` are the contents of the files.
 
@@ -62,14 +67,15 @@ class Includes:
         return {key: value for key, value in entry.items() if key != "include"} | {"routes": members}
 
     def _find(self, pattern: Any, including: str) -> list[str]:
+        """Return the files that match `pattern` in the file `including`. Raises ValueError if it is not allowed."""
         if not isinstance(pattern, str) or not pattern.endswith(SUFFIXES) or "${" in pattern:
             raise ValueError("include must be a path without references that ends with .yaml, .yml or .json")
         if self._document.file == "<text>":
             raise ValueError("include requires a config file, to whose directory it is relative")
-        path = FilePath(os.path.normpath(FilePath(including).parent / pattern))
+        path = _normalized(FilePath(including).parent / pattern)
         # A caller of PUT /config must not be able to read other files through the error messages.
-        root = FilePath(os.path.normpath(FilePath(self._document.file).absolute())).parent
-        if not FilePath(os.path.normpath(path.absolute())).is_relative_to(root):
+        root = _normalized(FilePath(self._document.file).absolute()).parent
+        if not _normalized(path.absolute()).is_relative_to(root):
             raise ValueError(f"{pattern} must be in the directory of the main config file, or below it")
         if "*" in str(FilePath(pattern).parent):
             raise ValueError(f"{pattern} must have wildcards only in its file name")
@@ -83,11 +89,13 @@ class Includes:
 
     def _read(self, file: str) -> bytes:
         self._files += 1
-        data = read_prefix(file, max(0, Bounds().file_bytes - self._bytes) + 1)
+        bytes_max = Bounds().file_bytes
+        bytes_left = max(0, bytes_max - self._bytes)
+        data = read_prefix(file, bytes_left + 1)  # One byte more reveals that the file is too large.
         self._loaded.included[file] = data
         self._bytes += len(data)
-        if self._bytes > Bounds().file_bytes or self._files > FILES_MAX:
-            raise ValueError(f"at most {FILES_MAX} files with a total of {Bounds().file_bytes} bytes can be included")
+        if self._bytes > bytes_max or self._files > FILES_MAX:
+            raise ValueError(f"at most {FILES_MAX} files with a total of {bytes_max} bytes can be included")
         return data
 
     def _parse(self, file: str, at: Path, first: int) -> list[Any]:
@@ -109,12 +117,16 @@ class Includes:
             return []
         is_list = isinstance(document.data, list)
         for path, position in document.positions.items():
-            if inner := (path if is_list else (0, *path)):
-                self._document.positions[(*at, first + int(inner[0]), *inner[1:])] = position
+            path_in_list = path if is_list else (0, *path)
+            if path_in_list:
+                index, *inner = path_in_list
+                self._document.positions[(*at, first + int(index), *inner)] = position
         return list(document.data) if is_list else [without_extensions(document.data)]
 
 
 def _verify_trusted(path: str) -> None:
     # Root reads the files that the settings name, so the workers' user must not be able to write any settings.
-    if root_reader.get() and (writable := find_writable(path)):
+    if not root_reader.get():
+        return
+    if writable := find_writable(path):
         raise ValueError(f"{path} cannot be included, because the workers' user can modify {writable}")

@@ -91,15 +91,18 @@ class Policies:
         self.values["hooks"] = {key: value for key, value in self.values["hooks"].items() if key not in inherited}
 
     def _merge(self, outer: Any, inner: Any, path: Path, at: Path) -> Any:
+        """Return the inherited value `outer` overridden by `inner`, which is written at `at`, and update `origins`."""
         if isinstance(outer, dict) and isinstance(inner, dict):
             self._split_origin(path, outer)
-            for old in [old for old in self.origins if old[: len(path)] == path and old[len(path)] not in outer]:
+            depth = len(path)
+            stale = [old for old in self.origins if old[:depth] == path and old[depth] not in outer]
+            for old in stale:
                 del self.origins[old]
-            nearer = {
-                key: self._merge(outer.get(key), value, (*path, key), at)
-                for key, value in inner.items()
-                if value is not None or key not in outer or len(path) > 1
-            }
+            nearer = {}
+            for key, value in inner.items():
+                keeps_inherited = value is None and key in outer and depth <= 1
+                if not keeps_inherited:
+                    nearer[key] = self._merge(outer.get(key), value, (*path, key), at)
             return outer | nearer
         if len(path) == 2 and path[1] in ACCUMULATED:
             first = listed(outer)
@@ -107,7 +110,8 @@ class Policies:
             if isinstance(first, list) and isinstance(second, list) and second:
                 self._split_origin(path, range(len(first)))
                 added = [index for index, item in enumerate(second) if item not in first]
-                self.origins |= {(*path, len(first) + n): (*at, *path, index) for n, index in enumerate(added)}
+                for position, index in enumerate(added, len(first)):
+                    self.origins[(*path, position)] = (*at, *path, index)
                 return first + [second[index] for index in added]
         self._forget(path)
         self.origins[path] = (*at, *path)
@@ -127,9 +131,13 @@ def _without_conflicts(key: str, outer: dict[str, Any], inner: dict[str, Any]) -
     if key == "auth":
         replaced = ("required",)  # A route that states its own authentication must not admit anonymous clients.
     elif key == "rewrite":
-        replaced = ("strip_prefix", "add_prefix") * ("path" in inner) + ("path",) * any("prefix" in k for k in inner)
+        if "path" in inner:
+            replaced += ("strip_prefix", "add_prefix")
+        if any("prefix" in name for name in inner):
+            replaced += ("path",)
     elif model_at(Route, (key,)) is Transforms:
-        return _without_same_names(str if key == "request_query" else str.lower, outer, inner)
+        fold = str if key == "request_query" else str.lower
+        return _without_same_names(fold, outer, inner)
     return {name: value for name, value in outer.items() if name not in replaced}, inner
 
 

@@ -109,7 +109,8 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
     """Yield an error if a rate limit's settings contradict each other or would reject every request."""
     at = ("rate_limits", name)
     given = limit.model_fields_set
-    for source in sorted({source for source in limit.by if limit.by.count(source) > 1}):
+    repeated = {source for source in limit.by if limit.by.count(source) > 1}
+    for source in sorted(repeated):
         yield (*at, "by"), f"{source} is listed twice"
     if "ipv6_prefix" in given and "ip" not in limit.by:
         yield (*at, "ipv6_prefix"), "ipv6_prefix has no effect without `by: [ip]`"
@@ -130,7 +131,8 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
         yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
     most = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
     if limit.cost > most:
-        yield (*at, "cost"), f"cost {limit.cost} must not exceed the {'burst' if limit.burst else 'limit'} of {most}"
+        bound = "burst" if limit.burst else "limit"
+        yield (*at, "cost"), f"cost {limit.cost} must not exceed the {bound} of {most}"
 
 
 def check_limit_names(at: Path, names: Sequence[str], known: Collection[str]) -> Iterator[Finding]:

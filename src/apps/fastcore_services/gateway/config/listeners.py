@@ -65,8 +65,12 @@ def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:
     redirect = settings.https_redirect
     if not redirect:
         return None
+    if redirect.port:
+        return redirect.status, redirect.port
     ports = [listener.address.port for listener in settings.tls.listen if listener.address.port]
-    return redirect.status, redirect.port or (ports[0] if ports and HTTPS_PORT not in ports else HTTPS_PORT)
+    if ports and HTTPS_PORT not in ports:
+        return redirect.status, ports[0]
+    return redirect.status, HTTPS_PORT
 
 
 def schemes_by_listener(settings: "Gateway") -> set[tuple[str | None, str]]:

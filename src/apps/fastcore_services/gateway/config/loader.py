@@ -78,7 +78,8 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
     # Timeouts that are meant for all routes must not end quiet gRPC streams, to which only stated ones apply.
     for index, route in enumerate(loaded.settings.routes):
         for name in list(route.timeouts.model_fields_set):
-            if tree.written_path(("routes", index, "timeouts", name))[0] == "defaults":
+            written_at = tree.written_path(("routes", index, "timeouts", name))
+            if written_at[0] == "defaults":
                 route.timeouts.model_fields_set.remove(name)
 
 
@@ -103,7 +104,7 @@ def _findings(
         upstreams = settings.upstreams
         routes = dict(enumerate(settings.routes))
         providers = settings.auth.providers
-        listen = tuple(each.address for each in settings.listen)
+        listen = tuple(listener.address for listener in settings.listen)
         control = settings.control
         tls = settings.tls
     else:
@@ -114,9 +115,10 @@ def _findings(
         tls = _valid_sections(GatewayTls, [("tls", data.get("tls", {}))]).get("tls", GatewayTls())
     if control is not None:
         has_token = data.get("control_token") is not None
-        yield from check_addresses(listen, tuple(each.address for each in tls.listen), control, has_token)
+        yield from check_addresses(listen, tuple(listener.address for listener in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
-    if settings and (revocations := settings.auth.revocations) and root_reader.get():
+    revocations = settings.auth.revocations if settings else None
+    if settings and revocations and root_reader.get():
         file = FilePath(revocations)
         if not (can_write(file) and can_write(file.parent)):
             yield ("auth", "revocations"), f"{settings.user} must be able to write {revocations} and its directory"
@@ -173,8 +175,9 @@ def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Ite
     known = _as_dict(loaded.data.get("rate_limits"))
     for name, limit in _valid_sections(RateLimit, known.items()).items():
         yield from check_limit(name, limit, has_redis=loaded.data.get("redis") is not None)
-    defaults = _as_list(listed(_as_dict(loaded.data.get("defaults")).get("rate_limits")))
-    yield from check_limit_names(("defaults", "rate_limits"), [str(name) for name in defaults], known)
+    defaults = _as_dict(loaded.data.get("defaults"))
+    default_limits = _as_list(listed(defaults.get("rate_limits")))
+    yield from check_limit_names(("defaults", "rate_limits"), [str(name) for name in default_limits], known)
     for index, route in routes.items():
         yield from check_limit_names(("routes", index, "rate_limits"), route.rate_limits, known)
 
@@ -198,12 +201,14 @@ def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[
 
 
 def _valid_addresses(data: Mapping[str, Any]) -> tuple[tuple[Address, ...], Address | None]:
+    """Return the listen and control addresses that can be parsed, from settings that failed validation."""
     defaults = Gateway()
     raw = data.get("listen")
     if raw is None:
         listen = [defaults.listen[0].address]
     else:
-        listen = list(filter(None, map(_address, _as_list(listed(raw)))))
+        parsed = [_address(entry) for entry in _as_list(listed(raw))]
+        listen = [address for address in parsed if address]
     control = _address(data["control"]) if "control" in data else defaults.control
     return tuple(listen), control
 

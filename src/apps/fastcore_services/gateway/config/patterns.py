@@ -65,14 +65,19 @@ def respell_path(path: str) -> str | None:
     if "*" not in _BRACES.sub("", path) and not _FOREIGN_PARAMETER.search(path):
         return None
     path = _FOREIGN_PARAMETER.sub(r"{\1\2}", path)
-    start = re.sub(r"/\.?\*+$", "", path)
-    template = "/".join(f"{{segment{at}}}" if part == "*" else part for at, part in enumerate(start.split("/")))
-    if "*" in _BRACES.sub("", template):
-        pattern = _BRACES.sub("[^/]+", re.sub(r"\*+", ".*", path.replace(".", r"\.")))
+    start = re.sub(r"/\.?\*+$", "", path)  # This is the path without a final wildcard.
+    segments = [f"{{segment{at}}}" if part == "*" else part for at, part in enumerate(start.split("/"))]
+    template = "/".join(segments)
+    if "*" in _BRACES.sub("", template):  # Only a regex can match a part of a segment.
+        pattern = path.replace(".", r"\.")
+        pattern = re.sub(r"\*+", ".*", pattern)
+        pattern = _BRACES.sub("[^/]+", pattern)
         return f"regex: '{pattern}'"
     if "{" not in template:
         return f"path: '{template or '/'}'"
-    return f"template: '{template}{'' if start == path else '/{rest*}'}'"
+    if start != path:
+        template += "/{rest*}"
+    return f"template: '{template}'"
 
 
 def respell_regex(pattern: str) -> str:
@@ -91,8 +96,12 @@ def respell_regex(pattern: str) -> str:
             branches.append([""])
         else:
             branches[-1].append(token)
-        depth += {"(": 1, ")": -1}.get(token, 0)
-    return pattern.removesuffix(body) + "|".join(_respell_branch(items[1:] or items) for items in branches)
+        if token == "(":  # noqa: S105
+            depth += 1
+        elif token == ")":  # noqa: S105
+            depth -= 1
+    flags = pattern.removesuffix(body)
+    return flags + "|".join(_respell_branch(items[1:] or items) for items in branches)
 
 
 def _respell_branch(items: list[str]) -> str:

@@ -6,7 +6,7 @@ from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import check_https, check_sources, issuer_url
-from fastcore_services.gateway.config.auth import KINDS, Introspection, Jwt, Provider, RouteAuth
+from fastcore_services.gateway.config.auth import KINDS, ApiKeys, Introspection, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.basic_auth import load_users
 from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.model import Gateway
@@ -35,19 +35,22 @@ def check_provider(name: str, provider: Provider, warn: Callable[[Path, str], No
         yield from check_sources((*at, "jwt"), provider.jwt)
         if provider.jwt.discovery:
             yield from _check_discovery((*at, "jwt"), provider.jwt)
-    keys = provider.api_keys
-    if keys is not None:
-        if keys.query is not None and "header" in keys.model_fields_set:
-            yield (*at, "api_keys"), "api_keys must have at most one of header, query"
-        if keys.header.lower() in ("host", "cookie", "connection"):
-            yield (*at, "api_keys", "header"), f"{keys.header} is a reserved header; choose a name like X-API-Key"
-        if not keys.keys and not keys.consumers:
-            yield (*at, "api_keys"), "api_keys must have at least 1 entry in keys, or `consumers: true`"
-        seen: set[str] = set()
-        for index, key in enumerate(keys.keys):
-            if key.sha256 in seen:
-                yield (*at, "api_keys", "keys", index, "sha256"), "this API key is listed twice"
-            seen.add(key.sha256)
+    if provider.api_keys is not None:
+        yield from _check_api_keys((*at, "api_keys"), provider.api_keys)
+
+
+def _check_api_keys(at: Path, keys: ApiKeys) -> Iterator[Finding]:
+    if keys.query is not None and "header" in keys.model_fields_set:
+        yield at, "api_keys must have at most one of header, query"
+    if keys.header.lower() in ("host", "cookie", "connection"):
+        yield (*at, "header"), f"{keys.header} is a reserved header; choose a name like X-API-Key"
+    if not keys.keys and not keys.consumers:
+        yield at, "api_keys must have at least 1 entry in keys, or `consumers: true`"
+    seen: set[str] = set()
+    for index, key in enumerate(keys.keys):
+        if key.sha256 in seen:
+            yield (*at, "keys", index, "sha256"), "this API key is listed twice"
+        seen.add(key.sha256)
 
 
 def _check_discovery(at: Path, jwt: Jwt) -> Iterator[Finding]:
@@ -74,7 +77,9 @@ def _check_forward_auth(at: Path, settings: ForwardAuth) -> Iterator[Finding]:
 
 def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
     """Yield errors for routes that expect more of a forward auth provider than it can supply."""
-    services = {name: each.forward_auth for name, each in settings.auth.providers.items() if each.forward_auth}
+    services = {
+        name: provider.forward_auth for name, provider in settings.auth.providers.items() if provider.forward_auth
+    }
     user_limits = {name for name, limit in settings.rate_limits.items() if "user" in limit.by}
     for index, route in enumerate(settings.routes):
         if route.auth is None:
@@ -98,7 +103,8 @@ def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
 
 def _check_introspection(at: Path, settings: Introspection) -> Iterator[Finding]:
     yield from check_https((*at, "url"), settings.url, settings.allow_http)
-    if settings.ca_file is not None and (problem := find_problem(settings.ca_file)):
+    problem = None if settings.ca_file is None else find_problem(settings.ca_file)
+    if problem:
         yield (*at, "ca_file"), problem
 
 

@@ -74,8 +74,11 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
     pairs = sorted(schemes_by_listener(settings), key=str)
     redirects = https_redirect_of(settings) is not None
     for index, route in routes.items():
-        for listener, scheme in (pair for pair in pairs if not _accepts(route, *pair)):
-            if (found := next(match_samples(route, router, listener, scheme))) is None:
+        for listener, scheme in pairs:
+            if _accepts(route, listener, scheme):
+                continue
+            found = next(match_samples(route, router, listener, scheme))
+            if found is None:
                 continue
             other = routes[found]
             is_redirected = redirects and scheme == "http" and other.scheme != "http"
@@ -104,11 +107,15 @@ def _hides(winner: Route, route: Route) -> bool:
     """Return whether the route `winner` takes precedence over `route` in general, and not just for one sample
     request.
     """
-    if winner is route or not (
-        winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
-    ):
+    if winner is route:
         return False
-    if route.regex is None and all(item.regex is None for item in (*route.headers.values(), *route.query.values())):
+    has_no_other_conditions = (
+        winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
+    )
+    if not has_no_other_conditions:
+        return False
+    conditions = (*route.headers.values(), *route.query.values())
+    if route.regex is None and all(condition.regex is None for condition in conditions):
         return True
     # `route` has a regex, and the generated sample request may simply not have matched it. The sample therefore does
     # not prove that `winner` shadows `route`, so compare their precedence directly.

@@ -137,7 +137,9 @@ class Remainders:
             return _Need.REJECT
         if checks and all(checks <= access_guards_of(route) for route in displaced):
             return _Need.NOTHING
-        return _Need.FORWARD if all(_can_replace(own, route) for route in displaced) else _Need.REJECT
+        if all(_can_replace(own, route) for route in displaced):
+            return _Need.FORWARD
+        return _Need.REJECT
 
     def _find_displaced(self, group: Group, own: Route, host: str) -> list[Route]:
         """Return the routes whose requests `own` would take, or nothing if they are not all known."""
@@ -255,4 +257,5 @@ def _with_scalars(value: Any, at: Path, rejected: list[Path]) -> Any:
         return {key: _with_scalars(item, (*at, key), rejected) for key, item in value.items()}
     if isinstance(value, list):
         return [_with_scalars(item, (*at, index), rejected) for index, item in enumerate(value)]
-    return _scalar(value) if any(path[: len(at)] == at for path in rejected) else value
+    is_rejected = any(path[: len(at)] == at for path in rejected)
+    return _scalar(value) if is_rejected else value

@@ -12,8 +12,12 @@ from fastcore_services.gateway.config.validation import Inapplicable
 
 def plans_of(settings: Gateway, route: Route) -> Iterable[Plan]:
     """Return the plans whose limits can apply on the route."""
-    providers = map(settings.auth.providers.get, route.auth.providers if route.auth else ())
-    return settings.plans.values() if any(each and each.has_consumers for each in providers) else ()
+    names = route.auth.providers if route.auth else ()
+    for name in names:
+        provider = settings.auth.providers.get(name)
+        if provider and provider.has_consumers:
+            return settings.plans.values()
+    return ()
 
 
 def claims_read(settings: Gateway, route: Route) -> set[str]:
@@ -68,6 +72,9 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
 
 
 def _limit_sources(settings: Gateway, names: Iterable[str]) -> list[tuple[str, str]]:
-    return [
-        (name, source) for name in names if name in settings.rate_limits for source in settings.rate_limits[name].by
-    ]
+    """Return (limit, source) for each source of the keys of the rate limits `names`. Unknown names are skipped."""
+    pairs = []
+    for name in names:
+        if name in settings.rate_limits:
+            pairs += [(name, source) for source in settings.rate_limits[name].by]
+    return pairs

@@ -39,14 +39,22 @@ class RoutePaths:
         return list(self.common(self)) or [self.literal]
 
     def contains(self, path: str) -> bool:
+        """Return whether the route matches the decoded `path`."""
         if self.regex:
             return self.regex.matches(path.encode())
-        parts = path.split("/")[: len(self.segments) if self.has_rest else None]
-        return (
-            path.startswith(unquote(self.route.path or ""))
-            and len(parts) == len(self.segments)
-            and all(part if own is None else part == own for own, part in zip(self.segments, parts, strict=True))
-        )
+        if not path.startswith(unquote(self.route.path or "")):
+            return False
+        parts = path.split("/")
+        if self.has_rest:
+            parts = parts[: len(self.segments)]
+        if len(parts) != len(self.segments):
+            return False
+        for segment, part in zip(self.segments, parts, strict=True):
+            # None stands for a parameter, which matches any part that is not empty.
+            matches = part != "" if segment is None else part == segment
+            if not matches:
+                return False
+        return True
 
     def encloses(self, other: "RoutePaths") -> bool:
         """Return whether all paths of `other` seem to be among these."""
@@ -66,13 +74,17 @@ class RoutePaths:
 
     def common(self, other: "RoutePaths") -> Iterator[str]:
         """Yield some paths that both routes match. For a regex, this tries the words that it contains."""
-        start = "/".join(
-            next(part for part in (*pair, "1") if part is not None)
-            for pair in zip_longest(self.segments, other.segments)
-        )
+        segments = []
+        for own_segment, other_segment in zip_longest(self.segments, other.segments):
+            literal = other_segment if own_segment is None else own_segment
+            segments.append("1" if literal is None else literal)
+        start = "/".join(segments)
         words = re.findall(r"\w+", f"{self.route.regex or ''} {other.route.regex or ''}")
-        for end in ("", "/", "/1", *map("".join, product(("/", "/1.", "/a."), words))):
-            if (path := start + end) and self.contains(path) and other.contains(path):
+        ends = ["", "/", "/1"]
+        ends += [separator + word for separator, word in product(("/", "/1.", "/a."), words)]
+        for end in ends:
+            path = start + end
+            if path and self.contains(path) and other.contains(path):
                 yield path
 
 

@@ -79,7 +79,8 @@ def check_table(
     added = {}
     protected = set()
     for index, route in routes.items():
-        if sum(matcher is not None for matcher in (route.path, route.exact, route.template, route.regex)) != 1:
+        matchers = (route.path, route.exact, route.template, route.regex)
+        if sum(matcher is not None for matcher in matchers) != 1:
             continue  # Skip a route that does not have exactly one path matcher. check_route_shape reports that error.
         try:
             add_rule(builder, index, route, set())
@@ -138,11 +139,13 @@ def check_table(
 
 def _find_misspelling(route: Route) -> str | None:
     """Return an error if the route's path is written for another proxy, so that it would not protect its URLs."""
-    if route.regex is not None and (pattern := respell_regex(route.regex)) != route.regex:
-        return (
-            f"a regex must match the whole path: write `regex: '{pattern}'` to protect all paths with a match, "
-            "or spell out the path from ^/ to $"
-        )
+    if route.regex is not None:
+        pattern = respell_regex(route.regex)
+        if pattern != route.regex:
+            return (
+                f"a regex must match the whole path: write `regex: '{pattern}'` to protect all paths with a match, "
+                "or spell out the path from ^/ to $"
+            )
     if matcher := respell_path(route.path or route.exact or route.template or ""):
         return f"*, :name and <name> are literal in a path: write `{matcher}`, or percent-encode the character"
     return None
@@ -154,6 +157,7 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
     `index` is the route's position in the config file. `guards` identifies its protections, such as authentication and
     rate limits (see `guards_of`).
     """
+    stripped_prefix = (route.rewrite.strip_prefix or "").strip("/")
     builder.add(
         index=index,
         hosts=route.host,
@@ -174,7 +178,7 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         overwritten_headers=overwritten_names(route, "request_headers"),
         overwritten_query=overwritten_names(route, "request_query"),
         backend=backend,
-        strips_prefix=bool(route.path and (route.rewrite.strip_prefix or "").strip("/") and not route.hooks),
+        strips_prefix=bool(route.path and stripped_prefix and not route.hooks),
         name=route_name(index, route),
     )
 

@@ -46,12 +46,15 @@ def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
     """Return the TLS client context for an upstream. Raises ValueError for invalid settings, OSError for file
     errors.
     """
-    client_certificate = tls.certificate
+    ca_certs = read(tls.ca_file) if tls.ca_file else None
+    certificate = None
+    if tls.certificate:
+        certificate = read(tls.certificate.file), read(tls.certificate.key)
     return ClientContext(
-        ca_certs=read(tls.ca_file) if tls.ca_file else None,
+        ca_certs=ca_certs,
         verify=tls.verify,
         name=tls.server_name,
-        certificate=(read(client_certificate.file), read(client_certificate.key)) if client_certificate else None,
+        certificate=certificate,
         ciphers=tls.ciphers,
         alpn=("h2",) if http2 else ("http/1.1",),
     )

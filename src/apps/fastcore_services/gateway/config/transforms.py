@@ -108,7 +108,8 @@ def _escape_inserted_braces(value: Any) -> Any:
 
 def mask_literals(value: str) -> str:
     """Return a header or query template for display, or a mask if it contains literal text, which may be a secret."""
-    return masking.MASK if any(part.kind == "literal" and part.text for part in parse_template(value)) else value
+    has_literal_text = any(part.kind == "literal" and part.text for part in parse_template(value))
+    return masking.MASK if has_literal_text else value
 
 
 def _check_name(name: str, is_query: bool) -> None:
@@ -271,11 +272,14 @@ def check_transforms(
     for key in ("remove", "rename", "set", "add", "default"):
         for name in getattr(transforms, key):
             try:
-                for each in (name, transforms.rename[name]) if key == "rename" else (name,):
-                    _check_name(each, is_query)
+                _check_name(name, is_query)
+                if key == "rename":
+                    _check_name(transforms.rename[name], is_query)
             except ValueError as error:
-                yield (*at, key, transforms.remove.index(name) if key == "remove" else name), str(error)
-            other = first.setdefault(name if is_query else name.lower(), key)
+                position = transforms.remove.index(name) if key == "remove" else name
+                yield (*at, key, position), str(error)
+            folded_name = name if is_query else name.lower()
+            other = first.setdefault(folded_name, key)
             if other != key:
                 yield (*at, key), f"{name} is already listed under {other}"
     for key in ("set", "add", "default"):

@@ -76,9 +76,11 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
         findings = list(check_upstream_tls(name, upstream.tls))
         yield from findings
         if upstream.health_check is not None and not findings:
-            own = upstream.tls.certificate
-            for file in (upstream.tls.ca_file, *((own.file, own.key) if own else ())):
-                if file and (problem := find_problem(file)):
+            files = [upstream.tls.ca_file]
+            if certificate := upstream.tls.certificate:
+                files += [certificate.file, certificate.key]
+            for file in filter(None, files):
+                if problem := find_problem(file):
                     yield (*at, "tls"), f"{problem}; the workers must be able to read it for health checks"
 
 
@@ -163,32 +165,36 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
                 (*at, "split", "by"),
                 "split.by must be random, client_ip, user, header:NAME, cookie:NAME or query:NAME",
             )
-    if route.regex is not None and (escape := re.search(r"%[0-9A-Fa-f]{2}", route.regex)):
-        yield (*at, "regex"), f"{escape[0]} must be written as \\x{escape[0][1:]}: a regex matches the decoded path"
-    rewrite = route.rewrite
-    for key in ("path", "add_prefix"):
-        if {".", ".."} & set((getattr(rewrite, key) or "").split("/")):
-            yield (*at, "rewrite", key), "a rewritten path must not contain a dot segment"
-    if rewrite.path is not None:
-        if rewrite.strip_prefix is not None or rewrite.add_prefix is not None:
-            yield (*at, "rewrite", "path"), "path cannot be combined with strip_prefix or add_prefix"
-        parameters = _path_parameters(route)
-        for name in sorted(rewrite_parameters(rewrite.path) - parameters):
-            yield (*at, "rewrite", "path"), _unknown_parameter(name, parameters)
-    if (
-        rewrite.strip_prefix is not None
-        and route.path is not None
-        and not _has_prefix(route.path, rewrite.strip_prefix)
-    ):
-        yield (
-            (*at, "rewrite", "strip_prefix"),
-            f"strip_prefix must be a prefix of the route's path: paths of this route start with {route.path}, not "
-            f"{rewrite.strip_prefix}",
-        )
+    escape = None if route.regex is None else re.search(r"%[0-9A-Fa-f]{2}", route.regex)
+    if escape:
+        written = escape.group()
+        yield (*at, "regex"), f"{written} must be written as \\x{written[1:]}: a regex matches the decoded path"
+    yield from _check_rewrite((*at, "rewrite"), route)
     for group in ("headers", "query"):
         conditions: dict[str, Condition] = getattr(route, group)
         for name, condition in conditions.items():
             yield from _check_condition((*at, group, name), condition)
+
+
+def _check_rewrite(at: Path, route: Route) -> Iterator[Finding]:
+    rewrite = route.rewrite
+    for key in ("path", "add_prefix"):
+        segments = (getattr(rewrite, key) or "").split("/")
+        if "." in segments or ".." in segments:
+            yield (*at, key), "a rewritten path must not contain a dot segment"
+    if rewrite.path is not None:
+        if rewrite.strip_prefix is not None or rewrite.add_prefix is not None:
+            yield (*at, "path"), "path cannot be combined with strip_prefix or add_prefix"
+        parameters = _path_parameters(route)
+        for name in sorted(rewrite_parameters(rewrite.path) - parameters):
+            yield (*at, "path"), _unknown_parameter(name, parameters)
+    prefix = rewrite.strip_prefix
+    if prefix is not None and route.path is not None and not _has_prefix(route.path, prefix):
+        yield (
+            (*at, "strip_prefix"),
+            f"strip_prefix must be a prefix of the route's path: paths of this route start with {route.path}, not "
+            f"{prefix}",
+        )
 
 
 def _path_parameters(route: Route) -> frozenset[str]:

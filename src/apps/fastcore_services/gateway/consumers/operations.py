@@ -55,7 +55,8 @@ def generate_key() -> str:
 
 def find(database: Database, name: str) -> Record:
     """Return the consumer `name`."""
-    if (consumer := database.get(name)) is None or not consumer.live or consumer.owner != name:
+    consumer = database.get(name)
+    if consumer is None or not consumer.live or consumer.owner != name:
         raise RefusedError(404, f"there is no consumer {name!r}")
     return consumer
 
@@ -88,13 +89,17 @@ def save(database: Database, given: NewConsumer, plans: Collection[str], at: str
     keys = given.keys
     if keys is UNSET:
         keys = () if exists else (NewKey(),)
-    added = [add_key(database, given.name, key, f"{at}.keys[{n}]", merge=exists) for n, key in enumerate(keys)]
+    added = [add_key(database, given.name, key, f"{at}.keys[{index}]", merge=exists) for index, key in enumerate(keys)]
     return describe(database, consumer) | {"keys": added}
 
 
 def change(database: Database, old: Record, given: ConsumerChange, plans: Collection[str], at: str = "$") -> Record:
     """Apply `given` to the consumer `old`, and return the result."""
-    fields = {name: value for name in ConsumerChange.__struct_fields__ if (value := getattr(given, name)) is not UNSET}
+    fields = {}
+    for name in ConsumerChange.__struct_fields__:
+        value = getattr(given, name)
+        if value is not UNSET:
+            fields[name] = value
     new = replace(old, **fields)
     if new.plan not in plans:
         raise RefusedError(400, f"the plan must be one of {', '.join(plans)}, not {new.plan!r} - at `{at}.plan`")

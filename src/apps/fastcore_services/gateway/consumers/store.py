@@ -87,7 +87,9 @@ class ConsumerStore:
             self._error = ""
 
     def _invalidate(self, database: Database) -> None:
-        applied = int(saved) if (saved := self._verified.get(_APPLIED)) else None
+        """Drop the cached auth results that the changes to the database since the last call have made obsolete."""
+        saved = self._verified.get(_APPLIED)
+        applied = int(saved) if saved else None
         last, changed = database.changes(applied)
         if last == applied:
             return

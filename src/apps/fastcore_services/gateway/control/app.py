@@ -169,9 +169,10 @@ class _Control:
     def upstreams(self, req: falcon.Request, resp: falcon.Response) -> None:
         states = {process["address"]: process["state"] for process in _supervised_processes()}
         resp.media = self._service.upstreams()
-        for target in (target for upstream in resp.media for target in upstream["targets"]):
-            if target["address"] in states:
-                target["process"] = states[target["address"]]
+        for upstream in resp.media:
+            for target in upstream["targets"]:
+                if target["address"] in states:
+                    target["process"] = states[target["address"]]
 
     def limits(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = self._service.limits()

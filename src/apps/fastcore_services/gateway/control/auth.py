@@ -84,14 +84,16 @@ class AuthViews:
 
     def revoke(self, req: falcon.Request, resp: falcon.Response) -> None:
         document = msgspec.to_builtins(decode_body(req, Revocation))
-        if len(kinds := [kind for kind in KINDS if kind in document]) != 1:
+        kinds = [kind for kind in KINDS if kind in document]
+        if len(kinds) != 1:
             raise falcon.HTTPBadRequest(
                 description="the body must have exactly one of token, jti, sub, and optionally `provider` and `for`"
             )
-        selector = {key: document[key] for key in (*kinds, "provider") if key in document}
+        [kind] = kinds
+        selector = {key: document[key] for key in (kind, "provider") if key in document}
         # Leave the token out of the audit log, because it is a secret.
         audited = {key: value for key, value in selector.items() if key != "token"}
-        details(req).update(revoked=kinds[0], **audited)
+        details(req).update(revoked=kind, **audited)
         unsaved = ""
         try:
             seconds = parse_duration(document["for"]) / 1000 if "for" in document else None
@@ -116,7 +118,7 @@ class AuthViews:
             unsaved, until = error.args
         if until is None:
             raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
-        resp.media = {"revoked": kinds[0], "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
+        resp.media = {"revoked": kind, "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
         share_and_report(self._service, "revocations", req, resp, REVOCATION_NOT_SHARED)
         if unsaved:
             resp.status = falcon.HTTP_202

@@ -182,7 +182,8 @@ def _respond_to_change(req: falcon.Request, resp: falcon.Response, change: Calla
 
 def _author(req: falcon.Request) -> str:
     peer = str(req.env.get("REMOTE_ADDR", "?"))
-    return f"{client} via {peer}" if (client := forwarded_for(req)) else peer
+    client = forwarded_for(req)
+    return f"{client} via {peer}" if client else peer
 
 
 def _expected_number(req: falcon.Request) -> int | None:

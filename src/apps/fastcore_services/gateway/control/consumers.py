@@ -68,9 +68,14 @@ class ConsumerViews:
         resp.media = list(self._service.settings.plans)
 
     def search(self, req: falcon.Request, resp: falcon.Response, search: str, limit: int, after: str | None) -> None:
-        page = self._run(lambda db: [operations.describe(db, one) for one in db.search(search, after or "", limit + 1)])
+        def read_page(db: Database) -> list[dict[str, Any]]:
+            # One consumer more than the limit reveals whether there is a next page.
+            consumers = db.search(search, after or "", limit + 1)
+            return [operations.describe(db, consumer) for consumer in consumers]
+
+        page = self._run(read_page)
         resp.media = page[:limit]
-        if page[limit:]:
+        if len(page) > limit:
             link_next_page(req, resp, after=page[limit - 1]["name"])
 
     def show(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
@@ -85,7 +90,10 @@ class ConsumerViews:
     def load(self, req: falcon.Request, resp: falcon.Response, dry_run: bool) -> None:
         batch: list[NewConsumer] = decode_body(req, Batch)
         save = partial(operations.save, plans=self._service.settings.plans, merge=True)
-        details(req).update({"dry_run": True} if dry_run else {"consumers": [given.name for given in batch]})
+        if dry_run:
+            details(req)["dry_run"] = True
+        else:
+            details(req)["consumers"] = [given.name for given in batch]
 
         def save_all(db: Database) -> dict[str, Any]:
             saved = [save(db, given, at=f"$[{index}]") for index, given in enumerate(batch)]
@@ -94,8 +102,15 @@ class ConsumerViews:
         self._write(req, resp, save_all, commit=not dry_run)
 
     def change(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        edit = partial(operations.change, given=decode_body(req, ConsumerChange), plans=self._service.settings.plans)
-        self._write(req, resp, lambda db: operations.describe(db, edit(db, operations.find(db, name))))
+        given = decode_body(req, ConsumerChange)
+        plans = self._service.settings.plans
+
+        def apply(db: Database) -> dict[str, Any]:
+            old = operations.find(db, name)
+            new = operations.change(db, old, given, plans)
+            return operations.describe(db, new)
+
+        self._write(req, resp, apply)
 
     def delete(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         self._write(req, resp, lambda db: operations.delete(db, name))

@@ -82,12 +82,17 @@ class StatisticsViews:
         )
 
     def recent(self, req: falcon.Request, resp: falcon.Response, kind: Kind) -> None:
-        routes = enumerate(self._service.settings.routes)
-        hidden = {
-            route_name(index, route) for index, route in routes if any((key,) in route.masks for key in PATH_KEYS)
-        }
-        found = self._service.recent_requests(kind)
-        resp.media = [msgspec.to_builtins(one) | ({"path": "***"} if one.route in hidden else {}) for one in found]
+        hidden = set()  # The paths of these routes contain secrets.
+        for index, route in enumerate(self._service.settings.routes):
+            if any((key,) in route.masks for key in PATH_KEYS):
+                hidden.add(route_name(index, route))
+        described = []
+        for request in self._service.recent_requests(kind):
+            fields = msgspec.to_builtins(request)
+            if request.route in hidden:
+                fields["path"] = "***"
+            described.append(fields)
+        resp.media = described
 
     def series(self, req: falcon.Request, resp: falcon.Response, span: str, route: str | None) -> None:
         history = self._service.history
@@ -117,7 +122,8 @@ class StatisticsViews:
             name = route_name(index, route)
             route_id = history.counts.id_of(name)
             unknown = dict.fromkeys(self._unknown_columns(settings, name, route, counts))
-            rates = dict(zip(COUNTERS, map(_number, latest.get(route_id or "", history.counts.zero)), strict=False))
+            per_second = latest.get(route_id or "", history.counts.zero)
+            rates = dict(zip(COUNTERS, map(_number, per_second), strict=False))
             return {
                 "route": describe_route(index, route),
                 "rate_limits": route.rate_limits,
@@ -126,12 +132,15 @@ class StatisticsViews:
             }
 
         found = list(_search(settings, query["search"].lower()))
-        if (wanted := query["name"]) is not None:
-            found = list({_find_route(settings, wanted)}.intersection(found))
-        if (sort := query["sort"]) is not None:
+        if query["name"] is not None:
+            wanted = _find_route(settings, query["name"])
+            found = [index for index in found if index == wanted]
+        sort = query["sort"]
+        if sort is not None:
             keys = {}
             for index in found:
-                if (values := counts.get(route_name(index, settings.routes[index]))) is not None:
+                values = counts.get(route_name(index, settings.routes[index]))
+                if values is not None:
                     keys[index] = totals(values)[sort] or 0
                 checkpoint()
             found.sort(key=lambda index: -keys.get(index, 0))

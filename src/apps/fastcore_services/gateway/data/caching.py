@@ -48,7 +48,8 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
     """
     largest = 0
     for route in settings.routes:
-        largest = max(largest, route.cache.max_body) if route.cache else largest
+        if route.cache:
+            largest = max(largest, route.cache.max_body)
         maybe_yield()
     if not largest:
         return None
@@ -117,9 +118,10 @@ def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
     assert proxy.cache is not None
     for kind, text in selector.items():
         # Reject stray whitespace, because the purge would match no cache entry and still report success.
-        if text != text.strip() or any(c in text for c in "\r\n"):
+        if text != text.strip() or "\r" in text or "\n" in text:
             raise ValueError(f"{kind} must not contain line breaks or begin or end with whitespace: {text!r}")
-        proxy.purge_cache(kind, text if kind == "tag" else _with_ascii_host(text), soft=soft)
+        target = text if kind == "tag" else _with_ascii_host(text)
+        proxy.purge_cache(kind, target, soft=soft)
     if not selector:
         if soft:
             raise ValueError("soft purge is not supported for the whole cache; select entries or omit `soft`")
@@ -130,7 +132,10 @@ def _with_ascii_host(url: str) -> str:
     """Return `url` with an internationalized host name converted to ASCII (IDNA), as clients send it."""
     authority = urlsplit(url).netloc
     host, colon, port = authority.partition(":")
-    return url if host.isascii() else url.replace(authority, host.encode("idna").decode() + colon + port, 1)
+    if host.isascii():
+        return url
+    ascii_host = host.encode("idna").decode()
+    return url.replace(authority, ascii_host + colon + port, 1)
 
 
 def statistics(cache: SharedCache) -> dict[str, Any]:

@@ -34,9 +34,11 @@ def create_proxy(reactor: Reactor, settings: Gateway) -> Proxy:
 
 def table_options(settings: Gateway) -> dict[str, Any]:
     """Return the keyword arguments of `Proxy.set_routes` that apply to all routes."""
-    providers = settings.auth.providers.values()
+    identity_headers: set[str] = set()
+    for provider in settings.auth.providers.values():
+        identity_headers.update(provider.identity_headers)
     return {
-        "identity_headers": sorted({name for provider in providers for name in provider.identity_headers}),
+        "identity_headers": sorted(identity_headers),
         "secret_parameters": [*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
         "https_redirect": https_redirect_of(settings),
         "ip_filter": settings.ip_filter.table if settings.ip_filter else b"",

@@ -5,7 +5,7 @@ import traceback
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 import gevent
 
@@ -143,15 +143,19 @@ class HookRunner:
 
     def _start(self, call: HookCall) -> None:
         """Transform a small JSON body immediately, or else start a greenlet. This runs on the reactor."""
+        editor = self._pipelines[call.function].editor
         edited = None
-        if (editor := self._pipelines[call.function].editor) and call.body_start is None:
-            edited = editor.edit_inline(call.head, body := call.body or b"", call.response)
+        if editor and call.body_start is None:
+            body = call.body or b""
+            edited = editor.edit_inline(call.head, body, call.response)
         if edited is None:
             gevent.spawn(self._call, call)
-        elif edited[1] == body:
+            return
+        new_head, new_body = edited
+        if new_body == body:
             call.proceed()
         else:
-            call.change(*edited)
+            call.change(new_head, new_body)
 
     def _call(self, call: HookCall) -> None:
         process_log.request_fields.set(call.log_fields)
@@ -191,6 +195,7 @@ class HookRunner:
         return False
 
     def _execute(self, pipeline: Pipeline, call: HookCall) -> None:
+        """Run the steps of `pipeline` on the message of `call`, and pass the outcome to the proxy engine."""
         message_type = Response if call.response else Request
         message = message_type(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
         for name, step in pipeline.steps:
@@ -200,7 +205,8 @@ class HookRunner:
             else:
                 # Wait until the hook is below its concurrency limit. Waiting and running have separate timeouts. With a
                 # shared timeout, calls would use it up in the queue under overload, and none would finish.
-                if not self._permits[name].acquire(client := account_of(call.client), pipeline.seconds):
+                client = account_of(call.client)
+                if not self._permits[name].acquire(client, pipeline.seconds):
                     raise QueueTimeoutError
                 try:
                     if call.cancelled:
@@ -219,7 +225,8 @@ class HookRunner:
                     "return None (only a request hook may return a DirectResponse)"
                 )
         if message.changed:
-            call.change(message.text(), (call.body is not None and message.body) or b"")
+            body = None if call.body is None else message.body
+            call.change(message.text(), body or b"")
         else:
             call.proceed()
 

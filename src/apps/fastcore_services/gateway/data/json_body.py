@@ -61,7 +61,8 @@ class JsonEditor:
         self._bytes_max = transforms.max_bytes
         self._other_types = transforms.other_types
         pointers = (*transforms.project, *transforms.remove, *transforms.rename)
-        names = "|".join(re.escape(split_pointer(pointer)[-1]) for pointer in pointers) or "(?!)"
+        last_segments = [split_pointer(pointer)[-1] for pointer in pointers]
+        names = "|".join(map(re.escape, last_segments)) or "(?!)"  # Without names, the pattern matches nothing.
         self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
         self._any_name = re.compile(names.encode())
 
@@ -72,13 +73,18 @@ class JsonEditor:
         """
         if not body:
             return None if head.startswith(b"HTTP/1.1 206") else (head, body)
-        if not (simple := SIMPLE_HEAD.fullmatch(head)):
+        simple = SIMPLE_HEAD.fullmatch(head)
+        if not simple:
             return None
+        transform = self._response_transform if is_response else self._request_transform
         try:
-            edited = (self._response_transform if is_response else self._request_transform).apply_inline(body)
+            edited = transform.apply_inline(body)
         except (ValueError, MemoryError):
             return None
-        return None if edited is None else (b"%bContent-Length: %d\r\n\r\n" % (simple[1], len(edited)), edited)
+        if edited is None:
+            return None
+        new_head = b"%bContent-Length: %d\r\n\r\n" % (simple[1], len(edited))
+        return new_head, edited
 
     def request(self, request: Request) -> DirectResponse | None:
         """Transform the request body in place and return None, or return a 4xx response if the body is unacceptable."""
@@ -165,7 +171,9 @@ class JsonEditor:
         """Return whether a body that failed to parse as JSON appears to embed JSON, as NDJSON, JSONP or HTML can."""
         # Remove NUL bytes, so that ASCII characters are also recognized in a UTF-16 or UTF-32 body.
         text = body.replace(b"\0", b"")
-        return bool(self._named_member.search(text) or (CONTAINER_START.match(text) and ANY_MEMBER.search(text)))
+        if self._named_member.search(text):
+            return True
+        return bool(CONTAINER_START.match(text) and ANY_MEMBER.search(text))
 
 
 class MediaTypeError(ValueError):

@@ -22,4 +22,5 @@ class JsonThreads:
 
     def run(self, transform: Callable[[bytes], bytes], document: bytes) -> bytes:
         """Return `transform(document)`, computed on a thread. Other greenlets keep running meanwhile."""
-        return in_thread_of(self._small if len(document) <= SMALL_BYTES_MAX else self._large, transform, document)
+        pool = self._small if len(document) <= SMALL_BYTES_MAX else self._large
+        return in_thread_of(pool, transform, document)

@@ -107,7 +107,9 @@ cdef str to_str(Text text):
 
 
 cdef int fail(const char *message, const Name *name) except -1 with gil:
-    raise ValueError(message.decode() if name == NULL else f"{to_str(name.decoded)!r} {message.decode()}")
+    if name == NULL:
+        raise ValueError(message.decode())
+    raise ValueError(f"{to_str(name.decoded)!r} {message.decode()}")
 
 
 cdef int fail_out_of_memory() except -1 with gil:
@@ -358,7 +360,10 @@ cdef class Tree:
         return 0
 
     cdef Node *add_node(self, const Name *name, size_t value_length) except NULL nogil:
-        self.grow(value_length + 1 + (0 if name == NULL else name.quoted.length + 1))
+        cdef size_t length = value_length + 1  # The value is followed by a comma, and a name by a colon.
+        if name != NULL:
+            length += name.quoted.length + 1
+        self.grow(length)
         cdef Node *node = <Node *>self.allocate(1, sizeof(Node))
         node.name = name
         return node
@@ -439,6 +444,7 @@ cdef Text unescape(Text text, uint32_t *decoded) noexcept nogil:
         else:
             character = read_hex(at + 2)
             at = at + 6
+        # Combine a low surrogate with the high surrogate before it (RFC 8259, section 7).
         if 0xDC00 <= character <= 0xDFFF and length and 0xD800 <= decoded[length - 1] <= 0xDBFF:
             length -= 1
             character = 0x10000 + ((decoded[length] - 0xD800) << 10) + character - 0xDC00
@@ -573,7 +579,12 @@ cdef class JsonTransform:
     cdef Token _make_token(self, str text, dict spellings) except *:
         cdef Token token
         token.name = self._parse({text: 0}).first.name
-        token.index = int(text) if INDEX.fullmatch(text) else AFTER_LAST if text == "-" else NOT_AN_INDEX
+        if INDEX.fullmatch(text):
+            token.index = int(text)
+        elif text == "-":
+            token.index = AFTER_LAST
+        else:
+            token.index = NOT_AN_INDEX
         token.spellings = NULL
         if spellings is not None:
             token.spellings = self._parse({name: 0 for name in spellings if len(name) == len(text)})

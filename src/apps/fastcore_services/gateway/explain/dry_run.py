@@ -130,14 +130,16 @@ class DryRun(contextlib.ExitStack):
         return engine.RouteAuth(with_bearer_keys(sources), auth.required)
 
     def _accept_credentials(self) -> None:
+        """Complete each pending authentication with a user whose claims and headers are placeholders."""
         while queued := self._authenticator.take():
-            provider = list(self._settings.auth.providers.values())[queued[0]]
+            number, key, _ = queued
+            provider = list(self._settings.auth.providers.values())[number]
             lines = "".join(f"{name}: <{provider.headers.get(name, name)}>\r\n" for name in provider.identity_headers)
             claims = "".join(f"{path}\t<{path}>\n" for path in demands_of(self._settings).claims).encode()
             result = engine.pack_auth_result(
                 "ok", subject=b"<user>", claims=claims, fields=lines.encode(), user_id=USER_ID
             )
-            self._authenticator.complete(queued[1], result)
+            self._authenticator.complete(key, result)
 
     def _send(self) -> bytes:
         """Send the request, and return the start of the forwarded request or else of the response."""

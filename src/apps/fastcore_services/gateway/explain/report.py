@@ -125,7 +125,9 @@ def _mask_inserted_values(settings: Gateway) -> Gateway:
 def _with_mask(value: Any, path: Path) -> Any:
     """Return a copy of `value` with a mask at `path`. The mask of a URL or path keeps its leading "/" and its "?"."""
     if not path:
-        return "/" * value.startswith("/") + masking.MASK + f"?{masking.MASK}" * ("?" in value)
+        slash = "/" if value.startswith("/") else ""
+        query = f"?{masking.MASK}" if "?" in value else ""
+        return slash + masking.MASK + query
     key = path[0]
     rest = path[1:]
     if isinstance(value, Section):
@@ -133,29 +135,36 @@ def _with_mask(value: Any, path: Path) -> Any:
         return value.model_copy(update={name: _with_mask(getattr(value, name), rest)})
     if isinstance(value, dict):
         return value | {key: _with_mask(value[key], rest)}
-    return type(value)(_with_mask(item, rest) if index == key else item for index, item in enumerate(value))
+    items = [_with_mask(item, rest) if index == key else item for index, item in enumerate(value)]
+    return type(value)(items)
 
 
 def _mask_secrets(route: Route, is_secret: Callable[[str], bool]) -> Route:
     """Return a copy of `route` in which the secret values of transforms are masked."""
     for key in ("request_headers", "request_query", "response_headers"):
         for action in ("set", "add", "default"):
-            if templates := getattr(getattr(route, key), action, None):
+            transforms = getattr(route, key)
+            templates = getattr(transforms, action, None)
+            if templates:
                 masked = {name: mask_literals(value) if is_secret(name) else value for name, value in templates.items()}
-                route = route.model_copy(update={key: getattr(route, key).model_copy(update={action: masked})})
+                transforms = transforms.model_copy(update={action: masked})
+                route = route.model_copy(update={key: transforms})
     return route
 
 
 def _closest_routes(routes: tuple[Route, ...], request: Request) -> list[int]:
     """Return the indexes of the routes whose paths most resemble the request's, in the order of the file."""
-    target = request.head.split(b" ", 2)[1].decode(errors="replace")
+    _, raw_target, *_ = request.head.split(b" ", 2)
+    target = raw_target.decode(errors="replace")
 
     def similarity(index: int) -> int:
-        path = next((value for key in PATH_KEYS if (value := getattr(routes[index], key))), "/").lstrip("^")
-        literal = re.split(r"[{(\[\\]", path)[0]
+        matchers = (getattr(routes[index], key) for key in PATH_KEYS)
+        path = next(filter(None, matchers), "/")
+        literal, *_ = re.split(r"[{(\[\\]", path.lstrip("^"))
         return len(literal) if target.startswith(literal) else -1
 
-    return sorted(heapq.nlargest(EXAMINED_ROUTES_MAX, range(len(routes)), key=similarity))
+    closest = heapq.nlargest(EXAMINED_ROUTES_MAX, range(len(routes)), key=similarity)
+    return sorted(closest)
 
 
 def _other_routes(
@@ -217,10 +226,15 @@ def _format(value: Any) -> str:
     if isinstance(value, Section):
         value = masking.dump(value, exclude_defaults=True)
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{key}: {_format(item)}" for key, item in value.items()) + "}" if value else "true"
+        if not value:
+            return "true"
+        members = ", ".join(f"{key}: {_format(item)}" for key, item in value.items())
+        return "{" + members + "}"
     if isinstance(value, list):
         return f"[{', '.join(map(_format, value))}]"
-    return value if isinstance(value, str) and value.isprintable() else json.dumps(value)
+    if isinstance(value, str) and value.isprintable():
+        return value
+    return json.dumps(value)
 
 
 def _cache_key(route: Route, outcome: Outcome) -> list[str]:

@@ -43,7 +43,8 @@ def build_request(
 
 def parse_url(text: str) -> SplitResult:
     """Parse a URL, or a path on http://localhost. Raises ValueError if it is malformed."""
-    before, _, query = text.partition("#")[0].partition("?")
+    without_fragment, _, _ = text.partition("#")
+    before, _, query = without_fragment.partition("?")
     url = split_url(f"http://localhost{before}" if text.startswith("/") else before)
     if url.scheme not in ("http", "https") or not url.hostname or "@" in url.netloc or not query.isprintable():
         raise ValueError("the URL must have the form http://HOST/PATH, https://HOST/PATH or /PATH")
@@ -61,9 +62,14 @@ def parse_header(line: str) -> str:
 
 
 def _head(method: str, url: SplitResult, headers: Sequence[str]) -> bytes:
-    target = (url.path or "/") + (f"?{url.query}" if url.query else "")
-    host = [] if any(line.lower().startswith("host:") for line in headers) else [f"Host: {url.netloc}"]
-    head = os.fsencode("\r\n".join([f"{method.upper()} {target} HTTP/1.1", *host, *headers, "", ""]))
+    target = url.path or "/"
+    if url.query:
+        target += f"?{url.query}"
+    lines = [f"{method.upper()} {target} HTTP/1.1"]
+    if not any(line.lower().startswith("host:") for line in headers):
+        lines.append(f"Host: {url.netloc}")
+    lines += headers
+    head = os.fsencode("\r\n".join(lines) + "\r\n\r\n")
     if len(head) > HEAD_BYTES_MAX:
         raise ValueError(f"the URL and the headers must not exceed {HEAD_BYTES_MAX} bytes")
     return head
@@ -71,19 +77,21 @@ def _head(method: str, url: SplitResult, headers: Sequence[str]) -> bytes:
 
 def _listener(settings: Gateway, url: SplitResult, name: str | None) -> Listener:
     """Return the listener that best fits the URL's port, scheme and host, among those named `name` if it is given."""
-    listeners = [one for one in (*settings.listen, *settings.tls.listen) if name in (None, one.name)]
+    listeners = [listener for listener in (*settings.listen, *settings.tls.listen) if name in (None, listener.name)]
     if not listeners:
         raise ValueError(f"the configuration has no listener named {name!r}")
     https = url.scheme == "https"
-    return max(
-        listeners,
-        key=lambda one: (
-            one.address.port == (url.port or (443 if https else 80)),
-            https == _serves_https(settings, one),
-            one.address.host == url.hostname,
-            not one.address.path,
-        ),
-    )
+    default_port = 443 if https else 80
+
+    def fit(listener: Listener) -> tuple[bool, ...]:
+        return (
+            listener.address.port == (url.port or default_port),
+            https == _serves_https(settings, listener),
+            listener.address.host == url.hostname,
+            not listener.address.path,
+        )
+
+    return max(listeners, key=fit)
 
 
 def _serves_https(settings: Gateway, listener: Listener) -> bool:

@@ -32,8 +32,10 @@ def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
     """Return each rate limit as plain data, with the names of the routes that it applies to."""
     routes: dict[str, list[str]] = {name: [] for name in settings.rate_limits}
     for index, route in enumerate(settings.routes):
-        planned = (name for plan in plans_of(settings, route) for name in plan.rate_limits)
-        for name in {*route.rate_limits, *planned}:
+        names = set(route.rate_limits)
+        for plan in plans_of(settings, route):
+            names.update(plan.rate_limits)
+        for name in names:
             routes[name].append(route_name(index, route))
         checkpoint()
     return [
@@ -125,8 +127,9 @@ class RouteLimits:
         if self.engine is None or not self.engine.has_quotas:
             return
         with self._region.section(RESTORED) as section, section.cast("d") as due:
-            if (started := time.monotonic()) >= due[0] or not periodic:
-                due[0] = started + 1
+            started = time.monotonic()
+            if started >= due[0] or not periodic:
+                due[0] = started + 1  # This keeps the other workers from saving at the same time.
                 due[0] = started + in_thread(self._file.save, self.engine)
 
     def reclaim(self) -> None:
@@ -191,7 +194,10 @@ class RouteLimits:
         A user or claim is unique only within its auth provider, so there is one key for `provider`, or else for each
         provider. Raises ValueError if `provider` does not exist.
         """
-        values = {source.lower() if source[:7].lower() == "header:" else source: key[source] for source in key}
+        values = {}
+        for source, value in key.items():
+            is_header = source.lower().startswith("header:")
+            values[source.lower() if is_header else source] = value
         for index, route in enumerate(self._settings.routes):
             if route_name(index, route) == key.get("route"):
                 values["route"] = route_limit_key(route)
@@ -206,12 +212,19 @@ class RouteLimits:
         prefixes = [f"{name}\3" for name in names]
         if not names or any(providers[name].has_consumers for name in names):
             prefixes.append("")
-        return [values | {source: prefix + values[source] for source in verified} for prefix in prefixes]
+        keys = []
+        for prefix in prefixes:
+            prefixed = {source: prefix + values[source] for source in verified}
+            keys.append(values | prefixed)
+        return keys
 
     def _is_verified(self, source: str) -> bool:
         """Return whether the value of a key's component comes from the user's identity."""
         kind, _, name = source.partition(":")
         if kind != "header":
             return kind in ("user", "claim")
-        headers = (header for each in self._settings.auth.providers.values() for header in each.identity_headers)
-        return fold_header_name(name) in map(fold_header_name, headers)
+        folded = fold_header_name(name)
+        for provider in self._settings.auth.providers.values():
+            if folded in map(fold_header_name, provider.identity_headers):
+                return True
+        return False

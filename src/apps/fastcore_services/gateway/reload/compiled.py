@@ -143,7 +143,8 @@ def verify_revocations_move(old: Gateway, new: Gateway) -> None:
 
     Raises InvalidSettingsError if `old` and `new` name different files, or if a newly set path is not writable.
     """
-    if (path := new.auth.revocations) and path != old.auth.revocations:
+    path = new.auth.revocations
+    if path and path != old.auth.revocations:
         # A reload must not change the path of the revocation file, because the old workers would keep writing to the
         # old path.
         if old.auth.revocations and os.path.realpath(old.auth.revocations) != os.path.realpath(path):
@@ -168,6 +169,7 @@ def _check_access_log(path: str) -> None:
         if Path(path).is_fifo() and os.access(path, os.R_OK | os.W_OK):
             return  # Do not open a FIFO: closing it again would signal end-of-file to its reader.
         # Not durable: this only tests that the access log can be opened. Nothing is written, so no fsync is needed.
-        os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o640))
+        fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o640)
+        os.close(fd)
     except OSError as error:
         raise InvalidSettingsError(f"access_log.path: cannot open {path}: {error.strerror}") from None

@@ -19,6 +19,12 @@ _STRUCTURE = ("name", "include", "path", "exact", "template", "regex", "host", "
 _REFERENCE = re.compile(r"\$\{(\w+|file:[^{}]+)\}")
 
 
+def _is_structure(path: Path) -> bool:
+    """Return whether `path` leads to a key in _STRUCTURE of a route or group, as in routes[0].routes[2].KEY."""
+    has_pairs_and_key = len(path) % 2 == 1
+    return has_pairs_and_key and set(path[:-1:2]) == {"routes"} and path[-1] in _STRUCTURE
+
+
 def hide_secrets(loaded: Loaded[Gateway], text: str, digest: str) -> Any:
     """Return the data of the config file `text`, with a placeholder for each value that /config does not show."""
     assert loaded.settings is not None
@@ -26,16 +32,19 @@ def hide_secrets(loaded: Loaded[Gateway], text: str, digest: str) -> Any:
     public = set[Any]()
     secret = set[Any]()
     for path, value in leaves(loaded.data):
-        (secret if _is_masked(shown, path) else public).add(getattr(value, "written", value))
+        written = getattr(value, "written", value)
+        if _is_masked(shown, path):
+            secret.add(written)
+        else:
+            public.add(written)
     public -= secret
 
     def hide(path: Path, value: Any) -> Any:
-        is_structure = (
-            path[0] == "routes" and len(path) % 2 and set(path[:-1:2]) == {"routes"} and path[-1] in _STRUCTURE
-        )
         if isinstance(value, bool | None) or value in public or _REFERENCE.fullmatch(str(value)):
             return value
-        return value if is_structure and "${" not in str(value) else _placeholder(digest, path)
+        if _is_structure(path) and "${" not in str(value):
+            return value
+        return _placeholder(digest, path)
 
     return _replace_leaves(_parse(text), hide)
 

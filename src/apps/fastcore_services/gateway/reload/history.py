@@ -118,8 +118,9 @@ class History:
             entry = Entry(last + 1, time.time(), source, by, len(compiled.routes), compiled.digest)
             durable.write(self.directory / f"{entry.number}.settings", pickle.dumps(compiled, PROTOCOL))
             kept = [*entries, entry][-keep:]
+            index = json.dumps([asdict(kept_entry) for kept_entry in kept])
             try:
-                durable.write(self.directory / INDEX, json.dumps([asdict(each) for each in kept]).encode())
+                durable.write(self.directory / INDEX, index.encode())
             except OSError as error:
                 if self.current() != entry:
                     raise
@@ -132,8 +133,9 @@ class History:
                     error,
                     entry.number,
                 )
-            for expired in {each.number for each in entries} - {each.number for each in kept}:
-                (self.directory / f"{expired}.settings").unlink(missing_ok=True)
+            expired = {old.number for old in entries} - {kept_entry.number for kept_entry in kept}
+            for number in expired:
+                (self.directory / f"{number}.settings").unlink(missing_ok=True)
         return entry
 
     def activate(self, compiled: Compiled, *, source: str, by: str = "") -> Entry:
@@ -253,7 +255,8 @@ class History:
 
     def record_running(self, number: int) -> None:
         """Record that this worker now runs configuration `number`."""
-        self._write(f"{RUNNING}{os.getpid()}", f"{number} {start_ticks(os.getpid())}".encode())
+        pid = os.getpid()
+        self._write(f"{RUNNING}{pid}", f"{number} {start_ticks(pid)}".encode())
 
     def record_stopped(self) -> None:
         """Remove this worker from the list of running workers."""

@@ -406,7 +406,8 @@ class Reloader:
                 if not files:
                     continue
                 try:
-                    if (settings := in_thread(refresh_users, self._plane.settings, files)) is not self._plane.settings:
+                    settings = in_thread(refresh_users, self._plane.settings, files)
+                    if settings is not self._plane.settings:
                         self._plane.reconfigure(settings, TimeSlicer(TIME_SLICE_SECONDS))
                 except (OSError, ValueError, RegionError) as error:
                     log.error("cannot apply the changes in %s: %s; retrying", ", ".join(files), error)

@@ -15,7 +15,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Iterator
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypeVar
 
 import gevent
 import gevent.event
@@ -40,6 +40,7 @@ BATCH = 32
 TTL_SECONDS_MAX = 86_400
 DIGEST_BYTES = 32
 
+T = TypeVar("T")
 Seconds = Annotated[float, Field(ge=0, le=2**33)]
 
 
@@ -58,7 +59,10 @@ class Entry(NamedTuple):
 
     def purge_records(self, key: bytes) -> list[bytes]:
         """Return the records of the purge log that invalidate this entry, whose cache key is `key`."""
-        return [WITHDRAWN + key] + [kind + tag for tag in self.tags for kind in (HARD, SOFT)]
+        records = [WITHDRAWN + key]
+        for tag in self.tags:
+            records += [HARD + tag, SOFT + tag]
+        return records
 
 
 _ENTRY = TypeAdapter(Entry, config=ConfigDict(strict=True))
@@ -76,6 +80,12 @@ def decode(key: bytes, value: bytes) -> Entry:
     if hashlib.sha256(key + packed).digest() != value[:DIGEST_BYTES]:
         raise ValueError("the checksum does not match")
     return _ENTRY.validate_python(msgpack.unpackb(packed, use_list=False))
+
+
+def _take_batch(queue: deque[T]) -> list[T]:
+    """Remove and return the first BATCH items of `queue`, or all if it has fewer."""
+    count = min(BATCH, len(queue))
+    return [queue.popleft() for _ in range(count)]
 
 
 class CacheTier:
@@ -123,6 +133,7 @@ class CacheTier:
             self._follow_purges()
 
     def run_lookups(self) -> None:
+        """Look up in Redis the keys that requests are waiting for, and resume those requests. This never returns."""
         while True:
             self._follow_purges()
             if not self._is_usable:
@@ -130,27 +141,30 @@ class CacheTier:
                 self._lookups.clear()
                 gevent.sleep(self._settings.RETRY_SECONDS)
                 self.connect()
-            elif batch := [self._lookups.popleft() for _ in range(min(BATCH, len(self._lookups)))]:
+            elif batch := _take_batch(self._lookups):
+                keys = {key for _, key in batch}
                 try:
-                    self._load(list({key for _, key in batch}))
+                    self._load(list(keys))
                 except RedisUnavailableError as error:
                     self._outage.report(str(error))
-                self._peers.resume(batch[-1][0])
+                last_ticket, _ = batch[-1]
+                self._peers.resume(last_ticket)
             else:
                 self._has_lookups.clear()
                 self._has_lookups.wait(POLL_SECONDS)
 
     def run_stores(self) -> None:
+        """Send the queued entries to Redis, or drop them while it is unusable. This never returns."""
         while self._has_unsent.wait():
             self._has_unsent.clear()
-            while batch := [self._unsent.popleft() for _ in range(min(BATCH, len(self._unsent)))]:
+            while batch := _take_batch(self._unsent):
                 try:
                     if self._is_usable:
                         self._client.execute(*batch)
                         self._counts["stored"].inc(len(batch))
                 except RedisUnavailableError as error:
                     self._outage.report(str(error))
-                self._unsent_bytes -= sum(len(command[2]) for command in batch)
+                self._unsent_bytes -= sum(len(value) for _, _, value, *_ in batch)
 
     @property
     def _is_usable(self) -> bool:
@@ -181,8 +195,11 @@ class CacheTier:
             self._counts["skipped"].inc()
             return
         stored = time.monotonic() + self._clock_offset - age
-        value = encode(key, Entry(*position, tags, stored, ttl, keep, kind, meta, body)) if tags else b""
-        expiry_ms = max(1, int(min(ttl - age, TTL_SECONDS_MAX) * 1000))
+        value = b""
+        if tags:
+            value = encode(key, Entry(*position, tags, stored, ttl, keep, kind, meta, body))
+        fresh_seconds = min(ttl - age, TTL_SECONDS_MAX)
+        expiry_ms = max(1, int(fresh_seconds * 1000))
         self._unsent.append(("SET", self._redis_key(key), value, "PX", expiry_ms))
         self._unsent_bytes += len(value)
         self._has_unsent.set()
@@ -192,17 +209,21 @@ class CacheTier:
         progress = self._purges.progress()
         deadline = self._settings.timeout / 1000
         reads = [("GETRANGE", self._redis_key(key), 0, ENTRY_BYTES_MAX) for key in keys]
+        values = self._client.execute(*reads, deadline=deadline, wrong_type=b"")
         entries = {}
-        for key, value in zip(keys, self._client.execute(*reads, deadline=deadline, wrong_type=b""), strict=True):
+        for key, value in zip(keys, values, strict=True):
             with self._ignoring_invalid():
                 if value:
                     entries[key] = decode(key, value)
-        records = {record for key, entry in entries.items() for record in entry.purge_records(key)}
+        records: set[bytes] = set()
+        for key, entry in entries.items():
+            records.update(entry.purge_records(key))
         end, now, purged = self._read_log(list(records), deadline)
         hits = 0
         for key, entry in entries.items():
             age = max(0.0, now - entry.stored)
-            if not purged or not entry.epoch == end.epoch == progress.cursor.epoch or age >= entry.ttl:
+            is_same_epoch = entry.epoch == end.epoch == progress.cursor.epoch
+            if not purged or not is_same_epoch or age >= entry.ttl:
                 continue
             if all(purged[record] <= entry.sequence <= end.sequence for record in entry.purge_records(key)):
                 with self._ignoring_invalid():

@@ -44,15 +44,12 @@ class Coordinator:
         metrics = self._metrics
         peers = CachePeers(proxy)
         identity = [settings.prefix, settings.sentinel, *(url.get_secret_value() for url in settings.url)]
-        purges = PurgeExchange(
-            ChangeLog(self._client(), settings, "purges"),
-            peers,
-            hashlib.sha256(repr(identity).encode()).digest(),
-            self._outages["purges"],
-            metrics.counter(
-                f"{self._prefix}_cache_resets", "Times that the purge log made the gateway clear its cache"
-            ),
+        identity_digest = hashlib.sha256(repr(identity).encode()).digest()
+        changes = ChangeLog(self._client(), settings, "purges")
+        resets = metrics.counter(
+            f"{self._prefix}_cache_resets", "Times that the purge log made the gateway clear its cache"
         )
+        purges = PurgeExchange(changes, peers, identity_digest, self._outages["purges"], resets)
         self._exchanges["purges"] = purges
         error = self.flush("purges")
         self._spawn(purges.run)
@@ -100,7 +97,10 @@ class Coordinator:
 
     def stop(self) -> None:
         purges = self._exchanges.get("purges")
-        if isinstance(purges, PurgeExchange) and purges.has_unsent() and (error := self.flush("purges")):
+        error = None
+        if isinstance(purges, PurgeExchange) and purges.has_unsent():
+            error = self.flush("purges")
+        if error:
             log.warning(
                 "purges: a worker is stopping with unsent purges (%s); if the whole gateway stops, the other gateways "
                 "can serve the purged responses until it is started again",

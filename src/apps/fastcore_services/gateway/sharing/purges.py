@@ -138,7 +138,8 @@ class PurgeExchange:
         except RedisUnavailableError as error:
             self._save(before, before._replace(attempted=started, error=str(error)))
             return False
-        if self.progress()[:2] != before[:2]:
+        current = self.progress()
+        if current.cursor != before.cursor or current.sent != before.sent:
             return True  # Another worker has taken over, and has applied this page or will read it again.
         if is_lost:
             log.warning("purges: the queue of unsent purges overflowed, so the other gateways clear their caches")
@@ -153,23 +154,29 @@ class PurgeExchange:
             # No local entry has a withdrawal's tag, so invalidating it would only hit other tags in its hash slot.
             if not record.startswith(WITHDRAWN):
                 self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
-        self._save(
-            before, Progress(page.cursor, sent, stamp if sent == end else before.stamp, started, writer=before.writer)
-        )
+        new_stamp = stamp if sent == end else before.stamp
+        self._save(before, Progress(page.cursor, sent, new_stamp, started, writer=before.writer))
         return page.missed or bool(page.records) or sent < end
 
     def _read_outbox(self, start: int, end: int) -> list[bytes] | None:
         """Return the outbox records from `start` to `end`, or None if one was overwritten or its writer has died."""
         deadline = time.monotonic() + WRITER_SECONDS
-        while (records := self._peers.read_outbox(start, end)) is not None and len(records) < end - start:
+        while True:
+            records = self._peers.read_outbox(start, end)
+            if records is None or len(records) >= end - start:
+                return records
             if time.monotonic() > deadline:
                 return None
             gevent.sleep(0.002)
-        return records
 
     def _save(self, before: Progress, after: Progress) -> None:
         """Publish `after`, unless it is a failure and another worker has succeeded since `before`."""
-        if not after.error or (current := self.progress()) == before or (current.error and current[:2] == before[:2]):
-            self._progress = after
-            while not self._shared.set(self._name, msgpack.packb(after)):
-                gevent.sleep(0.002)
+        if after.error:
+            current = self.progress()
+            has_moved = current.cursor != before.cursor or current.sent != before.sent
+            is_other_failure = current.error and not has_moved
+            if current != before and not is_other_failure:
+                return
+        self._progress = after
+        while not self._shared.set(self._name, msgpack.packb(after)):
+            gevent.sleep(0.002)

@@ -85,6 +85,7 @@ class RevocationExchange:
             self._outage.report("")
 
     def _exchange(self, unsent: list[RevocationRecord]) -> None:
+        """Append `unsent` to the log in Redis page by page, and apply the revocations that this worker has not read."""
         while True:
             batch = unsent[:PAGE]
             unsent = unsent[PAGE:]
@@ -92,8 +93,10 @@ class RevocationExchange:
             if page.missed:
                 self._in_redis = set()
                 self._must_compare = True
-            received = [record for packed in page.records if (record := _decode(packed))]
-            if invalid := len(page.records) - len(received):
+            decoded = [_decode(packed) for packed in page.records]
+            received = [record for record in decoded if record]
+            invalid = len(decoded) - len(received)
+            if invalid:
                 log.error("revocations: ignored %d invalid records in Redis", invalid)
             self._auth.accept_revocations(received)
             self._in_redis.update(received, batch)
@@ -127,7 +130,10 @@ def _encode(record: RevocationRecord) -> bytes:
 
 
 def _decode(packed: bytes) -> RevocationRecord | None:
-    if not 0 < len(packed) - _TIMES.size <= MARK_BYTES_MAX:
+    mark = packed[_TIMES.size :]
+    if not 0 < len(mark) <= MARK_BYTES_MAX:
         return None
     at, until = _TIMES.unpack_from(packed)
-    return RevocationRecord(packed[_TIMES.size :].hex(), at, until) if 0 < at < 2**32 and 0 < until < 2**32 else None
+    if not (0 < at < 2**32 and 0 < until < 2**32):
+        return None
+    return RevocationRecord(mark.hex(), at, until)

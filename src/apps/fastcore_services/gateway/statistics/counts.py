@@ -82,7 +82,10 @@ class RouteCounts:
 
     def id_of(self, route: str) -> str | None:
         """Return a short ID of `route` that is the same in all workers, or None if `read` has found no series of it."""
-        return base64.b64encode(zlib.crc32(route.encode()).to_bytes(4)).decode()[:6] if route in self._routes else None
+        if route not in self._routes:
+            return None
+        checksum = zlib.crc32(route.encode()).to_bytes(4)
+        return base64.b64encode(checksum).decode().rstrip("=")
 
     def measured(self, route: str) -> set[str]:
         """Return the COLUMNS for which `read` has found series of `route`."""
@@ -100,26 +103,32 @@ class RouteCounts:
 
     def row(self, counts: Counts, seconds: float = 1) -> list[float]:
         """Return the values of COLUMNS, with the counters divided by `seconds`. Quantiles of no requests are NaN."""
-        ranks = list(itertools.accumulate(counts[len(COUNTERS) :]))
-        return [
-            *(count / seconds for count in counts[: len(COUNTERS)]),
-            *(
-                self._bounds[bisect.bisect_left(ranks, quantile * ranks[-1])] if ranks[-1] > 0 else math.nan
-                for quantile in QUANTILES.values()
-            ),
-        ]
+        counters = counts[: len(COUNTERS)]
+        buckets = counts[len(COUNTERS) :]
+        row = [count / seconds for count in counters]
+        ranks = list(itertools.accumulate(buckets))
+        requests = ranks[-1]
+        for quantile in QUANTILES.values():
+            if requests > 0:
+                bucket = bisect.bisect_left(ranks, quantile * requests)
+                row.append(self._bounds[bucket])
+            else:
+                row.append(math.nan)
+        return row
 
     def _latency(self, route: str) -> Histogram:
         return self._metrics.histogram(f"{self._prefix}_request_duration_seconds", route=route)
 
     def _discover(self) -> None:
         """Find the series that any worker has registered since the last call."""
-        if (changes := self._metrics.changes) == self._changes:
+        changes = self._metrics.changes
+        if changes == self._changes:
             return
         names = self.names
         families = {family.name.removeprefix(f"{self._prefix}_"): family.samples for family in self._metrics.collect()}
         for labels, _ in families["request_duration_seconds"]:
-            if (route := labels.get("route", "")) in self.names and route not in self._routes:
+            route = labels.get("route", "")
+            if route in self.names and route not in self._routes:
                 self._routes[route] = _RouteSeries(self._latency(route))
             checkpoint()
         for metric, column in _METRIC_COLUMNS.items():
@@ -129,7 +138,8 @@ class RouteCounts:
                 if series and key not in series.known:
                     series.known.add(key)
                     counter = self._metrics.counter(f"{self._prefix}_{metric}", **labels)
-                    columns = filter(None, (column, _STATUS_COLUMNS.get(labels.get("code", "")[:1])))
+                    status_class = labels.get("code", "")[:1]
+                    columns = filter(None, (column, _STATUS_COLUMNS.get(status_class)))
                     series.counters += [(COUNTERS.index(name), counter) for name in columns]
                     series.observed = -1
                 checkpoint()

@@ -56,16 +56,23 @@ class SharedTimeSeries(TimeSeries):
     def latest(self) -> dict[str, Sequence[float]]:
         """Return the rows of the labels in the newest step, or nothing if it is more than a minute old."""
         newest = int(self._clock() // self.step)
-        step = next(filter(None, map(self._load, range(newest, newest - 60 // self.step - 1, -1))), None)
-        return {label: array("f", row) for label, row in msgspec.msgpack.decode(step.routes).items()} if step else {}
+        steps_per_minute = 60 // self.step
+        for number in range(newest, newest - steps_per_minute - 1, -1):
+            if step := self._load(number):
+                rows = msgspec.msgpack.decode(step.routes)
+                return {label: array("f", row) for label, row in rows.items()}
+        return {}
 
     def _key(self, number: int) -> bytes:
         return b"step:%d:%d" % (self.step, number % self._length)
 
     def _load(self, number: int) -> _Step | None:
         data = self._store.get(self._key(number))
-        step = msgspec.msgpack.decode(data, type=_Step) if data else None
-        return step if step and step.at // self.step == number else None
+        if not data:
+            return None
+        step = msgspec.msgpack.decode(data, type=_Step)
+        # The keys are reused, so this one may still hold an older step.
+        return step if step.at // self.step == number else None
 
 
 class TrafficHistory(Recorder[Sample]):
@@ -93,11 +100,16 @@ class TrafficHistory(Recorder[Sample]):
         self._encoded: dict[str, bytes] = {}  # The entries of `_previous` as they were last loaded or stored.
 
     def sample(self) -> None:
+        """Record the counts of all routes, if this worker is the leader.
+
+        The previous sample of each span is also kept in the shared store, so that a new leader can continue from it.
+        """
         if not self._is_leader():
             return
         sample = {str(self.counts.id_of(route)): counts for route, counts in self.counts.read().items()}
         for name in self.spans:
-            if (data := self._store.get(b"previous:" + name.encode())) and data != self._encoded.get(name):
+            data = self._store.get(b"previous:" + name.encode())
+            if data and data != self._encoded.get(name):
                 self._encoded[name] = data
                 self._previous[name] = msgspec.msgpack.decode(data)
         self._record(self._clock(), sample)
@@ -110,12 +122,15 @@ class TrafficHistory(Recorder[Sample]):
         increases = []
         rows = {}
         for route, counts in current.items():
-            if counts != (before := previous.get(route, self.counts.zero)):
+            before = previous.get(route, self.counts.zero)
+            if counts != before:
                 # During a change of leader, the stored sample may be slightly newer than this one.
-                increases.append([new - old if new > old else 0 for new, old in zip(counts, before, strict=True)])
-                rows[route] = self.counts.row(increases[-1], seconds)
+                increase = [new - old if new > old else 0 for new, old in zip(counts, before, strict=True)]
+                increases.append(increase)
+                rows[route] = self.counts.row(increase, seconds)
             checkpoint()
-        return self.counts.row(self.counts.total(increases), seconds), rows
+        total = self.counts.total(increases)
+        return self.counts.row(total, seconds), rows
 
 
 def _pack(row: Sequence[float]) -> bytes:

@@ -59,7 +59,10 @@ class RecentRequests:
 
     def read(self, kind: Kind) -> list[RecentRequest]:
         """Return the last KEPT requests of all workers, newest first."""
-        return _newest([one for slot in range(self._slots) for one in self._load(kind, slot)])[:KEPT]
+        requests: list[RecentRequest] = []
+        for slot in range(self._slots):
+            requests += self._load(kind, slot)
+        return _newest(requests)[:KEPT]
 
     def _load(self, kind: Kind, slot: int) -> list[RecentRequest]:
         data = self._store.get(f"{kind}:{slot}".encode())

@@ -52,14 +52,16 @@ def _family(host: str) -> int:
 def _probe_http1(sock: Any, endpoint: Endpoint, check: model.HealthCheck) -> None:
     host = check.host or endpoint.host_name()
     lines = [f"GET {check.path} HTTP/1.1", f"Host: {host}", f"User-Agent: {USER_AGENT}", "Connection: close"]
-    sock.sendall("".join(f"{line}\r\n" for line in [*lines, ""]).encode())
-    line = b""
-    while b"\n" not in line and len(line) < STATUS_LINE_MAX:
+    request = "\r\n".join(lines) + "\r\n\r\n"
+    sock.sendall(request.encode())
+    received = b""
+    while b"\n" not in received and len(received) < STATUS_LINE_MAX:
         chunk = sock.recv(STATUS_LINE_MAX)
         if not chunk:
             break
-        line += chunk
-    words = line.split(b"\n", 1)[0].split()
-    if len(words) < 2 or not words[0].startswith(b"HTTP/1.") or not words[1].isdigit():
+        received += chunk
+    status_line, _, _ = received.partition(b"\n")
+    version, status, *_ = [*status_line.split(), b"", b""]
+    if not version.startswith(b"HTTP/1.") or not status.isdigit():
         raise CheckFailedError("the response is not valid HTTP/1")
-    check_status(int(words[1]), check)
+    check_status(int(status), check)

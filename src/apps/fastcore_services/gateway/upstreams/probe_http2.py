@@ -21,9 +21,13 @@ SERVING = b"\x08\x01"
 def probe_http2(sock: Any, endpoint: Endpoint, check: model.HealthCheck, *, secure: bool) -> None:
     """Run one health check on a connected socket. Raises CheckFailedError or OSError if it fails."""
     grpc = check.type == "grpc"
-    headers = [(":method", "POST" if grpc else "GET"), (":scheme", "https" if secure else "http")]
-    headers += [(":authority", check.host or endpoint.host_name()), (":path", GRPC_PATH if grpc else check.path)]
-    headers += [("user-agent", USER_AGENT)]
+    headers = [
+        (":method", "POST" if grpc else "GET"),
+        (":scheme", "https" if secure else "http"),
+        (":authority", check.host or endpoint.host_name()),
+        (":path", GRPC_PATH if grpc else check.path),
+        ("user-agent", USER_AGENT),
+    ]
     if grpc:
         headers += [("te", "trailers"), ("content-type", "application/grpc")]
     connection = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True, header_encoding="utf-8"))

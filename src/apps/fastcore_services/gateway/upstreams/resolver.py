@@ -48,7 +48,11 @@ def is_numeric(address: Address) -> bool:
 def resolve(address: Address) -> list[tuple[str, int]]:
     """Resolve a host name to sorted (IP, port) pairs, blocking only the greenlet. Raises OSError on failure."""
     entries = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    return sorted({(str(entry[4][0]), int(entry[4][1])) for entry in entries})
+    pairs = set()
+    for *_, socket_address in entries:
+        ip, port, *_ = socket_address
+        pairs.add((str(ip), int(port)))
+    return sorted(pairs)
 
 
 class Resolver:
@@ -93,7 +97,9 @@ class Resolver:
         self._attempted = {address for address in self._dns_addresses if address in self.known}
         # A shared answer does not count as a lookup, so `settled` still waits for this worker's own.
         for address in self._dns_addresses:
-            if address not in self.known and (answer := self._shared.get(address)):
+            if address in self.known:
+                continue
+            if answer := self._shared.get(address):
                 self.known[address] = answer
         self._update()
         self._greenlets = [background.spawn(self._follow, address) for address in self._dns_addresses]

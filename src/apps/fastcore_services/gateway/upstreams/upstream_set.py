@@ -78,7 +78,8 @@ class UpstreamSet:
     def wait_for_dns(self, prepared: Mapping[str, ManagedUpstream], seconds: float) -> None:
         """Wait up to `seconds` for the first DNS lookups of new upstreams, so that a reload causes no 503s."""
         kept = {id(member.engine) for member in self}
-        gevent.wait([m.resolver.settled for m in prepared.values() if id(m.engine) not in kept], timeout=seconds)
+        lookups = [member.resolver.settled for member in prepared.values() if id(member.engine) not in kept]
+        gevent.wait(lookups, timeout=seconds)
 
     def commit(self, prepared: dict[str, ManagedUpstream]) -> None:
         """Switch to the upstreams that `prepare` returned, and stop the old ones that were replaced or removed."""

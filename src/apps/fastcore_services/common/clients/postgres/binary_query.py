@@ -30,11 +30,13 @@ def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Seque
     formats = [Format.BINARY] * len(values)
     if connection not in _prepared:
         _prepared[connection] = {} if is_direct(connection) else None
-    if (names := _prepared[connection]) is None:
+    names = _prepared[connection]
+    if names is None:
         libpq.send_query_params(query, values, None, formats, Format.BINARY)
     else:
         if query not in names:
-            libpq.send_prepare(name := b"binary_%d" % len(names), query)
+            name = b"binary_%d" % len(names)
+            libpq.send_prepare(name, query)
             _await_result(connection)
             names[query] = name
         libpq.send_query_prepared(names[query], values, formats, Format.BINARY)

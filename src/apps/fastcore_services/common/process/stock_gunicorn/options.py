@@ -32,9 +32,8 @@ def load_settings(
     """
     _reject_unsupported(service, cfg, bound)
     addresses = functools.partial(_with_listener_options, tuple(bound))
-    flags: dict[Any, tuple[str, Any]] = {
-        (service.http_setting,): ("--bind", addresses if service.http_setting == "listen" else str(bound[0]))
-    }
+    bind = addresses if service.http_setting == "listen" else str(bound[0])
+    flags: dict[Any, tuple[str, Any]] = {(service.http_setting,): ("--bind", bind)}
     if not service.single_worker:
         flags[("workers",)] = ("--workers", cfg.workers)
     if cfg.worker_connections != cfg.settings["worker_connections"].default:
@@ -45,17 +44,11 @@ def load_settings(
         flags[("timeouts", "drain")] = ("--graceful-timeout", f"{max(1, cfg.graceful_timeout * 1000)}ms")
         loaded = service.load_settings(file, flags)
     if loaded.settings is not None and loaded.settings.pid_file is not None:
-        raise InvalidSettingsError.of(
-            [loaded.problem(("pid_file",), "this setting is not supported under gunicorn; use its --pid option")]
-        )
+        message = "this setting is not supported under gunicorn; use its --pid option"
+        raise InvalidSettingsError.of([loaded.problem(("pid_file",), message)])
     if getattr(loaded.settings, "user", None) is not None:
-        raise InvalidSettingsError.of(
-            [
-                loaded.problem(
-                    ("user",), "this setting is not supported under gunicorn; use its --user and --group options"
-                )
-            ]
-        )
+        message = "this setting is not supported under gunicorn; use its --user and --group options"
+        raise InvalidSettingsError.of([loaded.problem(("user",), message)])
     for path, (option, _) in flags.items():
         value: Any = functools.reduce(operator.getitem, path, loaded.data)
         if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
@@ -68,9 +61,13 @@ def load_settings(
 def _with_listener_options(bound: Sequence[Address], data: Mapping[str, Any]) -> list[Any]:
     """Return the `bound` addresses as settings, keeping the options, such as a name, that `data` has for them."""
     entries: dict[Address, Any] = {address: str(address) for address in bound}
-    for entry in listen if isinstance(listen := data.get("listen"), list) else [listen]:
+    listen = data.get("listen")
+    if not isinstance(listen, list):
+        listen = [listen]
+    for entry in listen:
         if isinstance(entry, dict):
-            if (address := parse_address(entry.get("address"))) not in entries:
+            address = parse_address(entry.get("address"))
+            if address not in entries:
                 raise ValueError(f"{address} has listener options, so it must be an address of gunicorn's --bind")
             entries[address] = entry
     return list(entries.values())
