@@ -227,20 +227,20 @@ cdef uint32_t probability_to_ppm(object value, str name) except? 0:
     return <uint32_t>(value * 1000000 + 0.5)
 
 
-cdef int sim_options(fc_disk_sim_options *o, seed, capacity, crash_at, write_fail, sync_fail, sync_stall) except -1:
-    memset(o, 0, sizeof(o[0]))  # C tests have further faults.
-    o.seed = checked_uint(seed, "seed")
-    o.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")
-    o.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")
-    if (capacity is not None and o.capacity == 0) or (crash_at is not None and o.crash_at == 0):
+cdef int sim_options(fc_disk_sim_options *options, seed, capacity, crash_at, write_fail, sync_fail, sync_stall) except -1:
+    memset(options, 0, sizeof(options[0]))  # C tests have further faults.
+    options.seed = checked_uint(seed, "seed")
+    options.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")
+    options.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")
+    if (capacity is not None and options.capacity == 0) or (crash_at is not None and options.crash_at == 0):
         raise ValueError(
             f"capacity and crash_at must each be None or at least 1; got capacity={capacity}, crash_at={crash_at}"
         )
-    o.write_fail_ppm = probability_to_ppm(write_fail, "write_fail")
-    o.sync_fail_ppm = probability_to_ppm(sync_fail, "sync_fail")
+    options.write_fail_ppm = probability_to_ppm(write_fail, "write_fail")
+    options.sync_fail_ppm = probability_to_ppm(sync_fail, "sync_fail")
     if not 0 <= sync_stall <= 3600:
         raise ValueError(f"sync_stall must be from 0 to 3600 seconds, not {sync_stall}")
-    o.sync_stall_ms = <uint32_t>(sync_stall * 1000 + 0.5)
+    options.sync_stall_ms = <uint32_t>(sync_stall * 1000 + 0.5)
     return 0
 
 

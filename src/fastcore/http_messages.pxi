@@ -115,8 +115,10 @@ cdef PyObject *names[NAME_SLOTS]
 
 
 cdef inline bytes name_bytes(const char *text, fc_span span):
+    """Return a header name as bytes. Common names come from a small cache, which saves an allocation."""
     cdef const char *p = text + span.off
-    cdef size_t n = span.len, slot
+    cdef size_t n = span.len
+    cdef size_t slot
     cdef bytes name
     if n > NAME_BYTES_MAX:
         return span_bytes(text, span)

@@ -556,7 +556,9 @@ cdef class JobIndex:
             more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
             if more and not unfiltered:
                 more = fc_jobindex_seek_due(self.index, wants_due, now, &job)
-        return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>cursor.n) if more else None
+        if not more:
+            return jobs, None
+        return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>cursor.n)
 
     def pause(self, str queue not None):
         """Stop `claim` from returning this queue's jobs until `resume` is called. Creates the queue if necessary."""

@@ -311,7 +311,10 @@ cdef class Connection:
         """Schedule `Protocol.deadline_passed` after `seconds`, replacing any previous deadline. None clears it."""
         if self.box.conn.dead:
             return
-        fc_conn_deadline(&self.box.conn, 0 if seconds is None else self.reactor.ms_from_now(max(seconds, 0)))
+        if seconds is None:
+            fc_conn_deadline(&self.box.conn, 0)
+        else:
+            fc_conn_deadline(&self.box.conn, self.reactor.ms_from_now(max(seconds, 0)))
 
     def close(self):
         """Stop reading, send the queued output, then close the connection."""

@@ -167,7 +167,7 @@ cdef object seconds_until(uint64_t deadline_ns, uint64_t now_ns):
 
 cdef fc_cache_options options_of(object capacity, object item_max, object shards, object block,
                                  object tag_slots) except *:
-    cdef fc_cache_options o
+    cdef fc_cache_options options
     capacity = CAPACITY if capacity is None else capacity
     shards = SHARDS if shards is None else shards
     block = BLOCK if block is None else block
@@ -185,14 +185,14 @@ cdef fc_cache_options options_of(object capacity, object item_max, object shards
         item_max = max(1, min(ITEM_MAX, capacity // shards // 4 - 512))
     if not 1 <= item_max < 1 << 31:
         raise ValueError(f"item_max must be between 1 and 2147483647, not {item_max}")
-    o.capacity = capacity
-    o.item_max = item_max
-    o.shards = shards
-    o.block = block
-    o.tag_slots = tag_slots
+    options.capacity = capacity
+    options.item_max = item_max
+    options.shards = shards
+    options.block = block
+    options.tag_slots = tag_slots
     key = os.urandom(16)
-    memcpy(&o.key, <const char *>key, 16)
-    return o
+    memcpy(&options.key, <const char *>key, 16)
+    return options
 
 
 def section_size(

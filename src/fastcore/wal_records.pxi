@@ -54,7 +54,9 @@ cdef class Records:
         cdef fc_wal_record record
         cdef fc_wal_reader *reader = self.reader
         cdef fc_grow payloads
-        cdef size_t n = 0, i
+        cdef size_t n = 0
+        cdef size_t i
+        cdef RecordSpan *span
         cdef int result = 1
         fc_grow_init(&payloads, <size_t>-1)
         with nogil:
@@ -70,9 +72,10 @@ cdef class Records:
         try:
             self.finished = result <= 0
             self.error = self.log.core.exception(result) if result < 0 else None
-            for i in range(n, 0, -1):
-                self.batch.append(Record(found[i - 1].pos, found[i - 1].type,
-                                         PyBytes_FromStringAndSize(payloads.p + found[i - 1].at, found[i - 1].n)))
+            for i in range(n, 0, -1):  # The batch is consumed from its end.
+                span = &found[i - 1]
+                payload = PyBytes_FromStringAndSize(payloads.p + span.at, span.n)
+                self.batch.append(Record(span.pos, span.type, payload))
         finally:
             fc_grow_reset(&payloads, 0)
 

@@ -211,7 +211,8 @@ class App:
     @property
     def queues(self) -> tuple[str, ...]:
         """The queues of all registered tasks. Workers fetch from these by default."""
-        return tuple(sorted({task.job_options.queue for task in self.tasks.values()})) or ("default",)
+        names = {task.job_options.queue for task in self.tasks.values()}
+        return tuple(sorted(names)) or ("default",)
 
     def external_task(self, name: str, **options: Unpack[OptionArgs]) -> Task[..., Any]:
         """Declare a task that another program implements, in any language. It can be enqueued but not called."""
@@ -415,7 +416,9 @@ class App:
         # If several jobs have the same job id, send only the first. The broker reports errors by job id, so its reply
         # would not show which of those jobs an error belongs to.
         repeated = _find_repeated(jobs)
-        distinct = [job for job in jobs if id(job) not in repeated] if repeated else jobs
+        distinct = jobs
+        if repeated:
+            distinct = [job for job in jobs if id(job) not in repeated]
         replies = yield from self.broker.push_many_op(distinct)
         if not replies and not repeated:
             return [True] * len(jobs)
@@ -614,7 +617,8 @@ def _check_duplicate(job: Job) -> bool:
     A randomly generated job ID can only collide with the client's own retry, so such a job counts as created. Raises
     IdInUseError if a running job tries to enqueue a job with its own ID.
     """
-    if (context := running()) is not None and context.id == job.jid:
+    context = running()
+    if context is not None and context.id == job.jid:
         raise IdInUseError(
             f"the running job {job.jid} must not enqueue a job with its own id; to run it again, raise Snooze(seconds)"
         )

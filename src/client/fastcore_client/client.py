@@ -121,9 +121,11 @@ class Client(Commands):
                 return reply
             retries = retries or _Retries(self, command, started, connection.was_opened)
             pause = retries.after(connection, reply)
-            if deadline is not None and (remaining := deadline - time.monotonic()) <= pause:
-                time.sleep(max(remaining, 0))
-                raise TimeoutError(str(reply))
+            if deadline is not None:
+                remaining = deadline - time.monotonic()
+                if remaining <= pause:
+                    time.sleep(max(remaining, 0))
+                    raise TimeoutError(str(reply))
             if pause:
                 time.sleep(pause)
 
@@ -383,7 +385,8 @@ class _Retries:
             raise UnavailableError(f"no response from the task queue at {brokers}: {error}")
         if not tried_all:
             return 0.0
-        self._pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
+        shortest, longest = RETRY_DELAYS
+        self._pause = min(max(shortest, pause * 2), longest)
         # Random jitter keeps clients from reconnecting at the same time. It need not be cryptographically secure.
         return pause * random.uniform(0.5, 1.0)  # noqa: S311
 

@@ -248,11 +248,13 @@ class Decoder:
                 raise ValuePathError(f"the encoded value has the unknown MessagePack extension type {value.code}")
             return self._decode_tag(MSGPACK.decode(value.data))
         if cls is dict and TAG in value:
-            return self._decode_tag([value[TAG], value["value"]] if value.keys() == {TAG, "value"} else None)
+            is_well_formed = value.keys() == {TAG, "value"}
+            return self._decode_tag([value[TAG], value["value"]] if is_well_formed else None)
         if cls is not list and cls is not dict:
             return value
         restored = value.copy()
-        for key, item in enumerate(value) if cls is list else value.items():
+        items = enumerate(value) if cls is list else value.items()
+        for key, item in items:
             try:
                 restored[key] = self._decode(item)
             except ValuePathError as error:

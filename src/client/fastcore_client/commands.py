@@ -96,7 +96,9 @@ def _sendable(name: str) -> str:
 
     Ids often come from URLs, so these must get the same reply as any other unknown id.
     """
-    return "" if len(name) > NAME_MAX or _UNSENDABLE.search(name) else name
+    if len(name) > NAME_MAX or _UNSENDABLE.search(name):
+        return ""
+    return name
 
 
 class Commands:
@@ -203,7 +205,8 @@ class Commands:
     def cancel_op(self, *jids: str) -> Operation[dict[str, str]]:
         """Cancel jobs like `cancel`."""
         sent = {jid: _sendable(jid) for jid in jids}
-        outcomes = _ERRORS.decode((yield from self.call_op("CANCEL", to_json([*sent.values()]))) or b"{}")
+        reply = yield from self.call_op("CANCEL", to_json(list(sent.values())))
+        outcomes = _ERRORS.decode(reply or b"{}")
         return {jid: outcomes[name] for jid, name in sent.items()}
 
     # --- workers ---
@@ -233,9 +236,9 @@ class Commands:
         Returns {job id: error message} for the outcomes that it rejected, for example because the job's lease expired.
         """
         by_kind = {"done": done, "failed": failed, "released": released}
-        return _ERRORS.decode(
-            self.call("REPORT", to_json({name: outcomes for name, outcomes in by_kind.items() if outcomes})) or b"{}"
-        )
+        report = {kind: outcomes for kind, outcomes in by_kind.items() if outcomes}
+        reply = self.call("REPORT", to_json(report))
+        return _ERRORS.decode(reply or b"{}")
 
     # --- progress, results, workflows, schedules ---
 
@@ -245,7 +248,8 @@ class Commands:
 
     def track_op(self, jid: str) -> Operation[JobStatus]:
         """Return a job's current status like `track`."""
-        return _STATUS.decode((yield from self.call_op("TRACK", b"GET " + _sendable(jid).encode())) or b"{}")
+        reply = yield from self.call_op("TRACK", b"GET " + _sendable(jid).encode())
+        return _STATUS.decode(reply or b"{}")
 
     def track_many_op(self, jids: Sequence[str]) -> Operation[list[JobStatus]]:
         """Return the statuses of the first jobs, as many as fit into one reply."""
@@ -265,7 +269,8 @@ class Commands:
         if timeout < WAIT_SECONDS:
             time.sleep(min(POLL_SECONDS, timeout))
             return self.track(jid)
-        return _STATUS.decode(self.call("TRACK", b"WAIT " + _sendable(jid).encode()) or b"{}")
+        reply = self.call("TRACK", b"WAIT " + _sendable(jid).encode())
+        return _STATUS.decode(reply or b"{}")
 
     async def await_job(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
         """Wait for a job to end like `wait`, from a coroutine."""
@@ -287,7 +292,11 @@ class Commands:
         """Return the status of each job of a workflow, or an empty list if the workflow is unknown."""
         steps: list[StepStatus] = []
         id = _sendable(id)
-        while reply := (yield from self.call_op("WORKFLOW", b"GET " + to_json({"id": id, "start": len(steps)}))):
+        while True:
+            request = to_json({"id": id, "start": len(steps)})
+            reply = yield from self.call_op("WORKFLOW", b"GET " + request)
+            if not reply:
+                break
             page = _STEPS.decode(reply)
             steps += page.steps
             if len(steps) >= page.size:
@@ -296,11 +305,13 @@ class Commands:
 
     def cancel_workflow_op(self, id: str) -> Operation[str]:
         """Cancel a workflow, and return the outcome as `cancel` does."""
-        return ((yield from self.call_op("WORKFLOW", b"CANCEL " + _sendable(id).encode())) or b"unknown").decode()
+        reply = yield from self.call_op("WORKFLOW", b"CANCEL " + _sendable(id).encode())
+        return reply.decode() if reply else "unknown"
 
     def resume_op(self, id: str) -> Operation[int]:
         """Run a workflow's failed steps again, and return their number."""
-        return int((yield from self.call_op("WORKFLOW", b"RESUME " + _sendable(id).encode())) or 0)
+        reply = yield from self.call_op("WORKFLOW", b"RESUME " + _sendable(id).encode())
+        return int(reply or 0)
 
     def set_schedule(self, schedule: Mapping[str, Any]) -> None:
         """Create or replace a schedule on which the broker enqueues a job periodically.

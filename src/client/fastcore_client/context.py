@@ -172,7 +172,8 @@ class Context:
             percent: From 0 to 100.
             desc: A description of the current step.
         """
-        if (app := self._app) is None or not self._is_progress_due(app, percent):
+        app = self._app
+        if app is None or not self._is_progress_due(app, percent):
             return
         try:
             loop = asyncio.get_running_loop()
@@ -185,7 +186,8 @@ class Context:
 
     async def aprogress(self, percent: float, desc: str | None = None) -> None:
         """Report progress like `progress`, and wait until the broker has received it."""
-        if (app := self._app) is not None and self._is_progress_due(app, percent):
+        app = self._app
+        if app is not None and self._is_progress_due(app, percent):
             await arun(self._progress_op(app, int(percent), desc))
 
     def _is_progress_due(self, app: "App", percent: float) -> bool:

@@ -214,11 +214,16 @@ class Handles(list[Handle[R]]):
         """Return the statuses of one or more handles from `start` on. None means that a handle must request its own."""
         first = self[start]
         following = self[start : start + LOOKUP_JOBS]
-        jobs = list(takewhile(lambda handle: type(handle) is Handle and handle._app is first._app, following))
+
+        def is_job_of_same_app(handle: Any) -> bool:
+            return type(handle) is Handle and handle._app is first._app
+
+        jobs = list(takewhile(is_job_of_same_app, following))
         if len(jobs) > 1:
             request = first._app.broker.track_many_op([job.id for job in jobs])
             with contextlib.suppress(TooLargeError):  # The ids exceed the broker's `limits.line_bytes`.
-                return [*(yield from first._first_request_op(deadline, request))]
+                statuses = yield from first._first_request_op(deadline, request)
+                return list(statuses)
         return [None] * max(len(jobs), 1)
 
 

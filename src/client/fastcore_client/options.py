@@ -119,8 +119,8 @@ class Options(Struct, frozen=True, kw_only=True):
         self._check_numbers()
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be 'success', 'start' or 'end', not {self.unique_until!r}")
-        if isinstance(id := cast(object, self.id), UUID):
-            force_setattr(self, "id", str(id))
+        if isinstance(cast(object, self.id), UUID):
+            force_setattr(self, "id", str(self.id))
         if self.id == "":
             raise ValueError("the job id must not be empty")
         if self.id is not None:

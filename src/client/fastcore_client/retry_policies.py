@@ -16,7 +16,8 @@ DELAYS_MAX = 1000
 class _Policy(Struct, tag_field="kind", omit_defaults=True, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         for name in ("first", "cap", "step", "delay", "max_age"):
-            if (value := getattr(self, name, None)) is not None:
+            value = getattr(self, name, None)
+            if value is not None:
                 force_setattr(self, name, to_seconds(value, f"the backoff's {name}", 0, YEAR))
 
 

@@ -189,9 +189,8 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
         old = self.workflow_options or Options()
         changed._name = name or self._name
         given: dict[str, Any] = {"id": id, "track": track, "dedupe_for": dedupe_for}
-        changed.workflow_options = Options(
-            **{option: getattr(old, option) if value is None else value for option, value in given.items()}
-        )
+        merged = {option: getattr(old, option) if value is None else value for option, value in given.items()}
+        changed.workflow_options = Options(**merged)
         return changed
 
     def calls(self) -> Iterator[Draft[Any]]:
@@ -264,7 +263,10 @@ class _WithCallback(Workflow[Any]):
 
 
 def _summarize(parts: Sequence[Part[Any]], separator: str) -> str:
-    return separator.join([*map(repr, parts[:4]), *([f"{len(parts) - 4} more"] if len(parts) > 4 else [])])
+    shown = [repr(part) for part in parts[:4]]
+    if len(parts) > len(shown):
+        shown.append(f"{len(parts) - len(shown)} more")
+    return separator.join(shown)
 
 
 def _check_limits(workflow: Job) -> None:

@@ -143,10 +143,13 @@ def append_line(path: StrPath, line: bytes) -> None:
 
     If an earlier append was interrupted, its incomplete line is terminated first.
     """
-    with os.fdopen(os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "ab") as file:
-        size = os.fstat(file.fileno()).st_size
-        is_torn = size and os.pread(file.fileno(), 1, size - 1) != b"\n"
-        file.write((b"\n" if is_torn else b"") + line + b"\n")
+    fd = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
+    with os.fdopen(fd, "ab") as file:
+        size = os.fstat(fd).st_size
+        is_torn = size and os.pread(fd, 1, size - 1) != b"\n"
+        if is_torn:
+            line = b"\n" + line
+        file.write(line + b"\n")
         file.flush()
         os.fsync(file.fileno())
     # Sync the directory on every append, because another writer or log rotation may have just created the file.
@@ -185,7 +188,8 @@ def _report_errors_as(target: Path, temporary: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno is None or (isinstance(error.filename, str) and error.filename != str(temporary)):
+        names_other_file = isinstance(error.filename, str) and error.filename != str(temporary)
+        if error.errno is None or names_other_file:
             raise
         raise OSError(error.errno, error.strerror, str(target)) from None
 

@@ -48,8 +48,9 @@ cdef class DirectoryWatch:
         self.fd = inotify_init1(IN_NONBLOCK | IN_CLOEXEC)
         if self.fd < 0:
             raise OSError(errno, os.strerror(errno), directory)
-        if inotify_add_watch(self.fd, path, IN_CLOSE_WRITE | IN_MOVED_TO | IN_MOVED_FROM | IN_CREATE | IN_DELETE
-                             | IN_DELETE_SELF | IN_MOVE_SELF | IN_ONLYDIR) < 0:
+        cdef unsigned int entry_events = IN_CLOSE_WRITE | IN_MOVED_TO | IN_MOVED_FROM | IN_CREATE | IN_DELETE
+        cdef unsigned int own_events = IN_DELETE_SELF | IN_MOVE_SELF
+        if inotify_add_watch(self.fd, path, entry_events | own_events | IN_ONLYDIR) < 0:
             failed = errno
             self.close()
             raise OSError(failed, os.strerror(failed), directory)

@@ -158,10 +158,13 @@ cdef class Token:
         if not fc_jws_split(slice_of(text), parts):  # Encrypted tokens (JWE), which have five parts, are not supported.
             raise CredentialError("malformed", f"expected 3 parts, not {text.count(b'.') + 1}")
         self.text = text
-        self.signing_input = fc_slice(parts[0].p, parts[0].n + 1 + parts[1].n)
-        self.payload = _decode(parts[1])
-        self.signature = _decode(parts[2])
-        self.alg, self.kid, self.typ = _read_header(parts[0])
+        cdef fc_slice header = parts[0]
+        cdef fc_slice payload = parts[1]
+        cdef fc_slice signature = parts[2]
+        self.signing_input = fc_slice(header.p, header.n + 1 + payload.n)  # The two parts and the dot between them.
+        self.payload = _decode(payload)
+        self.signature = _decode(signature)
+        self.alg, self.kid, self.typ = _read_header(header)
         if not self.signature:
             raise CredentialError("algorithm", "the token is not signed")
 
@@ -210,7 +213,8 @@ cdef class KeySet:
         """
         cdef Key key
         cdef list matching = []
-        cdef bint is_named, is_known = False
+        cdef bint is_named
+        cdef bint is_known = False
         for key in self.keys:
             is_named = token.kid is None or key.kid == token.kid
             is_known |= is_named
@@ -275,12 +279,15 @@ cpdef object get_claim(claims, str path):
     """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
     if not isinstance(claims, dict):
         return None
-    if (value := (<dict>claims).get(path, claims)) is not claims:
+    value = (<dict>claims).get(path, claims)  # The dict itself stands for an absent claim.
+    if value is not claims:
         return value
-    cdef Py_ssize_t end = len(path)
-    while (end := path.rfind(".", 0, end)) > 0:
-        if (value := get_claim((<dict>claims).get(path[:end]), path[end + 1:])) is not None:
+    cdef Py_ssize_t dot = path.rfind(".")
+    while dot > 0:
+        value = get_claim((<dict>claims).get(path[:dot]), path[dot + 1:])
+        if value is not None:
             return value
+        dot = path.rfind(".", 0, dot)
     return None
 
 

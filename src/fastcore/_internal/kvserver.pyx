@@ -501,18 +501,22 @@ cdef class Node:
         Each policy is (prefix, read quorum, write quorum, error text). A non-empty error text disables the prefix:
         commands on its keys fail with CLUSTERDOWN and that text.
         """
-        cdef bytearray memory = bytearray(len(policies) * sizeof(fc_kv_prefix))
-        cdef fc_kv_prefix *all = <fc_kv_prefix *><char *>memory
+        cdef size_t count = len(policies)
+        cdef bytearray memory = bytearray(count * sizeof(fc_kv_prefix))
+        cdef fc_kv_prefix *entries = <fc_kv_prefix *><char *>memory
+        cdef fc_kv_prefix *entry
         cdef uint32_t i
         cdef bytes text
-        for i, (prefix, r, w, refusal) in zip(range(len(memory) // sizeof(fc_kv_prefix)), policies):
-            all[i].r = r
-            all[i].w = w
-            text = prefix.encode()[:sizeof(all[i].prefix) - 1]
-            memcpy(all[i].prefix, <char *>text, len(text))
-            text = f"CLUSTERDOWN {refusal}".encode()[:sizeof(all[i].error) - 1] if refusal else b""
-            memcpy(all[i].error, <char *>text, len(text))
-        check(fc_kvserver_set_prefixes(self.started(), all, len(memory) // sizeof(fc_kv_prefix)))
+        for i, (prefix, read_quorum, write_quorum, refusal) in zip(range(count), policies):
+            entry = &entries[i]
+            entry.r = read_quorum
+            entry.w = write_quorum
+            text = prefix.encode()[:sizeof(entry.prefix) - 1]
+            memcpy(entry.prefix, <char *>text, len(text))
+            if refusal:
+                text = f"CLUSTERDOWN {refusal}".encode()[:sizeof(entry.error) - 1]
+                memcpy(entry.error, <char *>text, len(text))
+        check(fc_kvserver_set_prefixes(self.started(), entries, count))
 
     def groups(self):
         """Return a dict for each open group.
@@ -521,19 +525,35 @@ cdef class Node:
         `commit_index`, `keys`, `bytes`, `checksum` and `checksum_index`. On the leader, `up` lists the members that
         have responded recently, and `ready` those that have caught up.
         """
-        cdef fc_kv_group g
-        cdef uint32_t i, after = 0
+        cdef fc_kv_group group
+        cdef uint32_t i
+        cdef uint32_t after = 0
         found = []
-        while fc_kvserver_next_group(self.started(), after, &g):
-            after = g.number + 1
-            ids = [g.members.all[i].id for i in range(g.members.len)]
+        while fc_kvserver_next_group(self.started(), after, &group):
+            after = group.number + 1
+            members = {}
+            up = []
+            ready = []
+            for i in range(group.members.len):
+                node = group.members.all[i].id
+                members[node] = ROLES[group.members.all[i].role]
+                if (group.up >> i) & 1:
+                    up.append(node)
+                if (group.ready >> i) & 1:
+                    ready.append(node)
             found.append({
-                "number": g.number, "leader": g.leader, "term": g.term, "changing": g.changing,
-                "commit_index": g.committed,
-                "keys": g.keys, "bytes": g.bytes, "checksum_index": g.checksum_index, "checksum": g.checksum,
-                "members": {ids[i]: ROLES[g.members.all[i].role] for i in range(g.members.len)},
-                "up": [ids[i] for i in range(g.members.len) if g.up >> i & 1],
-                "ready": [ids[i] for i in range(g.members.len) if g.ready >> i & 1],
+                "number": group.number,
+                "leader": group.leader,
+                "term": group.term,
+                "changing": group.changing,
+                "commit_index": group.committed,
+                "keys": group.keys,
+                "bytes": group.bytes,
+                "checksum_index": group.checksum_index,
+                "checksum": group.checksum,
+                "members": members,
+                "up": up,
+                "ready": ready,
             })
         return found
 

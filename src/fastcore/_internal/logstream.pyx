@@ -308,12 +308,15 @@ class _SyslogSocket:
         return getattr(object.__getattribute__(self, "_socket"), name)
 
     def send(self, message):
+        """Send `message` without blocking. Drop it if none of it fits, or if an earlier one is still incomplete."""
         if self._pid != os.getpid():
             self._pid = os.getpid()
             self._unsent = b""
         if self._unsent:
-            self._unsent = self._unsent[self._send_some(self._unsent):]
-        if not self._unsent and (sent := self._send_some(bytes(message))):
+            sent = self._send_some(self._unsent)
+            self._unsent = self._unsent[sent:]
+        sent = 0 if self._unsent else self._send_some(bytes(message))
+        if sent:
             self._unsent = bytes(message[sent:])
         else:
             count_drops(1)

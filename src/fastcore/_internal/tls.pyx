@@ -44,6 +44,7 @@ def certificate_expiry(bytes chain):
 
 
 cdef bytes _alpn(object protocols):
+    """Encode protocol names as a list in which each is preceded by its length (RFC 7301, section 3.1)."""
     names = [name.encode("ascii") for name in protocols]
     if any(not 0 < len(name) < 256 for name in names):
         raise TlsError(f"ALPN protocol names must have 1 to 255 characters, not {names!r}")

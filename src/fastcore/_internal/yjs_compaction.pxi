@@ -19,6 +19,7 @@ cdef class Compactor:
     cdef uint64_t end
 
     cdef Run compact(self, Document document, Run history):
+        """Return a copy of one client's `history` without the contents of its deleted structs."""
         cdef Header header, part
         cdef bytearray deleted = document.deleted.get(history.client, NO_BOUNDS)
         cdef bytearray discarded = bytearray()
@@ -57,14 +58,16 @@ cdef class Compactor:
 
     # Start a struct that ends at `end`, or extend the last one. The caller adds the content to `payload`.
     cdef int add(self, Header header, uint64_t end) except -1:
+        """Extend the current struct to the clock `end` if `header` continues it, or else start a new struct."""
         cdef Header following = continued_after(self.header, ID(self.run.client, self.end - 1))
-        if not (
-            self.end
+        cdef bint is_continuation = (
+            self.end != 0
             and is_sequence(header.kind)
             and header.kind == following.kind
             and header.flags == following.flags
             and memcmp(header.targets, following.targets, header.count * sizeof(ID)) == 0
-        ):
+        )
+        if not is_continuation:
             self.flush()
             self.header = header
         self.end = end

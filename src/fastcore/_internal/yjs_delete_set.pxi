@@ -24,6 +24,7 @@ cdef inline uint64_t boundary(bytearray bounds, size_t index, uint64_t limit) no
 
 # Add a range that does not start before the last one.
 cdef int append_range(bytearray bounds, uint32_t start, uint32_t end) except -1:
+    """Add the range of clocks [start, end) to `bounds`, merging it with the last range if they touch."""
     cdef uint32_t[2] pair = [start, end]
     cdef uint32_t *last = boundaries(bounds) + max(len(bounds) // 4 - 2, 0)
     if not bounds or start > last[1]:
@@ -109,10 +110,13 @@ cdef int add_deletions(dict deleted, dict added, dict new) except -1:
 # Delete the clocks in `bounds` that are not deleted, and restore those that are. The result has the boundaries that
 # occur in exactly one of the two arrays, so a second call undoes the first.
 cdef int toggle(dict deleted, client, bytearray bounds) except -1:
-    cdef bytearray known = deleted.setdefault(client, bytearray()), merged = bytearray()
+    """Invert the ranges `bounds` in the deletions of `client`. A boundary that both lists have cancels out."""
+    cdef bytearray known = deleted.setdefault(client, bytearray())
+    cdef bytearray merged = bytearray()
     cdef uint32_t clock = boundaries(bounds)[0]
     cdef size_t first = boundaries_to(known, clock - 1) if clock else 0
-    cdef size_t at = first, index, is_shared
+    cdef size_t at = first
+    cdef size_t index, is_shared
     for clock in boundaries(bounds)[:len(bounds) // 4]:
         work(1)
         index = boundaries_to(known, clock)

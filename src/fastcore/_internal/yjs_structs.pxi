@@ -154,11 +154,14 @@ cdef int put_struct(bytearray out, const Header *header, uint64_t length, bytear
     cdef uint8_t info = header.kind | header.flags
     put(out, &info, 1)
     put(out, header.location.p, header.location.n)
-    for index in range(0 if header.location.n else header.count):
-        put_number(out, header.targets[index].client)
-        put_number(out, header.targets[index].clock)
+    if not header.location.n:
+        for index in range(header.count):
+            put_number(out, header.targets[index].client)
+            put_number(out, header.targets[index].clock)
+    if header.kind == STRING:
+        length = <uint64_t>len(payload)
     if is_sequence(header.kind):
-        put_number(out, <uint64_t>len(payload) if header.kind == STRING else length)
+        put_number(out, length)
     return put(out, PyByteArray_AS_STRING(payload), len(payload))
 
 

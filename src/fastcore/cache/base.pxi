@@ -165,6 +165,7 @@ cdef class Cache:
         cdef Table *t = &self.t
         cdef uint64_t rounds = t.used + RETRIES_MAX
         cdef int64_t i
+        cdef double growth
         if t.timed and not self.overrides & EXPIRE:
             self.expire_now(self.clock.read())
         while True:
@@ -172,8 +173,10 @@ cdef class Cache:
             if not t.sized:
                 if i != 0 or t.used < t.limit:
                     return 0
-            elif t.used == 0 or t.current + (size - t.sizes[i] if i != 0 else size) <= self.maximum:
-                return 0
+            else:
+                growth = size - t.sizes[i] if i != 0 else size
+                if t.used == 0 or t.current + growth <= self.maximum:
+                    return 0
             if rounds == 0:
                 raise RuntimeError("eviction failed: the overridden popitem() must remove an item")
             rounds -= 1

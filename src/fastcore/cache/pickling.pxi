@@ -6,12 +6,13 @@ cdef inline void put_item(list into, Py_ssize_t n, object item) noexcept:
 
 
 cdef tuple save(Cache self):
+    """Return the state for pickling: the settings, and the items with their sizes, times and order of use."""
     cdef Table *t = &self.t
     cdef uint64_t version
     cdef uint32_t i
     cdef Py_ssize_t n = 0
     cdef list flat, order, sizes, times
-    while True:
+    while True:  # An allocation can run the garbage collector, whose finalizers may change the cache.
         version = t.version
         flat = self.flat()
         order = PyList_New(t.used)

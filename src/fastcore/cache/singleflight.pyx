@@ -121,8 +121,10 @@ cdef class Flight:
     def __cinit__(self, key, loop):
         self.key = key
         self.loop = loop
-        if loop is not None and (task := sys.modules["asyncio"].current_task(loop)) is not None:
-            self.task = weakref.ref(task)
+        if loop is not None:
+            task = sys.modules["asyncio"].current_task(loop)
+            if task is not None:
+                self.task = weakref.ref(task)
         self.owner = current()
         self.thread = PyThread_get_thread_ident()
         self.process = getpid()
@@ -134,15 +136,20 @@ cdef class Flight:
 
     cdef bint is_owner(self) except -1:
         """Return whether the computation runs in the calling greenlet or thread."""
-        return self.owner == (PyThread_get_thread_ident() if type(self.owner) is int else current())
+        if type(self.owner) is int:
+            return self.owner == PyThread_get_thread_ident()
+        return self.owner == current()
 
     cdef bint can_join(self, Flight caller) except -1:
         """Return whether a caller can wait for this computation instead of running its own, which is `caller`."""
         if self.process != caller.process:   # The computation was inherited through fork.
             return False
         # A coroutine makes no progress if its event loop has stopped, or if a synchronous caller blocks that loop.
-        if self.loop is not None and (not self.loop.is_running() or (caller.loop is None and self.is_owner())):
-            return False
+        if self.loop is not None:
+            if not self.loop.is_running():
+                return False
+            if caller.loop is None and self.is_owner():
+                return False
         # A finished computation stays registered if the key's `__eq__` raised during its removal.
         return self.state == RUNNING and not self.stale
 
@@ -155,11 +162,11 @@ cdef class Flight:
             flight = pending.pop()
             if flight.state != RUNNING or flight in seen:
                 continue
-            if (
-                flight in enclosing
-                or (isinstance(waiter, _HubWaiter) and flight.is_owner())
-                or (isinstance(waiter, _ThreadWaiter) and flight.thread == PyThread_get_thread_ident())
-            ):
+            if flight in enclosing:
+                return True
+            if isinstance(waiter, _HubWaiter) and flight.is_owner():
+                return True
+            if isinstance(waiter, _ThreadWaiter) and flight.thread == PyThread_get_thread_ident():
                 return True
             seen.add(flight)
             pending += flight.awaited

@@ -48,7 +48,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     cdef double size = 1
     cdef double now = 0
     cdef double at = 0
-    cdef double more
+    cdef double growth
     cdef Py_hash_t hash
     cdef uint32_t i, other
     cdef PyObject *old_key = NULL
@@ -100,8 +100,8 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
                 if i != 0 or t.used < t.limit:
                     break
             else:
-                more = size - t.sizes[i] if i != 0 else size
-                if t.current + more <= self.maximum or t.used == 0:
+                growth = size - t.sizes[i] if i != 0 else size
+                if t.current + growth <= self.maximum or t.used == 0:
                     break
             other = first_expired(t, now) if t.timed else 0
             if other != 0:

@@ -462,8 +462,10 @@ cdef void reset_lists(Table *t) noexcept:
 
 cdef int grow_index(Table *t, uint64_t entries) except -1:
     """Resize the index for `entries` entries. On MemoryError the table is unchanged."""
-    cdef uint32_t bits = SLOTS_MIN_BITS, i
-    while (<uint64_t>1 << bits) < (4 if entries <= SPARSE_MAX else 2) * entries:
+    cdef uint32_t bits = SLOTS_MIN_BITS
+    cdef uint32_t i
+    cdef uint64_t slots_per_entry = 4 if entries <= SPARSE_MAX else 2
+    while (<uint64_t>1 << bits) < slots_per_entry * entries:
         bits += 1
     if t.slots != NULL and t.mask == (<uint64_t>1 << bits) - 1:
         return 0

@@ -99,10 +99,11 @@ cdef class RateLimits:
         """Create limits from quotas such as "10/s; 1000/hour". `options` are passed to each RateLimiter."""
         name = options.pop("name", "")
         quotas = dict.fromkeys(Quota.parse_all(text))
-        return cls(*(
-            RateLimiter(q.rate, q.period, q.burst or None, name=name and f"{name} {i}", **options)
-            for i, q in enumerate(quotas)
-        ))
+        limiters = []
+        for index, quota in enumerate(quotas):
+            own_name = name and f"{name} {index}"
+            limiters.append(RateLimiter(quota.rate, quota.period, quota.burst or None, name=own_name, **options))
+        return cls(*limiters)
 
     def hit(self, key, cost=1, now=None):
         """Charge `cost` units to `key` in every limit, or charge nothing if any limit rejects the request.

@@ -29,9 +29,12 @@ def _retry_delay(result: Any, deadline: float) -> float | None:
 def wait_for_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
     """Call `hit` until it allows the request or cannot do so within `timeout` seconds, and return its last result."""
     deadline = _deadline(timeout)
-    while (delay := _retry_delay(result := hit(key, cost), deadline)) is not None:
+    while True:
+        result = hit(key, cost)
+        delay = _retry_delay(result, deadline)
+        if delay is None:
+            return result
         time.sleep(delay)
-    return result
 
 
 async def await_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
@@ -39,6 +42,9 @@ async def await_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, ti
     import asyncio  # Importing asyncio is slow, and most users of the limiters do not need it.
 
     deadline = _deadline(timeout)
-    while (delay := _retry_delay(result := hit(key, cost), deadline)) is not None:
+    while True:
+        result = hit(key, cost)
+        delay = _retry_delay(result, deadline)
+        if delay is None:
+            return result
         await asyncio.sleep(delay)
-    return result

@@ -266,16 +266,16 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
 
 
 def _publish_backup(root: Path, number: int, source: Path, content: dict[str, Any]) -> None:
+    """Copy the files of `source` other than tables, write the metadata, and make the backup appear atomically."""
     staging = root / f"{number}.new"
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(0o700)
     others = sorted(entry for entry in source.iterdir() if entry.is_file() and not _is_table(entry.name))
     content["files"] = [entry.name for entry in others]
     for entry in others:
-        _copy(entry, staging / entry.name, lambda n: None)
-    durable.write(
-        staging / METADATA, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n"
-    )
+        _copy(entry, staging / entry.name, lambda _: None)
+    metadata = json.dumps({**content, "checksum": _checksum(content)}, indent=1)
+    durable.write(staging / METADATA, metadata.encode() + b"\n")
     durable.sync(root)
     durable.rename(staging, root / str(number))
 
@@ -303,14 +303,16 @@ def restore(
     root = Path(path)
     destination = Path(target).absolute()
     numbers = _backup_numbers(root)
-    if not numbers or number not in (None, *numbers):
-        available = (
-            f"available backups are {', '.join(map(str, numbers))}" if numbers else "the directory contains no backups"
-        )
-        raise MissingError(
-            errno.ENOENT, "no such backup" if number is None else f"no backup {number}: {available}", str(root)
-        )
-    content = _read_metadata(root, number or numbers[-1])
+    if number is None:
+        if not numbers:
+            raise MissingError(errno.ENOENT, "no such backup", str(root))
+        number = numbers[-1]
+    elif number not in numbers:
+        available = "the directory contains no backups"
+        if numbers:
+            available = f"available backups are {', '.join(map(str, numbers))}"
+        raise MissingError(errno.ENOENT, f"no backup {number}: {available}", str(root))
+    content = _read_metadata(root, number)
     existed = destination.exists()
     # Stage the files inside the target directory, because it may be a mount point and rename cannot cross filesystems.
     staging = destination / directories.RESTORING
@@ -318,7 +320,7 @@ def restore(
         shutil.rmtree(staging, ignore_errors=True)
         durable.make_directory(staging)
         try:
-            _copy_backup_files(root, number or numbers[-1], content, staging, progress)
+            _copy_backup_files(root, number, content, staging, progress)
             if verify:
                 _verify_restored(staging)
             if prepare is not None:
@@ -330,7 +332,7 @@ def restore(
                     destination.rmdir()
             raise
         _move_up(staging)
-    return _summarize(number or numbers[-1], content)
+    return _summarize(number, content)
 
 
 @contextlib.contextmanager
@@ -428,7 +430,9 @@ def purge(path: StrPath, *, keep: int) -> list[int]:
         for entry in root.iterdir():
             if re.fullmatch(r"[1-9][0-9]*\.(new|gone)", entry.name):
                 shutil.rmtree(entry)
-        referenced = {table["file"] for content in kept for table in content["tables"]}
+        referenced: set[str] = set()
+        for content in kept:
+            referenced.update(table["file"] for table in content["tables"])
         for entry in (root / TABLES).iterdir():
             if entry.name not in referenced:
                 entry.unlink()

@@ -159,7 +159,7 @@ cdef class Iterator(Exclusive):
 
     cdef Py_ssize_t collect(self, bint forward) except -1:
         """Replace `items` with the next chunk in this direction, and return its length, which is 0 at the end."""
-        cdef fc_view *v = self.view
+        cdef fc_view *view = self.view
         cdef list items = []
         cdef bytes skip, farthest
         cdef bytes nearest = None
@@ -177,11 +177,13 @@ cdef class Iterator(Exclusive):
                 return 0
         elif self.anchor == (AT_END if forward else AT_START):
             return 0
-        max_entries = self.chunk if self.remaining < 0 else max(min(self.chunk, self.remaining), 1)
+        max_entries = self.chunk
+        if self.remaining >= 0:
+            max_entries = max(min(self.chunk, self.remaining), 1)
         skip = self.begin(forward)
-        while v.valid:
-            if (skip is not None and v.key.n == <size_t>len(skip)
-                    and memcmp(v.key.p, PyBytes_AS_STRING(skip), v.key.n) == 0):
+        while view.valid:
+            if (skip is not None and view.key.n == <size_t>len(skip)
+                    and memcmp(view.key.p, PyBytes_AS_STRING(skip), view.key.n) == 0):
                 skip = None
             else:
                 items.append(self.item())
@@ -189,23 +191,23 @@ cdef class Iterator(Exclusive):
                 if not has_full_keys:
                     self.save_key()
                     if n == 1:
-                        nearest = PyBytes_FromStringAndSize(v.key.p, v.key.n)
-                used += v.key.n + v.value.n
+                        nearest = PyBytes_FromStringAndSize(view.key.p, view.key.n)
+                used += view.key.n + view.value.n
                 if n >= max_entries or used >= CHUNK_BYTES:
                     break
-            advance_view(v, forward)
-            if v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
+            advance_view(view, forward)
+            if view.error == FC_EWOULDREAD or view.error == FC_VIEW_ESKIPPED:
                 if n > 0:
                     break
                 self.step(forward)
         if n == 0:
             self.view_at = VIEW_UNKNOWN
-            self.reader.core.check(v.error)
+            self.reader.core.check(view.error)
             return 0
-        self.ended = not v.valid and v.error == 0
+        self.ended = not view.valid and view.error == 0
         # If the scan failed after reading some entries, return those entries now. Marking the position as unknown makes
         # the next fetch seek, hit the same error and raise it.
-        if v.valid or self.ended or v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
+        if view.valid or self.ended or view.error == FC_EWOULDREAD or view.error == FC_VIEW_ESKIPPED:
             self.view_at = this_end
         else:
             self.view_at = VIEW_UNKNOWN
@@ -254,7 +256,8 @@ cdef class Iterator(Exclusive):
         self.check_open()
         if self.remaining == 0:
             raise StopIteration
-        if not (self.backwards() if self.reverse else self.forwards()):
+        cdef bint has_moved = self.backwards() if self.reverse else self.forwards()
+        if not has_moved:
             raise StopIteration
         if self.remaining > 0:
             self.remaining -= 1
@@ -263,7 +266,8 @@ cdef class Iterator(Exclusive):
     def prev(self):
         """Step back and return the previous entry. Raises StopIteration if there is none."""
         self.check_open()
-        if not (self.forwards() if self.reverse else self.backwards()):
+        cdef bint has_moved = self.forwards() if self.reverse else self.backwards()
+        if not has_moved:
             raise StopIteration
         return self.items[self.at - 1 if self.reverse else self.at]
 

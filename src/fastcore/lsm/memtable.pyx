@@ -41,10 +41,12 @@ cdef bytes bytes_of(object data, str name):
 
 
 cdef bytes prefix_end(bytes prefix):
+    """Return the smallest key after all keys that start with `prefix`, or None if there is no such key."""
     cdef bytes head = prefix.rstrip(b"\xff")
     if not head:
         return None
-    return head[:len(head) - 1] + bytes((head[len(head) - 1] + 1,))
+    cdef Py_ssize_t last = len(head) - 1
+    return head[:last] + bytes((head[last] + 1,))
 
 
 cdef tuple bounds_of(object start, object stop, object prefix, bint include_start, bint include_stop):
@@ -187,7 +189,9 @@ cdef class Memtable:
         return self.seq
 
     def __repr__(self):
-        return f"<fastcore.lsm.Memtable {'uninitialized' if self.m == NULL else f'of {len(self)} keys'}>"
+        if self.m == NULL:
+            return "<fastcore.lsm.Memtable uninitialized>"
+        return f"<fastcore.lsm.Memtable of {len(self)} keys>"
 
 
 @cython.final

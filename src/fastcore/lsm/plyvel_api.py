@@ -66,7 +66,8 @@ def format_property(stats: StoreStats, name: bytes) -> bytes | None:
         tables, _ = levels[int(match[1])]
         return b"%d" % tables
     if name == b"leveldb.approximate-memory-usage":
-        return b"%d" % (stats.cache.bytes + sum(each.memtable_bytes + each.table_memory for each in keyspaces))
+        keyspace_bytes = sum(keyspace.memtable_bytes + keyspace.table_memory for keyspace in keyspaces)
+        return b"%d" % (stats.cache.bytes + keyspace_bytes)
     if name == b"leveldb.stats":
         rows = [b"%5d %6d %8.0f\n" % (i, tables, size / 2**20) for i, (tables, size) in enumerate(levels) if tables]
         return b"Level  Files Size(MB)\n" + b"".join(rows)

@@ -33,7 +33,9 @@ cdef inline bint is_empty(bytes lower, bytes upper) noexcept:
 
     Check this before passing a range to the C store, which would treat an upper bound of b"" as unbounded.
     """
-    return upper is not None and upper <= (b"" if lower is None else lower)
+    if upper is None:
+        return False
+    return upper <= (b"" if lower is None else lower)
 
 
 @cython.no_gc_clear
@@ -163,12 +165,13 @@ cdef class Reader:
 
     def multi_get(self, keys, default=None):
         """Return a list of the values of `keys`, read from one consistent view, with `default` for missing keys."""
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef fc_snapshot *snapshot = NULL
         cdef Job job = Job.__new__(Job)
         cdef Work *w = &job.work
         cdef list full = [self.full_key(key) for key in keys]
         cdef size_t i
+        cdef Lookup *lookup
         cdef bint on_disk = False
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
@@ -178,19 +181,23 @@ cdef class Reader:
         if w.lookups == NULL:
             raise MemoryError
         w.n = len(full)
-        self.core.check(fc_read_begin(s, self.id, snapshot, &w.read))
+        self.core.check(fc_read_begin(store, self.id, snapshot, &w.read))
         w.reading = True
         for i in range(w.n):
-            w.lookups[i].key = slice_of(<bytes>full[i])
-            w.lookups[i].found = fc_read_get(&w.read, w.lookups[i].key, True, &w.lookups[i].value)
-            on_disk |= w.lookups[i].found == FC_EWOULDREAD
+            lookup = &w.lookups[i]
+            lookup.key = slice_of(<bytes>full[i])
+            lookup.found = fc_read_get(&w.read, lookup.key, True, &lookup.value)
+            on_disk |= lookup.found == FC_EWOULDREAD
         if on_disk:
             self.scheduler.run(job)
         values = []
         for i in range(w.n):
-            self.core.check(w.lookups[i].found)
-            values.append(PyBytes_FromStringAndSize(w.lookups[i].value.value.p, w.lookups[i].value.value.n)
-                          if w.lookups[i].found else default)
+            lookup = &w.lookups[i]
+            self.core.check(lookup.found)
+            if lookup.found:
+                values.append(PyBytes_FromStringAndSize(lookup.value.value.p, lookup.value.value.n))
+            else:
+                values.append(default)
         return values
 
     # --- ranges

@@ -106,7 +106,8 @@ cdef class Core:
         if not 0 < seconds < 1e12:
             raise ValueError(f"ttl must be None or a positive number of seconds below 1e12, not {ttl}")
         self.use()   # Refresh `clock_ms` from the user-supplied clock, if there is one.
-        return (fc_wall_ns() // 1000000 if self.clock is None else self.clock_ms) + <uint64_t>ceil(seconds * 1000)
+        cdef uint64_t now_ms = fc_wall_ns() // 1000000 if self.clock is None else self.clock_ms
+        return now_ms + <uint64_t>ceil(seconds * 1000)
 
     def __dealloc__(self):
         fc_batch_free(&self.scratch)

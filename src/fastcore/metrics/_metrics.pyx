@@ -112,11 +112,16 @@ cdef bytes label_text(dict labels):
     return ",".join(parts).encode()
 
 
+def _escaped_character(found):
+    """Return the character for which a backslash escape in a label value stands."""
+    return "\n" if found[1] == "n" else found[1]
+
+
 cdef dict parse_labels(fc_slice text):
     cdef str line = text.p[:text.n].decode()
     pairs = _label_pairs(line)
     if "\\" in line:
-        return {name: _unescape(lambda found: "\n" if found[1] == "n" else found[1], value) for name, value in pairs}
+        return {name: _unescape(_escaped_character, value) for name, value in pairs}
     return dict(pairs)
 
 
@@ -525,9 +530,15 @@ cdef class HistogramValue:
     def buckets(self) -> list[tuple[float, int]]:
         """Return (inclusive upper bound, count) for each bucket. Counts are not cumulative; the last bound is inf."""
         cdef const uint64_t *cells = <const uint64_t *><const char *>self.cells
-        cdef uint32_t i, n = fc_hist_buckets(self.layout)
-        found = [((fc_hist_floor(self.layout, i + 1) - 1) / <double>self.scale, cells[2 + i]) for i in range(n - 1)]
-        found.append((float("inf"), cells[1 + n]))
+        cdef uint32_t n = fc_hist_buckets(self.layout)
+        cdef uint32_t i
+        cdef const uint64_t *counts = cells + 2
+        cdef double bound
+        found = []
+        for i in range(n - 1):
+            bound = (fc_hist_floor(self.layout, i + 1) - 1) / <double>self.scale
+            found.append((bound, counts[i]))
+        found.append((float("inf"), counts[n - 1]))
         return found
 
     def quantile(self, double q) -> float:

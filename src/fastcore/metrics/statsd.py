@@ -181,11 +181,14 @@ class Flusher:
         totals[key] = (total, value.sum, buckets)
         yield "c", ".count", total - sent
         yield "c", ".sum", value.sum - sent_sum
-        ranks = list(accumulate(now - before for now, before in zip_longest(buckets, sent_buckets, fillvalue=0)))
+        increases = [now - before for now, before in zip_longest(buckets, sent_buckets, fillvalue=0)]
+        ranks = list(accumulate(increases))
         for quantile in self._quantiles:
             index = next(i for i, rank in enumerate(ranks) if rank and rank >= quantile * ranks[-1])
             # The last bucket has no upper bound, so its lower bound is reported.
-            yield "g", ".p" + f"{quantile * 100:g}".replace(".", "_"), bounds[min(index, len(bounds) - 2)]
+            index = min(index, len(bounds) - 2)
+            percentile = f"{quantile * 100:g}".replace(".", "_")
+            yield "g", f".p{percentile}", bounds[index]
 
 
 def _escape(value: str, invalid: re.Pattern[str], unique: bool) -> str:

@@ -5,46 +5,46 @@
 # so that the next reply is parsed from the correct position.
 
 
-cdef inline int take_token(Reader reader, fc_resp_token *t) noexcept:
+cdef inline int take_token(Reader reader, fc_resp_token *token) noexcept:
     cdef PyObject *value = NULL
-    cdef uint8_t type = t.type
+    cdef uint8_t type = token.type
     if type == FC_RESP_BLOB or type == FC_RESP_SIMPLE or type == FC_RESP_BIG_NUMBER:
-        if t.streamed:
-            return begin_blob(reader, t)
-        value = make_text(reader, t.text.p, t.text.n)
+        if token.streamed:
+            return begin_blob(reader, token)
+        value = make_text(reader, token.text.p, token.text.n)
     elif type == FC_RESP_INTEGER:
-        value = PyLong_FromLongLong(t.integer)
+        value = PyLong_FromLongLong(token.integer)
     elif (type == FC_RESP_ARRAY or type == FC_RESP_MAP or type == FC_RESP_SET or type == FC_RESP_PUSH
           or type == FC_RESP_ATTRIBUTE):
-        if open_aggregate(reader, t) < 0:
+        if open_aggregate(reader, token) < 0:
             return -1
-        close_aggregates(reader, t.closes)
+        close_aggregates(reader, token.closes)
         return 0
     elif type == FC_RESP_NULL:
         value = new_ref(Py_None)
     elif type == FC_RESP_DOUBLE:
-        value = PyFloat_FromDouble(t.real)
+        value = PyFloat_FromDouble(token.real)
     elif type == FC_RESP_BOOLEAN:
-        value = PyBool_FromLong(t.integer)
+        value = PyBool_FromLong(token.integer)
     elif type == FC_RESP_ERROR or type == FC_RESP_BLOB_ERROR:
-        if t.streamed:
-            return begin_blob(reader, t)
-        value = make_error(reader, t.text.p, t.text.n)
+        if token.streamed:
+            return begin_blob(reader, token)
+        value = make_error(reader, token.text.p, token.text.n)
     elif type == FC_RESP_VERBATIM:
-        if t.streamed:
-            return begin_blob(reader, t)
-        value = make_text(reader, t.text.p + 4, t.text.n - 4)
+        if token.streamed:
+            return begin_blob(reader, token)
+        value = make_text(reader, token.text.p + 4, token.text.n - 4)
     elif type == FC_RESP_PART:
-        if t.text.n:
-            add_part(reader, t.text.p, t.text.n)
+        if token.text.n:
+            add_part(reader, token.text.p, token.text.n)
             return 0
         value = end_blob(reader)
     else:  # FC_RESP_END, which terminates a streamed aggregate.
-        close_aggregates(reader, t.closes)
+        close_aggregates(reader, token.closes)
         return 0
     put_value(reader, value if value != NULL else store_error(reader))
-    if t.closes:
-        close_aggregates(reader, t.closes)
+    if token.closes:
+        close_aggregates(reader, token.closes)
     return 0
 
 

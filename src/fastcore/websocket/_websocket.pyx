@@ -125,7 +125,9 @@ cdef class FrameParser:
             if ev.opcode == FC_WS_TEXT and self.decode:
                 return self.take_str(ev) if whole else self.take_part(ev)
             payload = PyBytes_FromStringAndSize(NULL, ev.n)
-            return payload if fc_ws_unmask(&self.reader.parser, ev, PyBytes_AS_STRING(payload)) else None
+            if not fc_ws_unmask(&self.reader.parser, ev, PyBytes_AS_STRING(payload)):
+                return None
+            return payload
         if not fc_ws_gather(&self.reader, ev) or (self.assemble and not ev.last):
             return None
         if ev.opcode == FC_WS_TEXT and self.decode:

@@ -111,9 +111,9 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
 
 cdef uint32_t key_of(object mask) except? 0:
     cdef uint32_t key
-    cdef bytes raw = bytes(mask) if isinstance(mask, (bytes, bytearray, memoryview)) else None
-    if raw is None:
+    if not isinstance(mask, (bytes, bytearray, memoryview)):
         raise TypeError(f"mask must be a bool, None or 4 bytes, not {type(mask).__name__}")
+    cdef bytes raw = bytes(mask)
     if len(raw) != 4:
         raise ValueError(f"mask must be 4 bytes, not {len(raw)}")
     (<char *>&key)[0] = raw[0]

@@ -353,16 +353,21 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     key = fields.get(b"sec-websocket-key", b"")
     if not is_key(key):
         raise handshake_error("bad_key")
-    if (offered := read_protocols(fields)) is None:
+    offered = read_protocols(fields)
+    if offered is None:
         raise handshake_error("bad_protocols")
-    if (extensions := read_extensions(fields)) is None:
+    extensions = read_extensions(fields)
+    if extensions is None:
         raise handshake_error("bad_extensions")
     response = [*UPGRADE, (b"Sec-WebSocket-Accept", accept_value(key))]
     common = [name for name in offered if name in supported]
     if common:
         response.append((b"Sec-WebSocket-Protocol", common[0]))
-    for extension in extensions if deflate is not None else ():
-        if (offer := read_parameters(extension)) is not None:
+    if deflate is None:
+        extensions = []
+    for extension in extensions:
+        offer = read_parameters(extension)
+        if offer is not None:
             agreed = combine(deflate.params, offer)
             # The server may limit the client's window only if the offer allows it (RFC 7692 7.1.2.2).
             if b"client_max_window_bits" not in offer:

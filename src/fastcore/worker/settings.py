@@ -95,8 +95,10 @@ def tls_context(cfg: Config) -> ServerContext:
     """
     context = ssl_context(cfg)
     ciphers = ":".join(cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3")
+    certificate = Path(cfg.certfile).read_bytes()
+    key = Path(cfg.keyfile or cfg.certfile).read_bytes()
     return ServerContext(
-        [(Path(cfg.certfile).read_bytes(), Path(cfg.keyfile or cfg.certfile).read_bytes())],
+        [(certificate, key)],
         minimum_version="1.3" if context.minimum_version == ssl.TLSVersion.TLSv1_3 else "1.2",
         ciphers=ciphers,
         ticket_secret=os.urandom(32),

@@ -187,7 +187,8 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
         required = [key for key in sorted(cls.__required_keys__) if "NotRequired" not in str(cls.__annotations__[key])]
 
         def check_fields(value: dict[Any, Any]) -> None:
-            if missing := [key for key in required if key not in value]:
+            missing = [key for key in required if key not in value]
+            if missing:
                 raise ValuePathError(
                     f"the dict must have the key {missing[0]!r}, which its TypedDict annotation requires"
                 )
@@ -265,8 +266,11 @@ def _validate(annotation: Any, value: Any) -> Any:
         return _adapter(annotation).validate_json(to_json(value), by_alias=True, by_name=True)
     except ValidationError as error:
         # Build a new message, because pydantic's own message quotes the input, which may contain secrets.
-        reason = "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}".lstrip(": ") for one in error.errors())
-    raise ValuePathError(reason)
+        reasons = []
+        for entry in error.errors():
+            location = ".".join(map(str, entry["loc"]))
+            reasons.append(f"{location}: {entry['msg']}".lstrip(": "))
+    raise ValuePathError("; ".join(reasons))
 
 
 @functools.lru_cache(maxsize=1024)

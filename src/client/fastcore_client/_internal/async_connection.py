@@ -191,12 +191,16 @@ class AsyncConnection(BaseConnection):
     def _read(self) -> None:
         assert self._sock is not None
         try:
-            if not (data := self._sock.recv(CHUNK)):
+            data = self._sock.recv(CHUNK)
+            if not data:
                 raise ConnectionError("the broker closed the connection")
             self._progress_at = self._loop.time()
             self.responsive_until = time.monotonic() + RESPONSIVE_SECONDS
             self._feed(data)
-            while self._calls and (reply := self._reader.next_reply()) is not PENDING:
+            while self._calls:
+                reply = self._reader.next_reply()
+                if reply is PENDING:
+                    break
                 self._deliver(reply)
         except BlockingIOError:
             return

@@ -48,7 +48,10 @@ class Steps:
         encoder = Encoder(self._task.signature.types, codec and self._app.codec(codec))
         try:
             encoded = encoder.encode(result)
-            encoded = from_json(to_json(encoded if codec is None else encoder.tag_packed(codec, encoded)))
+            if codec is not None:
+                encoded = encoder.tag_packed(codec, encoded)
+            # A round trip through JSON gives this attempt the same value that a later one would receive.
+            encoded = from_json(to_json(encoded))
         except ValuePathError as error:
             raise StepError(error.describe(f"the result of step {name!r} cannot be stored", "result")) from None
         except SerializationError as error:

@@ -216,7 +216,8 @@ class Connection(BaseConnection):
 
     def _wait_readable(self, deadline: float) -> None:
         """Raise TimeoutError if `deadline` passes before data arrives and before a read would time out."""
-        if (seconds := _seconds_until(max(deadline, self.responsive_until))) < self._timeout:
+        seconds = _seconds_until(max(deadline, self.responsive_until))
+        if seconds < self._timeout:
             self._poll(seconds)
 
     def _poll(self, seconds: float) -> None:
@@ -254,7 +255,10 @@ class Connection(BaseConnection):
                     self._feed(data)
                 else:
                     self._fail(ConnectionLostError("the broker closed the connection"))
-                while self._calls and (reply := self._reader.next_reply()) is not PENDING:
+                while self._calls:
+                    reply = self._reader.next_reply()
+                    if reply is PENDING:
+                        break
                     self._deliver(self._calls.popleft(), reply)
             except BaseException as error:
                 # After an error during parsing, replies can no longer be matched to their requests, so fail the whole

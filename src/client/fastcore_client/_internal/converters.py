@@ -8,7 +8,6 @@ import copy
 import dataclasses
 import functools
 import ipaddress
-import itertools
 import sys
 from base64 import b64decode, b64encode
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -176,13 +175,19 @@ def module_name(definition: Any) -> str:
 def _importable_name(main: str) -> str:
     """Return the importable name of the script that runs as the module `main` ("__main__" or "__mp_main__")."""
     module = sys.modules.get(main)
-    if (spec := getattr(module, "__spec__", None)) is not None:  # The program was started with `python -m`.
+    spec = getattr(module, "__spec__", None)
+    if spec is not None:  # The program was started with `python -m`.
         return str(spec.name)
-    if (file := getattr(module, "__file__", None)) is None:
+    file = getattr(module, "__file__", None)
+    if file is None:
         return main
     path = Path(file).absolute()
-    packages = itertools.takewhile(lambda directory: (directory / "__init__.py").exists(), path.parents)
-    return ".".join(reversed([path.stem, *(directory.name for directory in packages)]))
+    names = [path.stem]
+    for directory in path.parents:
+        if not (directory / "__init__.py").exists():
+            break
+        names.insert(0, directory.name)
+    return ".".join(names)
 
 
 def derive_converter(cls: Any) -> Converter | None:
@@ -225,12 +230,14 @@ def _check_fields(received: Collection[str], fields: Collection[str], defaults: 
 
     `fields` lists all fields of the class, and `defaults` lists those that may be omitted.
     """
-    if unknown := [name for name in received if name not in fields]:
+    unknown = [name for name in received if name not in fields]
+    if unknown:
         raise UnsupportedValueError(
             f"cannot decode the object, because its class has no field {unknown[0]!r} in this process; the producer "
             "and the worker must use compatible versions of the class"
         )
-    if missing := [name for name in fields if name not in received and name not in defaults]:
+    missing = [name for name in fields if name not in received and name not in defaults]
+    if missing:
         raise UnsupportedValueError(f"the required field {missing[0]!r} is missing from the encoded object")
 
 
@@ -335,8 +342,10 @@ def _dump_model(model: Any) -> dict[str, Any]:
     state = {name: model.__dict__[name] for name in fields if name in model.__dict__}
     if model.model_fields_set != state.keys():
         state["__fields_set__"] = sorted(model.model_fields_set)
-    if len(model.__dict__) > len(fields) and (others := _other_attributes(model, fields)):
-        state["__dict__"] = others
+    if len(model.__dict__) > len(fields):
+        others = _other_attributes(model, fields)
+        if others:
+            state["__dict__"] = others
     if model.__pydantic_extra__ is not None:
         state["__extra__"] = model.__pydantic_extra__
     if model.__pydantic_private__ is not None:

@@ -14,8 +14,10 @@ TASK_MEMBER = "django_task"
 
 def is_django_project() -> bool:
     """Return whether this process has Django settings."""
+    if os.environ.get("DJANGO_SETTINGS_MODULE"):
+        return True
     conf = sys.modules.get("django.conf")
-    return bool(os.environ.get("DJANGO_SETTINGS_MODULE") or (conf is not None and conf.settings.configured))
+    return conf is not None and bool(conf.settings.configured)
 
 
 def set_up_django() -> None:

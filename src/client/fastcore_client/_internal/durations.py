@@ -49,6 +49,9 @@ def to_timestamp(moment: datetime, name: str = "the start time") -> float:
     """
     if not isinstance(moment, datetime):
         raise TypeError(f"{name} must be a datetime, not {moment!r}")
-    if not (1969 <= moment.year < 9999 and (timestamp := moment.timestamp()) >= TIME_RANGE[0]):
-        raise ValueError(f"{name} must be in the years 1970 to 9998, not {moment!r}")
-    return timestamp
+    if 1969 <= moment.year < 9999:  # `timestamp()` can fail for years further out.
+        timestamp = moment.timestamp()
+        earliest, _ = TIME_RANGE
+        if timestamp >= earliest:
+            return timestamp
+    raise ValueError(f"{name} must be in the years 1970 to 9998, not {moment!r}")

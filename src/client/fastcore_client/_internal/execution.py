@@ -78,11 +78,13 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
     with Context(app, job) as context, sentry.job_scope(job):
         try:
             task = _find_or_postpone(app, job)
-            return outcome_from_result(task, job, await _run_async(task, context))
+            result = await _run_async(task, context)
+            return outcome_from_result(task, job, result)
         except _SHUTDOWN_EXCEPTIONS:
             raise
         except asyncio.CancelledError as error:
-            if (current_task := asyncio.current_task()) is not None and current_task.cancelling():
+            current_task = asyncio.current_task()
+            if current_task is not None and current_task.cancelling():
                 raise
             # The job itself was not cancelled, so the CancelledError came from something that the task awaited. Treat
             # it as an ordinary failure.

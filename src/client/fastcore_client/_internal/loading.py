@@ -33,8 +33,12 @@ def find_application(target: str, kind: type) -> Any:
 
 
 def _first(candidates: list[Any], kind: type) -> Any:
-    # `isinstance` would evaluate lazy objects, such as Django's settings.
-    return next((each for each in candidates if issubclass(type(each), kind) or is_celery_application(each)), None)
+    """Return the first candidate that is of the class `kind` or is a Celery application, or None."""
+    for candidate in candidates:
+        # `isinstance` would evaluate lazy objects, such as Django's settings.
+        if issubclass(type(candidate), kind) or is_celery_application(candidate):
+            return candidate
+    return None
 
 
 def is_celery_application(candidate: object) -> bool:

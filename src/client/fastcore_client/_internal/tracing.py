@@ -37,10 +37,12 @@ def traceparent() -> str | None:
 def is_tracing() -> bool:
     """Return whether jobs that are enqueued now need `send_span`."""
     api: Any = sys.modules.get(API)
-    if api is not None and (
-        sys.modules["opentelemetry.context"].get_current() or not isinstance(api.get_tracer(TRACER), api.ProxyTracer)
-    ):
-        return True
+    if api is not None:
+        if sys.modules["opentelemetry.context"].get_current():
+            return True
+        # The API hands out a ProxyTracer until the program installs a tracer provider.
+        if not isinstance(api.get_tracer(TRACER), api.ProxyTracer):
+            return True
     context = running()
     return context is not None and bool(_carrier_of(context.job))
 
@@ -55,10 +57,12 @@ def send_span(jobs: Sequence[Job]) -> Iterator[None]:
             _propagator().inject(carrier)
         elif (context := running()) is not None:
             carrier = _carrier_of(context.job)
-        if len(steps) * sum(len(value) for name, value in carrier.items() if name != "traceparent") > COPIED_BYTES_MAX:
+        optional_bytes = sum(len(value) for name, value in carrier.items() if name != "traceparent")
+        if len(steps) * optional_bytes > COPIED_BYTES_MAX:
             carrier = {name: value for name, value in carrier.items() if name == "traceparent"}
-        for job in (*jobs, *steps) if carrier else ():
-            job.custom = carrier | job.custom
+        if carrier:
+            for job in (*jobs, *steps):
+                job.custom = carrier | job.custom
         yield
 
 
@@ -126,7 +130,8 @@ def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterat
 
 
 def _carrier_of(job: ReceivedJob) -> dict[str, str]:
-    return {name: value for name in TRACE_FIELDS if isinstance(value := job.custom.get(name), str)}
+    """Return the fields of the job's trace context, in the form that OpenTelemetry's propagators read."""
+    return {name: job.custom[name] for name in TRACE_FIELDS if isinstance(job.custom.get(name), str)}
 
 
 @functools.cache

@@ -52,10 +52,13 @@ def push_op(broker: "Commands", connection: Any, jobs: Sequence[Job], schema: st
         outcomes = yield from database.query_op(statement, [to_json(job).decode() for job in jobs])
     except Exception as error:  # Each driver has its own exception classes.
         # SQLAlchemy's message also quotes the parameters, so only the first line is searched.
-        if (found := re.match(r".*?(job rejected: .*)", str(error))) is None:
+        found = re.match(r".*?(job rejected: .*)", str(error))
+        if found is None:
             raise
         reason = found[1]
-        raise (TooLargeError if reason.startswith("job rejected: it has ") else RejectedError)(reason) from error
+        if reason.startswith("job rejected: it has "):
+            raise TooLargeError(reason) from error
+        raise RejectedError(reason) from error
     return [outcome == "created" for outcome in outcomes.split()]
 
 

@@ -67,7 +67,10 @@ class TypeRegistry:
     def add_annotations(self, annotations: Iterable[Any]) -> None:
         """Register every serializable class that appears in the given type annotations."""
         for cls in find_classes(annotations):
-            if cls not in self._by_class and (converter := derive_converter(cls)) is not None:
+            if cls in self._by_class:
+                continue
+            converter = derive_converter(cls)
+            if converter is not None:
                 self._by_class[cls] = converter
                 self._by_name.setdefault(converter.name, converter)
 

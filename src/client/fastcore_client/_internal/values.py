@@ -34,8 +34,11 @@ class ValuePathError(ValueError):
 
     def describe(self, subject: str, root: str) -> str:
         """Format the error as "SUBJECT: at ROOT.path[0]: reason", where `root` is the name of the outermost value."""
-        path = "".join(self.path[:PATH_MAX]) + ("..." if len(self.path) > PATH_MAX else "")
-        return f"{subject}: {f'at {root}{path}: ' if path else ''}{self.reason}"
+        path = "".join(self.path[:PATH_MAX])
+        if len(self.path) > PATH_MAX:
+            path += "..."
+        location = f"at {root}{path}: " if path else ""
+        return f"{subject}: {location}{self.reason}"
 
 
 def is_plain(value: Any) -> bool:
@@ -55,11 +58,17 @@ def are_plain(values: Iterable[Any], depth: int = 0) -> bool:
                 return False
         elif cls is list or cls is dict:
             if cls is dict:
-                if TAG in value or not ({*map(type, value)} <= {str} and are_plain(value)):
+                if TAG in value:
+                    return False
+                key_types = set(map(type, value))
+                if not key_types <= {str} or not are_plain(value):
                     return False
                 value = value.values()
             if depth >= MAX_DEPTH or not are_plain(value, depth + 1):
                 return False
-        elif not (value is None or cls is bool or (cls is float and math.isfinite(value))):
+        elif cls is float:
+            if not math.isfinite(value):
+                return False
+        elif value is not None and cls is not bool:
             return False
     return True

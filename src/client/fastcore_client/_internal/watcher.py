@@ -57,13 +57,15 @@ class Watcher:
         return None if outcome is None else _STATUS.decode(outcome)
 
     async def _leave(self, jid: str, future: "asyncio.Future[Raw | Exception | None]") -> None:
-        if future in (futures := self._waiters.get(jid, set())):
+        futures = self._waiters.get(jid, set())
+        if future in futures:
             futures.remove(future)
             if not futures:
                 del self._waiters[jid]
                 self._unsent.pop(jid, None)
                 self._unwatch(jid)
-        if not self._waiters and (task := self._task) is not None:
+        task = self._task
+        if not self._waiters and task is not None:
             # The last waiter ends the task, because the application may close the loop as soon as it returns.
             self._task = None
             task.cancel()

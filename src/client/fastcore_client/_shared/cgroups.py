@@ -77,6 +77,7 @@ def _locate(root: Path, controller: str) -> Iterator[tuple[str, PurePosixPath]]:
 
 
 def _unescape(path: str) -> str:
+    """Decode the octal escapes, such as that of a space, in a path of /proc/self/mountinfo."""
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), path)
 
 

@@ -49,7 +49,8 @@ class LogFormatter(logging.Formatter):
         return self.mask(str(value))
 
     def format(self, record: logging.LogRecord) -> str:
-        timestamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{int(record.msecs):03d}Z"
+        seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
+        timestamp = f"{seconds}.{int(record.msecs):03d}Z"
         extra = getattr(record, "fields", None)
         merged = dict(self.context() or _current_span_fields())
         if isinstance(extra, dict):
@@ -140,7 +141,9 @@ def parse_trace_id(traceparent: object) -> str | None:
 
 def _current_span_fields() -> dict[str, object]:
     """Return the trace ID of the current span, if the program uses OpenTelemetry."""
-    if (get_span := getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)) is None:
+    api = sys.modules.get("opentelemetry.trace")
+    get_span = getattr(api, "get_current_span", None)
+    if get_span is None:
         return {}
     context = get_span().get_span_context()
     return {"trace_id": f"{context.trace_id:032x}"} if context.is_valid else {}

@@ -43,7 +43,7 @@ class ReplyReader:
             if not (line.isdigit() and len(line) <= 10 and int(line) <= BULK_MAX):
                 raise ProtocolError(f"the length of a bulk string must be from 0 to {BULK_MAX}, not {line[:40]!r}")
             start = end + 2
-            end = end + 2 + int(line)
+            end = start + int(line)
             if len(buffer) < end + 2:
                 return PENDING
             if not buffer.startswith(b"\r\n", end):

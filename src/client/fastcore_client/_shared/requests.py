@@ -28,7 +28,8 @@ def check_long_request(request: bytes, line_bytes: int, result_bytes: int) -> No
     The broker would close the connection on such a request, which other callers share.
     """
     if request.startswith(WORKFLOW_PUSH):
-        if (size := len(request) - len(WORKFLOW_PUSH) - len(b"\r\n")) > WORKFLOW_BYTES_MAX:
+        size = len(request) - len(WORKFLOW_PUSH) - len(b"\r\n")
+        if size > WORKFLOW_BYTES_MAX:
             raise TooLargeError(f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
         return
     subject = "job" if request.startswith(b"PUSH") else "request"

@@ -23,7 +23,9 @@ class Policy(Struct, tag_field="kind", forbid_unknown_fields=True, frozen=True, 
 
     def wait(self, failures: int, random: Random) -> float:
         """Return the retry delay in seconds, given the number of `failures` before the current one."""
-        return min(SECONDS_MAX, float(failures**4 + 15 + int(random() * 30) * (failures + 1)))
+        jitter = int(random() * 30) * (failures + 1)
+        seconds = failures**4 + 15 + jitter
+        return min(SECONDS_MAX, float(seconds))
 
 
 class Exponential(Policy, tag="exponential", frozen=True, kw_only=True):

@@ -24,7 +24,9 @@ def parse_duration(value: Any) -> int:
     match = _DURATION.fullmatch(str(value).strip())
     if not match:
         raise ValueError(f"{value!r} is not a valid duration: write 500ms, 2s, 1m, 1h, or a number of seconds")
-    milliseconds = float(match[1]) * _DURATION_UNITS[match[2] or "s"]
+    number = match[1]
+    unit = match[2] or "s"
+    milliseconds = float(number) * _DURATION_UNITS[unit]
     if milliseconds > _DURATION_MAX_MS:
         raise ValueError(f"the duration {value!r} must not be longer than a year")
     if milliseconds != int(milliseconds):
@@ -103,7 +105,10 @@ _HOST_LABEL = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 
 def is_host_name(text: str) -> bool:
     """Return whether `text` is a host name (RFC 1123). Underscores are allowed, because container names use them."""
-    return 0 < len(text) <= 253 and all(_HOST_LABEL.fullmatch(label) for label in text.removesuffix(".").split("."))
+    if not 0 < len(text) <= 253:
+        return False
+    labels = text.removesuffix(".").split(".")
+    return all(_HOST_LABEL.fullmatch(label) for label in labels)
 
 
 def parse_address(value: Any) -> Address:

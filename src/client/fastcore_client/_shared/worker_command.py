@@ -237,11 +237,15 @@ def settings(arguments: argparse.Namespace) -> "Settings":
         else:
             named += names.split(",")
     main = _group(named, arguments.pool, arguments.concurrency, arguments.workers, arguments.autoscale)
-    main = replace(main, excluded_queues=tuple(queue for group in groups for queue in group.queues))
+    dedicated_queues: list[str] = []
+    for group in groups:
+        dedicated_queues += group.queues
+    main = replace(main, excluded_queues=tuple(dedicated_queues))
+    other_fields = [name for name in Settings.__struct_fields__ if name not in ("app", "groups")]
     return Settings(
         app=arguments.app,
         groups=_with_weights([main, *groups], arguments),
-        **{name: getattr(arguments, name) for name in Settings.__struct_fields__ if name not in ("app", "groups")},
+        **{name: getattr(arguments, name) for name in other_fields},
     )
 
 

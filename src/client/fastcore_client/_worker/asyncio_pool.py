@@ -96,8 +96,10 @@ class AsyncioPool(Pool):
             else:
                 outcome = await self._in_thread(index, job)
         except BaseException as error:
-            if isinstance(error, asyncio.CancelledError) and (cause := self._inflight.table.interruption(index)):
-                error = cause().with_traceback(error.__traceback__)
+            if isinstance(error, asyncio.CancelledError):
+                cause = self._inflight.table.interruption(index)
+                if cause:
+                    error = cause().with_traceback(error.__traceback__)
             with Context(self._app, job) as context:
                 outcome = await fail_async(self._app, context, error)
         del self._running[index]

@@ -93,10 +93,11 @@ def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> so
     signals.stop_with_parent(config.supervisor)
     # /proc shows the environment that the template was started with, also for the forks of this process.
     getenv = ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_char_p)(("getenv", ctypes.CDLL(None)))
-    if len(os.environ.get(process_tree.TAG_VARIABLE, "")) == len(request.tag) and (
-        address := getenv(process_tree.TAG_VARIABLE.encode())
-    ):
-        ctypes.memmove(address, request.tag.encode(), len(request.tag))
+    inherited_tag = os.environ.get(process_tree.TAG_VARIABLE, "")
+    if len(inherited_tag) == len(request.tag):
+        address = getenv(process_tree.TAG_VARIABLE.encode())
+        if address:
+            ctypes.memmove(address, request.tag.encode(), len(request.tag))
     os.environ[process_tree.TAG_VARIABLE] = request.tag
     signals.reset_in_forks([fds[0], *fds[3:6]])
     return control
@@ -105,8 +106,12 @@ def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> so
 def _flush_telemetry() -> None:
     sentry.flush()
     for module, signal in (("trace", "tracer"), ("metrics", "meter"), ("_logs", "logger")):
-        get_provider = getattr(sys.modules.get(f"opentelemetry.{module}"), f"get_{signal}_provider", None)
-        if get_provider is not None and hasattr(provider := get_provider(), "shutdown"):
+        api = sys.modules.get(f"opentelemetry.{module}")
+        get_provider = getattr(api, f"get_{signal}_provider", None)
+        if get_provider is None:
+            continue
+        provider = get_provider()
+        if hasattr(provider, "shutdown"):
             provider.shutdown()
     logging.shutdown()
 
@@ -169,7 +174,8 @@ class Child:
         if table.interruption(index) or outcome.jid in runner.cancellations.marked:
             self._kill_subprocesses(started)
         if self._memory_file is not None:
-            memory = int(os.pread(self._memory_file, 100, 0).split()[1]) * mmap.PAGESIZE
+            _, resident_pages, *_ = os.pread(self._memory_file, 100, 0).split()
+            memory = int(resident_pages) * mmap.PAGESIZE
             if memory > (self._config.settings.max_memory or 0):
                 self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB", is_over_memory=True))
         runner.report(index, outcome, seconds)

@@ -61,7 +61,9 @@ class ExitInfo(Struct, frozen=True):
         culprit_first = sorted(self.running, key=lambda job: job.table_index != self.cause.culprit)
         jobs = ", ".join(f"{job.jobtype} {job.jid}" for job in culprit_first[:3])
         more = f" and {len(self.running) - 3} more" if len(self.running) > 3 else ""
-        return self.cause.reason + (f"; running jobs: {jobs}{more}" if jobs else "")
+        if not jobs:
+            return self.cause.reason
+        return f"{self.cause.reason}; running jobs: {jobs}{more}"
 
     def describe_crash(self, stderr: list[str]) -> Crash:
         """Return the message that reports this exit. `stderr` has the last lines of the child's standard error."""

@@ -48,8 +48,9 @@ def resident_bytes(pid: int) -> int:
     if not has_own_proc():
         return 0
     try:
-        return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE
-    except (OSError, IndexError):
+        _, resident_pages, *_ = Path(f"/proc/{pid}/statm").read_text().split()
+        return int(resident_pages) * PAGE
+    except (OSError, ValueError):
         return 0
 
 
@@ -59,4 +60,8 @@ def oom_kills() -> int:
         text = Path("/proc/vmstat").read_text()
     except OSError:
         return 0
-    return next((int(line.split()[1]) for line in text.splitlines() if line.startswith("oom_kill ")), 0)
+    for line in text.splitlines():
+        name, _, count = line.partition(" ")
+        if name == "oom_kill":
+            return int(count)
+    return 0

@@ -76,7 +76,9 @@ class GreenletPool(Pool):
 
     def _interrupt(self) -> None:
         for index, greenlet in self._running.items():
-            if index not in self._interrupted and (error := self._inflight.table.interruption(index)):
+            if index in self._interrupted:
+                continue
+            if error := self._inflight.table.interruption(index):
                 self._interrupted.add(index)
                 greenlet.kill(error(), block=False)
 

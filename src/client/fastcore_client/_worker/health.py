@@ -57,7 +57,8 @@ class Health:
         supervisor = self._supervisor
         children = list(self._supervisor.children)
         for number, total in enumerate(supervisor.counts):  # The sum dips while a child is being reaped.
-            self._jobs[number] = max(self._jobs[number], total + sum(child.table.counts[number] for child in children))
+            current = total + sum(child.table.counts[number] for child in children)
+            self._jobs[number] = max(self._jobs[number], current)
         jobs = {f'{{outcome="{name}"}}': count for name, count in zip(OUTCOMES, self._jobs, strict=True)}
         exits = {f'{{reason="{name}"}}': count for name, count in supervisor.exit_counts.copy().items()}
         running = sum(child.table.count(RUNNING) for child in children)
@@ -134,7 +135,10 @@ class _Server(socketserver.ThreadingTCPServer):
         super().__init__((host, port), _Handler)
 
     def _load_certificate(self) -> None:
-        if self._pem is not None and (modified := Path(self._pem).stat().st_mtime_ns) != self._pem_time:
+        if self._pem is None:
+            return
+        modified = Path(self._pem).stat().st_mtime_ns
+        if modified != self._pem_time:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(self._pem)
             self._tls = context

@@ -112,7 +112,8 @@ class Heartbeat(threading.Thread):
 
     def extend_lease(self, jid: str, seconds: float) -> None:
         """Extend the lease of an interrupted job by at least `seconds`, so that the task can clean up."""
-        self._outbox.put(LeaseExtension(jid, format_time(time.time() + seconds + CLOCK_SKEW_MAX)))
+        until = time.time() + seconds + CLOCK_SKEW_MAX
+        self._outbox.put(LeaseExtension(jid, format_time(until)))
 
     def run(self) -> None:
         next_beat = 0.0

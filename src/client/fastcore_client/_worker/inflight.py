@@ -72,7 +72,9 @@ class InFlightJobs:
             seconds -= LEASE_MARGIN
         self.table.deadlines[index] = now + seconds
         cleanup = job.custom.get("cleanup_for")
-        self.table.cleanups[index] = cleanup if type(cleanup) is int and 0 < cleanup <= YEAR else 0
+        if type(cleanup) is not int or not 0 < cleanup <= YEAR:
+            cleanup = 0
+        self.table.cleanups[index] = cleanup
         self.table.states[index] = RUNNING
         return job
 

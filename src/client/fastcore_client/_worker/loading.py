@@ -52,7 +52,8 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
         hook()
     if not app.tasks:
         log.warning("%s has no tasks, so it cannot run jobs; import the modules that define them", settings.app)
-    if not group.queues and (unknown := set(group.weights or ()) - set(app.queues)):
+    unknown = set(group.weights or ()) - set(app.queues)
+    if unknown and not group.queues:
         log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
         sys.exit(CONFIG)
     return app, broker, manifest

@@ -33,9 +33,13 @@ class Output:
         threading.Thread(target=self._run, name="output", daemon=True).start()
 
     def write(self, data: bytes | str) -> None:
-        data = data.encode(errors="backslashreplace") if isinstance(data, str) else data
+        """Add `data` to the buffer. If that is full and the output has stalled for BURST_SECONDS, drop it instead."""
+        if isinstance(data, str):
+            data = data.encode(errors="backslashreplace")
         with self._changed:
-            patience = (self._writing_since or time.monotonic()) + BURST_SECONDS - time.monotonic()
+            now = time.monotonic()
+            writing_since = self._writing_since or now
+            patience = writing_since + BURST_SECONDS - now
             if self._changed.wait_for(lambda: len(self._buffer) < BUFFER_BYTES, patience):
                 self._buffer += data
                 self._changed.notify_all()
@@ -57,7 +61,10 @@ class Output:
                 self._buffer = bytearray()
                 self._writing_since = time.monotonic()
                 self._changed.notify_all()
-            if self._write_all(data) and (dropped := self.dropped) > reported:
+            if not self._write_all(data):
+                continue
+            dropped = self.dropped
+            if dropped > reported:
                 log.warning("dropped %d log lines: the output did not accept them", dropped - reported)
                 reported = dropped
 

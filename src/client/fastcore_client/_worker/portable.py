@@ -115,7 +115,10 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
         thread.start()
     is_fetching = False
     logged_outage = ""
-    while finisher.is_alive() and (now := time.monotonic()) < shutdown.kill_at:
+    while finisher.is_alive():
+        now = time.monotonic()
+        if now >= shutdown.kill_at:
+            break
         if not is_fetching and heartbeat.last_reply_at is not None:
             is_fetching = True
             runner.fetcher.start()

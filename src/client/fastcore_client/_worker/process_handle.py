@@ -69,7 +69,9 @@ class ProcessHandle:
 
     def forward(self, relay: Relay) -> bytes | None:
         """Forward output like `Relay.forward`, and keep the last lines of standard error for a crash report."""
-        if (data := relay.forward()) and relay is self.relays[1]:
+        data = relay.forward()
+        _, stderr_relay = self.relays
+        if data and relay is stderr_relay:
             self.tail.feed(data)
         return data
 

@@ -84,10 +84,13 @@ def _started_since(ticks: float) -> list[_Status]:
 def children_of_thread(since: float) -> list[Process]:
     """Return the live processes that the calling thread has started since a monotonic time."""
     found = []
+    # /proc counts from the boot, including the time in suspension, which the monotonic clock leaves out.
     suspended = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
-    for status in _started_since((since + suspended) * os.sysconf("SC_CLK_TCK") - 1):
+    since_ticks = (since + suspended) * os.sysconf("SC_CLK_TCK") - 1
+    for status in _started_since(since_ticks):
         with contextlib.suppress(OSError):  # The process is not a child of this thread.
-            if not os.waitid(os.P_PID, status.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WNOTHREAD):
+            exited = os.waitid(os.P_PID, status.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WNOTHREAD)
+            if not exited:
                 found.append(status.process)
     return found
 
@@ -102,7 +105,8 @@ def _members(roots: Collection[Process], tag: str | None, since: int) -> Iterato
     children: dict[int, list[_Status]] = {}
     found = []
     for pid, status in candidates.items():
-        if pid in sessions or status.session in sessions or (tag and marker in b"\0" + _read(pid, "environ")):
+        is_in_session = pid in sessions or status.session in sessions
+        if is_in_session or (tag and marker in b"\0" + _read(pid, "environ")):
             found.append(status)
         else:
             children.setdefault(status.parent, []).append(status)
@@ -130,7 +134,11 @@ def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: in
     deadline = time.monotonic() + KILL_SECONDS
     roots = set(roots)
     forbidden = set[Process]()
-    while members := {one for one in _members(roots, tag, since) if one.pid != spare} - forbidden:
+    while True:
+        members = {process for process in _members(roots, tag, since) if process.pid != spare}
+        members -= forbidden
+        if not members:
+            return
         roots |= members
         for process in members:
             try:

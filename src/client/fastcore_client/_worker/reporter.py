@@ -56,7 +56,8 @@ class Reporter:
     def put(self, index: int, outcome: Outcome, seconds: float) -> None:
         """Queue an outcome for reporting. Thread-safe."""
         self.put_steps(outcome)
-        self._states[index] = DONE if type(outcome) is Done and outcome.result is None else ENDED
+        is_plain_success = type(outcome) is Done and outcome.result is None
+        self._states[index] = DONE if is_plain_success else ENDED
         self._pending.append((index, outcome, seconds))
         if self._waiting:
             self._wake.set()

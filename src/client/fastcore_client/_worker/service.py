@@ -29,12 +29,13 @@ def _fit_limits(settings: Settings) -> int:
     """
     children = sum(group.max_children for group in settings.groups)
     files, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = max(files, min(hard, FILES_MAX))
     with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(files, min(hard, FILES_MAX)), hard))
-    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    reserved = (
-        SUPERVISOR_FILES + len(settings.groups) * FILES_PER_GROUP + bool(settings.health) * health.CONNECTIONS_MAX
-    )
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    reserved = SUPERVISOR_FILES + len(settings.groups) * FILES_PER_GROUP
+    if settings.health:
+        reserved += health.CONNECTIONS_MAX
     fitting = max(0, files - reserved) // FILES_PER_CHILD
     if fitting < children:
         raise OSError(

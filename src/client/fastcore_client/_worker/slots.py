@@ -65,7 +65,8 @@ class Slot:
 
     def _take_interruption(self) -> type[BaseException] | None:
         """Return the exception that is to be raised in the current job, but only once per job."""
-        if self._interrupted or (index := self._index) == END:
+        index = self._index
+        if self._interrupted or index == END:
             return None
         error = self._inflight.table.interruption(index)
         self._interrupted = error is not None

@@ -162,8 +162,10 @@ class Supervisor:
         # `now` decides below whether to stop waiting for the rest of a child's incomplete log line. Take it before
         # reading the children's output. Otherwise, a stall after the read could split a line that arrived in time.
         now = time.monotonic()
-        for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
-            key.data()
+        timeout = BUSY_TICK if is_busy else IDLE_TICK
+        for key, _ in self._selector.select(timeout):
+            on_readable = key.data
+            on_readable()
         for process in self._processes:
             for relay in process.relays:
                 relay.flush(now)
@@ -188,14 +190,21 @@ class Supervisor:
             self._handle_child_message(process, message, fds)
         elif isinstance(process, TemplateHandle) and isinstance(message, ManifestPart):
             process.manifest += message.text
-        elif isinstance(message, Loaded) and process is (process_group := self._group_of(process)).loading:
-            for child in self._members(process_group):
-                child.retire_reason = child.retire_reason or process_group.load_reason
-            process_group.template = process_group.loading
-            process_group.loading = None
-            process_group.load_reason = ""
-            process_group.fork_backoff = Backoff()
+        elif isinstance(message, Loaded):
+            self._on_loaded(process)
         return message is not None
+
+    def _on_loaded(self, process: ProcessHandle) -> None:
+        """Make a template that has loaded the App the current one of its group, and retire the older children."""
+        process_group = self._group_of(process)
+        if process is not process_group.loading:
+            return
+        for child in self._members(process_group):
+            child.retire_reason = child.retire_reason or process_group.load_reason
+        process_group.template = process_group.loading
+        process_group.loading = None
+        process_group.load_reason = ""
+        process_group.fork_backoff = Backoff()
 
     def _handle_child_message(self, child: ChildHandle, message: messages.FromChild | None, fds: list[int]) -> None:
         if isinstance(message, Forked) and child.killed is None:
@@ -226,7 +235,9 @@ class Supervisor:
         self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
         self._forward_crashes()
         if template.manifest and template is process_group.template:
-            queues = (queue for group in self.process_groups for queue in group.queues)
+            queues: list[str] = []
+            for group in self.process_groups:
+                queues += group.queues
             self._announcer.update(process_group.brokers, template.manifest, queues)
             template.manifest = ""
 
@@ -257,8 +268,9 @@ class Supervisor:
                 return
             if exited is None:
                 return
-            if known := [process for process in self._processes if process.pid == exited.si_pid]:
-                self._reap(known[0])
+            known = next((process for process in self._processes if process.pid == exited.si_pid), None)
+            if known is not None:
+                self._reap(known)
             else:
                 os.waitpid(exited.si_pid, 0)
 
@@ -416,7 +428,9 @@ class Supervisor:
 
     def _check_memory(self, child: ChildHandle) -> None:
         limit = self.settings.kill_memory
-        if limit is not None and (memory := crash_report.resident_bytes(child.pid)) > limit:
-            child.kill(
-                ExitCause("MemoryLimit", f"worker process exceeded --kill-memory with {memory >> 20} MB", crash=True)
-            )
+        if limit is None:
+            return
+        memory = crash_report.resident_bytes(child.pid)
+        if memory > limit:
+            reason = f"worker process exceeded --kill-memory with {memory >> 20} MB"
+            child.kill(ExitCause("MemoryLimit", reason, crash=True))

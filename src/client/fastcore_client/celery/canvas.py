@@ -76,8 +76,11 @@ class Signature(dict[str, Any]):
     def clone(self, args: Any = None, kwargs: Any = None, **options: Any) -> Self:
         """Return a copy with `args` before its own arguments, and with further keyword arguments and options."""
         other = copy.copy(self)
-        other.args = tuple(self.args if self.immutable else (*(args or ()), *self.args))
-        other.kwargs = {**self.kwargs, **({} if self.immutable else kwargs or {})}
+        if self.immutable:
+            args = None
+            kwargs = None
+        other.args = (*(args or ()), *self.args)
+        other.kwargs = {**self.kwargs, **(kwargs or {})}
         other.options = {**self.options, **present(options)}
         return other
 
@@ -178,13 +181,15 @@ class _Composite(Signature):
 
 def _with_links(part: Signature, owner: Signature, *names: str) -> Signature:
     """Return a copy of `part` that also has the callbacks of `owner` under these option names."""
-    return part.clone(**{name: as_list(part.options.get(name)) + as_list(owner.options.get(name)) for name in names})
+    links = {name: as_list(part.options.get(name)) + as_list(owner.options.get(name)) for name in names}
+    return part.clone(**links)
 
 
 class chain(_Composite):
     """Signatures that run in order. Each receives the previous result, and the last one's result is the chain's."""
 
     def _steps(self) -> list[Signature]:
+        """Return copies of the chain's tasks, without empty groups, that carry its arguments, options and callbacks."""
         steps: list[Signature] = [step for step in self.tasks if step.get("tasks") != []] or self.tasks[-1:]
         if not steps:
             return [group()]
@@ -194,11 +199,11 @@ class chain(_Composite):
             steps = [self.tasks[0], self.tasks[1].clone(**shared)]
         steps[0] = steps[0].clone(self.args, self.kwargs, **start)
         steps[-1] = _with_links(steps[-1], self, "link").clone(task_id=self.id)
-        # The failure of a group is reported through the step that waits for it.
-        return [
-            step if isinstance(step, group) and step is not steps[-1] else _with_links(step, self, "link_error")
-            for step in steps
-        ]
+        for index, step in enumerate(steps):
+            # The failure of a group is reported through the step that waits for it.
+            if not isinstance(step, group) or step is steps[-1]:
+                steps[index] = _with_links(step, self, "link_error")
+        return steps
 
     def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
         result = None
@@ -234,7 +239,10 @@ class group(_Composite):
     def skew(self, start: float = 1.0, stop: float | None = None, step: float = 1.0) -> Self:
         """Delay the members by `start`, `start + step` and so on, up to `stop` seconds."""
         for index, member in enumerate(self.tasks):
-            member.set(countdown=start + index * step if stop is None else min(start + index * step, stop))
+            countdown = start + index * step
+            if stop is not None:
+                countdown = min(countdown, stop)
+            member.set(countdown=countdown)
         return self
 
     def _members(self, group_id: str) -> Iterator[Signature]:

@@ -59,15 +59,19 @@ _SKIPPED = {"node_modules", "site-packages", "__pycache__"}
 def check(paths: Iterable[Path]) -> list[str]:
     """Return a line "FILE:LINE: finding: hint" for each finding in these Python files and directories."""
     lines = []
-    for file in (file for path in paths for file in _python_files(path)):
-        try:
-            findings = sorted(set(_check_module(ast.parse(file.read_bytes()))))
-        except (SyntaxError, ValueError) as error:
-            findings = [
-                (getattr(error, "lineno", 1), f"the file was not checked, because this Python cannot parse it: {error}")
-            ]
-        lines += [f"{file}:{line}: {text}" for line, text in findings]
+    for path in paths:
+        for file in _python_files(path):
+            lines += [f"{file}:{line}: {text}" for line, text in _check_file(file)]
     return lines
+
+
+def _check_file(file: Path) -> list[tuple[int, str]]:
+    try:
+        tree = ast.parse(file.read_bytes())
+        return sorted(set(_check_module(tree)))
+    except (SyntaxError, ValueError) as error:
+        line = getattr(error, "lineno", 1)
+        return [(line, f"the file was not checked, because this Python cannot parse it: {error}")]
 
 
 def _python_files(path: Path) -> Iterator[Path]:
@@ -78,21 +82,29 @@ def _python_files(path: Path) -> Iterator[Path]:
         yield from (Path(directory, name) for name in sorted(files) if name.endswith(".py"))
 
 
+def _check_import(node: ast.Import | ast.ImportFrom, names: dict[str, str]) -> Iterator[tuple[int, str]]:
+    """Yield the findings of an import, and add the variables that refer to Celery or an application to `names`."""
+    module = ""
+    if isinstance(node, ast.ImportFrom):
+        module = "." * node.level + (node.module or "") + "."
+    for alias in node.names:
+        path = (module + alias.name).replace(PACKAGE, "celery")
+        variable = alias.asname or alias.name.partition(".")[0]
+        package, _, _ = path.partition(".")
+        if package == "celery":
+            names[variable] = path if module or alias.asname else "celery"
+            yield from _check_name(node.lineno, path.removesuffix(".*"))
+        elif re.search(r"celery\w*\.app$|\.celery_app$", path):
+            names[variable] = "app"
+        elif _OTHER_PACKAGES.match(path) and path not in ("kombu.Queue", "kombu.Exchange"):
+            yield node.lineno, _describe(path)
+
+
 def _check_module(tree: ast.Module) -> Iterator[tuple[int, str]]:
     names: dict[str, str] = {}  # What each variable refers to, as a path that starts with "celery" or "app".
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
-            for alias in node.names:
-                module = f"{'.' * node.level}{node.module or ''}." if isinstance(node, ast.ImportFrom) else ""
-                path = (module + alias.name).replace(PACKAGE, "celery")
-                variable = alias.asname or alias.name.partition(".")[0]
-                if path.partition(".")[0] == "celery":
-                    names[variable] = path if module or alias.asname else "celery"
-                    yield from _check_name(node.lineno, path.removesuffix(".*"))
-                elif re.search(r"celery\w*\.app$|\.celery_app$", path):
-                    names[variable] = "app"
-                elif _OTHER_PACKAGES.match(path) and path not in ("kombu.Queue", "kombu.Exchange"):
-                    yield node.lineno, _describe(path)
+            yield from _check_import(node, names)
         elif isinstance(node, ast.Assign) and _dotted(getattr(node.value, "func", node)).endswith("Celery"):
             names[_dotted(node.targets[0])] = "app"
     for node in ast.walk(tree):
@@ -118,44 +130,61 @@ def _describe(path: str) -> str:
 def _check_name(line: int, path: str) -> Iterator[tuple[int, str]]:
     """Look up a name of Celery, or an attribute of an application, in the adapter."""
     parts = re.sub(r"^celery\.current_app\b", "app", path).split(".")
+    root = parts[0]
     found: object = Celery(set_as_current=False)
-    if parts[0] == "app" and parts[1:2] not in (["control"], ["backend"]):
+    if root == "app" and parts[1:2] not in (["control"], ["backend"]):
         parts = parts[:2]
     for count in range(2, len(parts) + 1):
+        attribute = parts[count - 1]
         try:
-            if parts[0] == "celery":
+            if root == "celery":
                 found = pkgutil.resolve_name(".".join([PACKAGE, *parts[1:count]]))
-            elif not hasattr(type(found), parts[count - 1]):
-                found = vars(found)[parts[count - 1]]
+            elif not hasattr(type(found), attribute):
+                found = vars(found)[attribute]
         except (ImportError, AttributeError, KeyError):
             break
-        if parts[count - 1] == "current_task":
+        if attribute == "current_task":
             return
         if any(found is signal for signal in signals.NEVER_SENT):
             break
     else:
-        return
-    yield line, _describe(".".join(parts[:count] if parts[0] == "app" or parts[1] == "signals" else parts))
+        return  # The adapter has every part of the name.
+    if root == "app" or parts[1] == "signals":
+        parts = parts[:count]
+    yield line, _describe(".".join(parts))
 
 
 def _check_options(node: ast.AST) -> Iterator[tuple[int, str]]:
     if isinstance(node, ast.Call):
-        function = _dotted(node.func).rpartition(".")[2]
-        for keyword in node.keywords:
-            if keyword.arg in KEYWORDS and function in ({"get"} if keyword.arg == "on_message" else _CALLS):
-                yield keyword.lineno, f"the option {keyword.arg} has no equivalent: {KEYWORDS[keyword.arg]}"
-            elif keyword.arg in ("queue", "priority", "time_limit", "soft_time_limit") and function == "retry":
-                yield keyword.lineno, f"a retry cannot change its {keyword.arg}: send a new task with apply_async"
-            elif keyword.arg == "serializer" and function in _CALLS and _is_pickle(keyword.value):
-                yield keyword.lineno, PICKLE
-        # The numbers of arguments tell these from the methods of files and process pools.
-        if isinstance(node.func, ast.Attribute) and (function, len(node.args)) in (("chunks", 2), ("starmap", 1)):
-            yield node.lineno, f"the method {function} has no equivalent: {LOOP}"
-    elif isinstance(node, ast.FunctionDef) and any("bind=True" in ast.unparse(each) for each in node.decorator_list):
-        task = node.args.args[0].arg if node.args.args else ""
-        for use in ast.walk(node):
-            if isinstance(use, ast.Attribute) and _dotted(use.value) == task and use.attr in METHODS:
-                yield use.lineno, f"the method {use.attr} has no equivalent: {METHODS[use.attr]}"
+        yield from _check_call(node)
+    elif isinstance(node, ast.FunctionDef):
+        yield from _check_bound_task(node)
+
+
+def _check_call(node: ast.Call) -> Iterator[tuple[int, str]]:
+    _, _, function = _dotted(node.func).rpartition(".")
+    for keyword in node.keywords:
+        functions_with_option = {"get"} if keyword.arg == "on_message" else _CALLS
+        if keyword.arg in KEYWORDS and function in functions_with_option:
+            yield keyword.lineno, f"the option {keyword.arg} has no equivalent: {KEYWORDS[keyword.arg]}"
+        elif keyword.arg in ("queue", "priority", "time_limit", "soft_time_limit") and function == "retry":
+            yield keyword.lineno, f"a retry cannot change its {keyword.arg}: send a new task with apply_async"
+        elif keyword.arg == "serializer" and function in _CALLS and _is_pickle(keyword.value):
+            yield keyword.lineno, PICKLE
+    # The numbers of arguments tell these from the methods of files and process pools.
+    if isinstance(node.func, ast.Attribute) and (function, len(node.args)) in (("chunks", 2), ("starmap", 1)):
+        yield node.lineno, f"the method {function} has no equivalent: {LOOP}"
+
+
+def _check_bound_task(node: ast.FunctionDef) -> Iterator[tuple[int, str]]:
+    """Yield the unsupported methods that a task with `bind=True` uses on its first parameter."""
+    if not any("bind=True" in ast.unparse(decorator) for decorator in node.decorator_list):
+        return
+    parameters = node.args.args
+    task = parameters[0].arg if parameters else ""
+    for use in ast.walk(node):
+        if isinstance(use, ast.Attribute) and _dotted(use.value) == task and use.attr in METHODS:
+            yield use.lineno, f"the method {use.attr} has no equivalent: {METHODS[use.attr]}"
 
 
 def _check_settings(node: ast.AST) -> Iterator[tuple[int, str]]:

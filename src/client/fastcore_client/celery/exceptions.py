@@ -25,10 +25,12 @@ class Retry(TaskPredicate):
     """Raised by `Task.retry`. `exc` is the cause, and `when` the delay in seconds or the time of the next attempt."""
 
     def __init__(self, message: str | None = None, exc: BaseException | None = None, when: Any = None, **_: Any):
-        super().__init__(
-            message
-            or (f"Retry in {when}s" if isinstance(when, int | float) else "Retry") + (f": {exc!r}" if exc else "")
-        )
+        text = message
+        if not text:
+            text = f"Retry in {when}s" if isinstance(when, int | float) else "Retry"
+            if exc:
+                text += f": {exc!r}"
+        super().__init__(text)
         self.message = message
         self.exc = exc
         self.when = when

@@ -32,13 +32,16 @@ class Backend:
         """Return a dict with the keys "task_id", "status", "result", "traceback" and "date_done"."""
         status = JobStatus("unknown") if self.app.conf.task_always_eager else self.app.sdk.broker.track(str(task_id))
         state, result = self._interpret(status, str(task_id))
-        lines = (status.failure or {}).get("backtrace") if state in (states.FAILURE, states.RETRY) else None
+        lines = None
+        if status.failure and state in (states.FAILURE, states.RETRY):
+            lines = status.failure.get("backtrace")
+        traceback = lines and "".join(f"{line}\n" for line in lines if not line.startswith(serialization.NOTE))
         ended = status.updated_at if state in states.READY_STATES else None
         return {
             "task_id": task_id,
             "status": state,
             "result": result,
-            "traceback": lines and "".join(f"{line}\n" for line in lines if not line.startswith(serialization.NOTE)),
+            "traceback": traceback,
             "date_done": ended and datetime.fromisoformat(ended),
         }
 
@@ -82,7 +85,8 @@ class AsyncResult:
         return f"<{type(self).__name__}: {self.id}>"
 
     def __eq__(self, other: object) -> bool:
-        return bool(self.id == (other.id if isinstance(other, AsyncResult) else other))
+        other_id = other.id if isinstance(other, AsyncResult) else other
+        return bool(self.id == other_id)
 
     def __hash__(self) -> int:
         return hash(self.id)

@@ -53,25 +53,42 @@ class crontab:
 
         Cron would run on the days that match either the day of the month or the day of the week.
         """
-        fields = {60: self.minute, 24: self.hour, 31: self.day_of_month, 12: self.month_of_year, 7: self.day_of_week}
-        texts = ["*" if len(values) == size else ",".join(map(str, sorted(values))) for size, values in fields.items()]
-        if "*" in (texts[2], texts[4]):
-            return " ".join(texts), None
-        return " ".join([*texts[:4], "*"]), sorted(self.day_of_week)
+
+        def format_field(values: set[int], size: int) -> str:
+            return "*" if len(values) == size else ",".join(map(str, sorted(values)))
+
+        minute = format_field(self.minute, 60)
+        hour = format_field(self.hour, 24)
+        day = format_field(self.day_of_month, 31)
+        month = format_field(self.month_of_year, 12)
+        weekday = format_field(self.day_of_week, 7)
+        if day == "*" or weekday == "*":
+            return f"{minute} {hour} {day} {month} {weekday}", None
+        return f"{minute} {hour} {day} {month} *", sorted(self.day_of_week)
 
 
 def _expand(field: Field, allowed: range, names: list[str]) -> set[int]:
+    """Return the values of a crontab field such as "1-5,*/10". `names` spell the values from 0, as "sun" does."""
+
     def position(text: str) -> int:
         return allowed.index(int(text) if text.isdecimal() else names.index(text[:3].lower()))
 
     values: set[int] = set()
     try:
-        for part in str(field).replace(" ", "").split(",") if isinstance(field, int | str) else map(str, field):
+        parts = str(field).replace(" ", "").split(",") if isinstance(field, int | str) else map(str, field)
+        for part in parts:
             span, _, step = part.partition("/")
-            first, _, last = span.partition("-")
-            start, end = (0, len(allowed) - 1) if span == "*" else (position(first), position(last or first))
+            if span == "*":
+                start = 0
+                end = len(allowed) - 1
+            else:
+                first, _, last = span.partition("-")
+                start = position(first)
+                end = position(last or first)
             # A range such as 22-2 wraps around.
-            values.update([*allowed, *allowed][start : start + (end - start) % len(allowed) + 1 : int(step or 1)])
+            length = (end - start) % len(allowed) + 1
+            two_rounds = [*allowed, *allowed]
+            values.update(two_rounds[start : start + length : int(step or 1)])
     except ValueError:
         raise ValueError(f"the crontab field {field!r} must have values from {allowed[0]} to {allowed[-1]}") from None
     return values

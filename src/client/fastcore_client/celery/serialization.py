@@ -57,11 +57,13 @@ def keeps_types(serializer: str | None) -> bool:
 def _reduce(value: Any) -> Any:
     if hasattr(value, "__json__"):
         return value.__json__()
-    if (lazy := sys.modules.get("django.utils.functional")) and isinstance(value, lazy.Promise):
+    lazy = sys.modules.get("django.utils.functional")
+    if lazy and isinstance(value, lazy.Promise):
         return str(value)
     for cls, (marker, encoder) in _encoders.items():
         if isinstance(value, cls):
-            return encoder(value) if marker is None else {"__type__": marker, "__value__": encoder(value)}
+            encoded = encoder(value)
+            return encoded if marker is None else {"__type__": marker, "__value__": encoded}
     raise TypeError(f"an object of type {type(value).__name__} is not JSON serializable")
 
 
@@ -124,16 +126,21 @@ def restore_exception(failure: Mapping[str, Any], task_id: str) -> BaseException
     member = None
     with contextlib.suppress(ValueError, TypeError):
         lines = failure.get("backtrace", [])
-        args, member = decode(json.loads("".join(line[len(NOTE) :] for line in lines if line.startswith(NOTE))))
+        note = "".join(line.removeprefix(NOTE) for line in lines if line.startswith(NOTE))
+        args, member = decode(json.loads(note))
     name = failure.get("errtype", "")
     cls = _WORKER_ERRORS.get(name) or _find_class(name)
     if cls is None and "." not in name:  # The other names without a module are the causes of crashes.
         cls = exceptions.WorkerLostError
+    _, _, short_name = name.rpartition(".")
     try:
-        error = (cls or type(name.rpartition(".")[2], (Exception,), {}))(*args)
+        error_class = cls or type(short_name, (Exception,), {})
+        error = error_class(*args)
     except Exception:  # The constructor's parameters differ from the exception's `args`.
         error = Exception.__new__(cls or Exception, *args)
-    return exceptions.ChordError(f"Dependency {member} raised {error!r}") if member not in (None, task_id) else error
+    if member not in (None, task_id):
+        return exceptions.ChordError(f"Dependency {member} raised {error!r}")
+    return error
 
 
 def _find_class(name: str) -> type[Exception] | None:

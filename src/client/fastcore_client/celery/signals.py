@@ -19,7 +19,7 @@ class Signal:
         if receiver is None:
             return lambda receiver: self.connect(receiver, sender, weak, dispatch_uid)
         key = dispatch_uid or receiver
-        if not any(entry[0] == key and entry[1] is sender for entry in self.receivers):
+        if not any(known_key == key and known_sender is sender for known_key, known_sender, _ in self.receivers):
             self.receivers = [*self.receivers, (key, sender, receiver)]
         return receiver
 

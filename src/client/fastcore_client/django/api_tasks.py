@@ -153,11 +153,14 @@ def _time(text: str | None) -> datetime | None:
 
 
 def _task_error(api: Api, failure: Failure) -> Any:
+    """Return Django's TaskError for `failure`. Its class path falls back to JobFailedError if it cannot be trusted."""
     path = failure.errtype
-    traceback = "\n".join(failure.backtrace or [f"{failure.errtype}: {failure.message}"]) + "\n"
+    lines = failure.backtrace or [f"{failure.errtype}: {failure.message}"]
+    traceback = "\n".join(lines) + "\n"
     if "." not in path:  # The name of a built-in or SDK exception, or the cause of a worker's crash.
         module = builtins if hasattr(builtins, path) else fastcore_client
-        path = f"{module.__name__}.{path if hasattr(module, path) else 'JobFailedError'}"
+        name = path if hasattr(module, path) else "JobFailedError"
+        path = f"{module.__name__}.{name}"
     elif not _is_loaded(path):
         if _is_signed(failure) and "<locals>" not in path:
             return _importing_error(api.base.TaskError, path, traceback)
@@ -247,8 +250,9 @@ def load(path: str, call: Call) -> bool:
         return False
     module, _, name = path.rpartition(".")
     found = getattr(importlib.import_module(module), name, None)
+    api = _api_of_task(found)
     # A task whose own backend is another one has not registered itself.
-    if (api := _api_of_task(found)) is not None and isinstance(found, api.base.Task):
+    if api is not None and isinstance(found, api.base.Task):
         register(found)
     return path in _definitions
 

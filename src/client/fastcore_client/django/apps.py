@@ -30,8 +30,12 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
         app.declare_configured_schedules()
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="fastcore_tasks.E001")]
-    errors = [error for alias, params in own_backends().items() for error in check_backend(alias, params)]
-    if settings.enqueue == "transactional" and (vendor := connections[settings.database].vendor) != "postgresql":
-        message = f"{NAME}['ENQUEUE'] = 'transactional' requires PostgreSQL, but {settings.database!r} is {vendor}"
-        errors.append(checks.Error(message, id="fastcore_tasks.E002"))
+    errors: list[checks.CheckMessage] = []
+    for alias, params in own_backends().items():
+        errors += check_backend(alias, params)
+    if settings.enqueue == "transactional":
+        vendor = connections[settings.database].vendor
+        if vendor != "postgresql":
+            message = f"{NAME}['ENQUEUE'] = 'transactional' requires PostgreSQL, but {settings.database!r} is {vendor}"
+            errors.append(checks.Error(message, id="fastcore_tasks.E002"))
     return errors

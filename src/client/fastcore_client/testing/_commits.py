@@ -138,7 +138,11 @@ def _observe_session(session: Any) -> _Savepoints:
         elif transaction.parent is None:
             savepoints.end_transaction(is_committed)
 
-    event.listen(session, "after_transaction_create", lambda _, new: savepoints.begin() if new.nested else None)
+    def on_create(_: Any, transaction: Any) -> None:
+        if transaction.nested:
+            savepoints.begin()
+
+    event.listen(session, "after_transaction_create", on_create)
     event.listen(session, "after_commit", on_commit)
     event.listen(session, "after_transaction_end", on_end)
     return savepoints

@@ -34,10 +34,10 @@ class EagerWorkflow:
     def __init__(self, job: ReceivedJob):
         self.whole = EagerJob(job, JobStatus("pending", workflow=job.jid), self)
         self._edges: list[dict[str, Any]] = job.args
-        self.steps = [
-            EagerJob(msgspec.convert(step["job"], ReceivedJob) if "job" in step else job, workflow=self)
-            for step in job.args
-        ]
+        self.steps: list[EagerJob] = []
+        for step in job.args:
+            step_job = msgspec.convert(step["job"], ReceivedJob) if "job" in step else job
+            self.steps.append(EagerJob(step_job, workflow=self))
         self.jobs = [step for step in self.steps if step.job is not job]
         """The steps that are not joins."""
         for step in self.jobs:
@@ -54,10 +54,11 @@ class EagerWorkflow:
             trigger = edges.get("on_end", edges.get("on_failure"))
             if not step.is_started:
                 inputs = [self.steps[number] for number in needs]
-                has_succeeded_inputs = all(each.status.state == "success" for each in inputs)
+                has_succeeded_inputs = all(needed.status.state == "success" for needed in inputs)
                 step.cause = None
                 step.status = JobStatus("pending", workflow=self.whole.job.jid)
-                if blocker := next((each for each in inputs if each.status.state in UNSUCCESSFUL), None):
+                blocker = next((needed for needed in inputs if needed.status.state in UNSUCCESSFUL), None)
+                if blocker:
                     step.cause = blocker.cause or blocker
                     step.status = blocker.status
                 elif self.whole.is_cancelled or step.is_cancelled:

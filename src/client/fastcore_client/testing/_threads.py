@@ -28,11 +28,13 @@ def call_off_loop(function: Callable[[], R]) -> R:
 
     async def call() -> R:
         # If a task has blocked the loop, that is the loop on which async tasks would run, so they need this new one.
-        return await _call_in_thread(function, None if running() is None else asyncio.get_running_loop())
+        loop = None if running() is None else asyncio.get_running_loop()
+        return await _call_in_thread(function, loop)
 
     coroutine = _keep_sync_thread(call())
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(contextvars.copy_context().run, asyncio.run, coroutine).result()
+        future = thread.submit(contextvars.copy_context().run, asyncio.run, coroutine)
+        return future.result()
 
 
 async def await_off_loop(function: Callable[[], R]) -> R:

@@ -68,13 +68,18 @@ def _interrupt_after(seconds: float) -> Iterator[None]:
         else:
             _set_pending_exception(thread, SoftTimeLimitError)
 
+    def cancel_pending_exception() -> None:
+        if expired.is_set():
+            _set_pending_exception(thread, None)
+
     timer = threading.Timer(seconds, interrupt)
     timer.daemon = True
     with contextlib.ExitStack() as stack:
         if is_main:
-            stack.callback(signal.signal, signal.SIGVTALRM, signal.signal(signal.SIGVTALRM, on_signal))
+            old_handler = signal.signal(signal.SIGVTALRM, on_signal)
+            stack.callback(signal.signal, signal.SIGVTALRM, old_handler)
         else:
-            stack.callback(lambda: _set_pending_exception(thread, None) if expired.is_set() else None)
+            stack.callback(cancel_pending_exception)
         timer.start()
         stack.callback(timer.join)
         stack.callback(timer.cancel)

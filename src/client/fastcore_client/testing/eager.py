@@ -95,11 +95,16 @@ class EagerMode(LocalBroker):
         return self.call(command, argument)
 
     def _execute(self, words: list[str]) -> Any:
+        """Execute one command of the broker's protocol, and return its reply."""
         match words:
             case ["PUSH", text] | ["WORKFLOW", "PUSH", text]:
                 return b"OK" if self._push(from_json(text)) else b"DUPLICATE"
             case ["PUSHB", text]:
-                return {job["jid"]: error for job in from_json(text) if (error := self._try_push(job))}
+                errors = {}
+                for job in from_json(text):
+                    if error := self._try_push(job):
+                        errors[job["jid"]] = error
+                return errors
             case ["CANCEL", text]:
                 return {jid: self._cancel(self._by_id.get(jid)) for jid in from_json(text)}
             case ["TRACK", "GET", jid]:
@@ -107,7 +112,9 @@ class EagerMode(LocalBroker):
             case ["TRACK", "MANY", text]:
                 return [self._status(jid) for jid in from_json(text)]
             case ["TRACK", "JOB", jid]:
-                return None if self._status(jid).state in ("unknown", "success", "cancelled") else self._by_id[jid].job
+                if self._status(jid).state in ("unknown", "success", "cancelled"):
+                    return None
+                return self._by_id[jid].job
             case ["TRACK", "SET", text]:
                 update = from_json(text)
                 status = self._status(update["jid"])
@@ -123,7 +130,8 @@ class EagerMode(LocalBroker):
                 workflow = self._workflow(from_json(text)["id"])
                 return workflow.describe_steps() if workflow else None
             case ["WORKFLOW", "CANCEL", id]:
-                return self._cancel(self._by_id[id] if self._workflow(id) else None).encode()
+                target = self._by_id[id] if self._workflow(id) else None
+                return self._cancel(target).encode()
             case ["WORKFLOW", "RESUME", id]:
                 return self._resume(id)
             case ["CRON", *_]:
@@ -142,11 +150,14 @@ class EagerMode(LocalBroker):
         return found.workflow
 
     def _is_duplicate(self, job: Job) -> bool:
-        _check_size(b"%b %b" % (b"WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH", to_json(job)))
+        command = b"WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH"
+        _check_size(b"%b %b" % (command, to_json(job)))
         return self._holds_id(job)
 
     def _holds_id(self, job: Job | ReceivedJob) -> bool:
-        if (other := self._by_id.get(job.jid)) is None or other.status.state == "cancelled":
+        """Return whether an earlier job still holds the id of `job`."""
+        other = self._by_id.get(job.jid)
+        if other is None or other.status.state == "cancelled":
             return False
         dedupe_for = _read_options(other.job).dedupe_for or 0
         return other.status.state != "success" or time.time() < other.ended_at + dedupe_for
@@ -219,7 +230,8 @@ class EagerMode(LocalBroker):
         return outcome
 
     def _resume(self, id: str) -> int:
-        if (workflow := self._workflow(id)) is None or workflow.whole.is_cancelled:
+        workflow = self._workflow(id)
+        if workflow is None or workflow.whole.is_cancelled:
             raise RejectedError(f"workflow {id} is unknown or was cancelled")
         failed = [step for step in workflow.jobs if step.status.state in ("dead", "cancelled") and not step.cause]
         for step in failed:
@@ -399,14 +411,19 @@ class EagerMode(LocalBroker):
             self._enqueue(ended, now + outcome.delay)
 
     def _wait(self, jid: str, timeout: float) -> JobStatus:
-        if (run := self._run()) is not None:
+        run = self._run()
+        if run is not None:
             self._run_jobs(run)
-        with self._mutex:
+
+        def is_decided() -> bool:
+            if self._status(jid).is_final:
+                return True
             # Only another thread can still end the job.
-            self._mutex.wait_for(
-                lambda: self._status(jid).is_final or (timeout == math.inf and self._runs <= {run}),
-                min(timeout, threading.TIMEOUT_MAX),
-            )
+            is_alone = self._runs <= {run}
+            return timeout == math.inf and is_alone
+
+        with self._mutex:
+            self._mutex.wait_for(is_decided, min(timeout, threading.TIMEOUT_MAX))
         status = self.track(jid)
         if not status.is_final and timeout == math.inf:
             raise RuntimeError(

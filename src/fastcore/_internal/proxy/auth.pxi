@@ -163,30 +163,30 @@ def pack_auth_result(reason, uint64_t expires=0, bytes subject=b"", bytes grants
     Raises:
         ValueError: The result is too large, or a header line is malformed.
     """
-    cdef fc_auth_result v
-    memset(&v, 0, sizeof(v))
+    cdef fc_auth_result result
+    memset(&result, 0, sizeof(result))
     cdef size_t size = len(subject) + len(grants) + len(claims) + len(fields)
-    if size + sizeof(v) > FC_AUTH_RESULT_MAX:
+    if size + sizeof(result) > FC_AUTH_RESULT_MAX:
         raise ValueError(
             "the authentication result is too large: its user name and headers total "
-            f"{size} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
+            f"{size} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(result)}"
         )
     if fields and not _HEADER_LINES.fullmatch(fields):
         raise ValueError(
             "the `fields` of an authentication result must be HTTP header lines that end with CRLF and "
             "contain no control characters"
         )
-    v.reason = 0 if reason == "ok" else REASONS.index(reason)
-    v.expires_s = expires
-    v.grants_len = len(grants)
-    v.claims_len = len(claims)
-    v.plan = plan
-    if len(user_id) not in (0, <Py_ssize_t>sizeof(v.user_id)):
+    result.reason = 0 if reason == "ok" else REASONS.index(reason)
+    result.expires_s = expires
+    result.grants_len = len(grants)
+    result.claims_len = len(claims)
+    result.plan = plan
+    if len(user_id) not in (0, <Py_ssize_t>sizeof(result.user_id)):
         raise ValueError(f"user_id must be empty or have 16 bytes, not {len(user_id)}")
-    memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))
-    v.subject_len = len(subject)
-    v.fields_len = len(fields)
-    return b"".join(((<char *>&v)[:sizeof(v)], subject, grants, claims, fields))
+    memcpy(result.user_id, PyBytes_AS_STRING(user_id), len(user_id))
+    result.subject_len = len(subject)
+    result.fields_len = len(fields)
+    return b"".join(((<char *>&result)[:sizeof(result)], subject, grants, claims, fields))
 
 
 cdef struct owned_auth:

@@ -20,8 +20,12 @@ def address_range(text: str) -> range:
         raise ValueError(
             f"invalid network {text!r}: use a form such as 10.0.0.0/8 (without host bits), 192.0.2.1, fd00::/8 or unix"
         ) from None
-    first = int(network.network_address) | (_MAPPED << 32 if network.version == 4 else 0)
-    first |= (4 if first >> 32 == _MAPPED else 6) << 128
+    first = int(network.network_address)
+    if network.version == 4:
+        first |= _MAPPED << 32
+    # A key has the IP version above the address. An IPv4-mapped IPv6 address counts as IPv4.
+    version = 4 if first >> 32 == _MAPPED else 6
+    first |= version << 128
     return range(first, first + network.num_addresses)
 
 

@@ -166,15 +166,19 @@ class Limit:
         if not quota.burst:
             return quota, 0
         rate, period_ns = quota.as_ratio()
-        interval = -(-period_ns // rate)
-        units = min(int(self.lease * 1e9) // interval, quota.burst // 2) if self.shared else 0
+        interval = (period_ns + rate - 1) // rate
+        units = 0
+        if self.shared:
+            lease_ns = int(self.lease * 1e9)
+            units = min(lease_ns // interval, quota.burst // 2)
         if units * interval < 5_000_000 or self.cost > quota.burst - units:
             return quota, 0
         return Quota(self.rate, self.period, quota.burst - units), units * interval
 
     def shared_name(self):
         """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
-        return f"{self.name}:{sha256(self.scope().encode()).hexdigest()[:16]}"
+        digest = sha256(self.scope().encode()).hexdigest()
+        return f"{self.name}:{digest[:16]}"
 
     def policy(self):
         """Return the text that describes this limit's name and quota in the RateLimit-Policy response header."""
@@ -462,8 +466,11 @@ cdef class Limits:
         if limit.allowances is NULL:
             return None
         spec = self.specs[self.indexes[name]]
-        key = b"".join(struct.pack("=I", len(value)) + value for value in self._values(limit, spec, values))
-        return limit.shared_name.p[:limit.shared_name.n], key, limit.window.period_ns or limit.quota.span
+        key = b""
+        for value in self._values(limit, spec, values):
+            key += struct.pack("=I", len(value)) + value
+        shared_name = limit.shared_name.p[:limit.shared_name.n]
+        return shared_name, key, limit.window.period_ns or limit.quota.span
 
     cdef list _values(self, const fc_limit *limit, spec, values):
         cdef fc_addr address

@@ -138,7 +138,8 @@ cdef const fc_direct_response *_direct_response(_Memory memory, object route) ex
     body = route.respond.content() if route.respond else b""
     fixed.body = memory.bytes_of(body)
     fixed.type = memory.slice(route.respond.media_type() if body else "")
-    _value(memory, &fixed.location, route.redirect.location() if route.redirect else ())
+    location = route.redirect.location() if route.redirect else ()
+    _value(memory, &fixed.location, location)
     return fixed
 
 
@@ -148,7 +149,8 @@ cdef fc_status_range _status_range(str status):
 
 
 cdef int _cookie_edits(_Memory memory, fc_route *r, dict spec) except -1:
-    cdef fc_cookie_edit *edits = <fc_cookie_edit *>memory.allocate(sum(map(len, spec.values())) * sizeof(fc_cookie_edit))
+    cdef size_t count = sum(map(len, spec.values()))
+    cdef fc_cookie_edit *edits = <fc_cookie_edit *>memory.allocate(count * sizeof(fc_cookie_edit))
     r.cookie_edits = edits
     for cookie in sorted(spec, key=lambda name: (not name.endswith("*"), len(name))):  # The most specific is last.
         for attribute, value in spec[cookie].items():
@@ -184,7 +186,8 @@ cdef const fc_static_files *_static_files(_Memory memory, object spec, object pr
     files.file = memory.slice(spec.file)
     files.index = memory.slice(spec.index)
     if spec.fallback:
-        files.fallback = memory.slice(f"{(prefix or '').rstrip('/')}/{spec.fallback.lstrip('/')}")
+        base = (prefix or "").rstrip("/")
+        files.fallback = memory.slice(f"{base}/{spec.fallback.lstrip('/')}")
     files.cache_control = memory.slice(spec.cache_control)
     types = spec.media_types()
     files.types = _media_types(memory, types)

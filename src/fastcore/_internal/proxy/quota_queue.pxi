@@ -192,7 +192,9 @@ cdef class Batch:
         if call.request.window_ns or not call.request.lease_ns:
             return 0
         cdef bint is_used_up = self.started < recent.lease_until
-        recent.leased = min(2 * recent.leased + call.waiting if is_used_up else recent.leased // 2, most)
+        # The lease doubles while it is used up in time, and halves otherwise.
+        cdef uint64_t wanted = 2 * recent.leased + call.waiting if is_used_up else recent.leased // 2
+        recent.leased = min(wanted, most)
         recent.lease_until = self.started + call.request.lease_ns
         return recent.leased
 

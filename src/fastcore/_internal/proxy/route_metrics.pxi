@@ -44,8 +44,9 @@ cdef class _RouteMetrics:
         self.other = _RouteSeries("#other")
         self.other.owned.cells.duration_us = self.other.keep(self.histogram("#other"), 0)
         for status_class in range(6):
-            cell = self.other.keep(self.counter("#other", f"{status_class}xx" if status_class else "none"), 0)
-            for status in range(status_class * 100, status_class * 100 + 100):
+            code = f"{status_class}xx" if status_class else "none"
+            cell = self.other.keep(self.counter("#other", code), 0)
+            for status in range(status_class * 100, (status_class + 1) * 100):
                 self.other.owned.cells.requests[status] = cell
         self.add_counters(self.other, True, True)
         self.unrouted = self.series("", 404)

@@ -99,8 +99,11 @@ cdef class _Conditions:
             self.append(FC_COND_QUERY, encoded(name), condition)
         if scheme is not None:
             self.append(FC_COND_SCHEME, b"scheme", scheme)
-        if names := sorted(set(listeners)):
-            any_name = names[0] if len(names) == 1 else Regex("|".join(map(re.escape, names)))
+        names = sorted(set(listeners))
+        if len(names) == 1:
+            self.append(FC_COND_LISTENER, b"listener", names[0])
+        elif names:
+            any_name = Regex("|".join(map(re.escape, names)))
             self.append(FC_COND_LISTENER, b"listener", any_name)
 
     def __dealloc__(self):
@@ -221,16 +224,13 @@ cdef class RouterBuilder:
         if self.builder == NULL:
             raise ValueError("build() has already been called on this RouterBuilder")
         label = repr(name) if name is not None else str(index)
-        given = [
-            (kind, text)
-            for kind, text in (
-                (FC_ROUTER_EXACT, path),
-                (FC_ROUTER_PREFIX, prefix),
-                (FC_ROUTER_TEMPLATE, template),
-                (FC_ROUTER_REGEX, regex),
-            )
-            if text is not None
-        ]
+        matchers = (
+            (FC_ROUTER_EXACT, path),
+            (FC_ROUTER_PREFIX, prefix),
+            (FC_ROUTER_TEMPLATE, template),
+            (FC_ROUTER_REGEX, regex),
+        )
+        given = [(kind, text) for kind, text in matchers if text is not None]
         if len(given) != 1:
             raise ValueError(
                 f"route {label}: give exactly one of path, prefix, template and regex; {len(given)} were given."

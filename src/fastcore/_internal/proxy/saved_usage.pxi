@@ -35,9 +35,12 @@ cdef uint64_t later_state(uint64_t state, void *saved) noexcept nogil:
 
 
 cdef int import_usage(tables *held, bytes data, int64_t shift_ns) except -1:
+    """Restore saved usage records that have not expired. `shift_ns` converts their times to the current clock."""
     cdef fc_usage_record log[FC_USAGE_BATCH]
     cdef const char *p = data
-    cdef size_t i, n = 0, total = len(data) // sizeof(fc_usage_record)
+    cdef size_t total = len(data) // sizeof(fc_usage_record)
+    cdef size_t n = 0
+    cdef size_t i
     cdef uint64_t now_ns = fc_monotonic_ns()
     cdef fc_usage_record record
     with nogil:
@@ -49,6 +52,7 @@ cdef int import_usage(tables *held, bytes data, int64_t shift_ns) except -1:
             if not record.units:
                 fc_limiter_update(&held.rates[0], record.fingerprint, now_ns, later_state, &record.expiry)
                 continue
+            # The records of one sliding window are imported together.
             if n and (n == FC_USAGE_BATCH or log[0].fingerprint != record.fingerprint):
                 fc_windows_import(&held.windows, log, n, now_ns)
                 n = 0

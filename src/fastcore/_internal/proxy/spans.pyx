@@ -76,11 +76,29 @@ cdef str text(const char *p):
 
 cdef object span_of(const fc_trace_span *s):
     return tuple.__new__(Span, (
-        int.from_bytes((<const char *>s.trace)[:16], "big"), s.span, s.parent, s.client,
-        s.start_ns, s.end_ns, s.upstream_start_ns, s.upstream_response_ns, s.sent_bytes, s.status, s.tries,
-        s.version[:3].decode("ascii"), "https" if s.secure else "http", bool(s.cached), text(s.method), text(s.error),
-        text(s.route), text(s.upstream), text(s.endpoint), text(s.host), text(s.client_address), text(s.path),
-        s.grpc_status - 1 if s.grpc_status else None,
+        int.from_bytes((<const char *>s.trace)[:16], "big"),
+        s.span,
+        s.parent,
+        s.client,
+        s.start_ns,
+        s.end_ns,
+        s.upstream_start_ns,
+        s.upstream_response_ns,
+        s.sent_bytes,
+        s.status,
+        s.tries,
+        s.version[:3].decode("ascii"),
+        "https" if s.secure else "http",
+        bool(s.cached),
+        text(s.method),
+        text(s.error),
+        text(s.route),
+        text(s.upstream),
+        text(s.endpoint),
+        text(s.host),
+        text(s.client_address),
+        text(s.path),
+        s.grpc_status - 1 if s.grpc_status else None,  # C adds 1, so that 0 can mean that there is none.
     ))
 
 
@@ -170,12 +188,15 @@ def encode_span(span, str name not None, dict attributes not None, *, bint is_cl
     if parent:
         fields.append(encode_field(4, parent.to_bytes(8, "big")))
     fields.append(encode_field(5, name.encode()))
-    flags = HAS_IS_REMOTE | (IS_REMOTE if parent and not is_client else 0)
-    fields.append(FIXED_FIELDS.pack(6 << 3, CLIENT if is_client else SERVER, 7 << 3 | 1, start, 8 << 3 | 1, span.end,
-                                    b"\x85\x01", flags))
+    flags = HAS_IS_REMOTE
+    if parent and not is_client:
+        flags |= IS_REMOTE
+    kind = CLIENT if is_client else SERVER
+    fields.append(FIXED_FIELDS.pack(6 << 3, kind, 7 << 3 | 1, start, 8 << 3 | 1, span.end, b"\x85\x01", flags))
     for key, value in attributes.items():
         if value is not None and value != "":
-            fields.append(encode_field(9, encode_field(1, (<str?>key).encode()) + encode_field(2, encode_value(value))))
+            key_value = encode_field(1, (<str?>key).encode()) + encode_field(2, encode_value(value))
+            fields.append(encode_field(9, key_value))
     fields.append(encode_field(15, STATUS_ERROR if failed else b""))
     return encode_field(2, b"".join(fields))
 

@@ -199,10 +199,11 @@ cdef class WSGIServer:
         }
         cdef fc_http_settings s = fc_http_settings_default()
         s.app_bytes = sizeof(void *)
-        s.fields_max = min(limit_request_fields if limit_request_fields > 0 else FIELDS_MAX, FIELDS_MAX)
+        s.fields_max = min(limit_request_fields, FIELDS_MAX) if limit_request_fields > 0 else FIELDS_MAX
         s.parse.target_bytes_max = limit_request_line if limit_request_line > 0 else HEAD_MAX
-        s.parse.head_bytes_max = min(HEAD_MAX, s.parse.target_bytes_max + 32
-                                     + s.fields_max * ((limit_request_field_size or 8190) + 2) + 4)
+        line_bytes = s.parse.target_bytes_max + 32  # The method, the version and the separators need the rest.
+        field_bytes = (limit_request_field_size or 8190) + len(b"\r\n")
+        s.parse.head_bytes_max = min(HEAD_MAX, line_bytes + s.fields_max * field_bytes + len(b"\r\n\r\n"))
         s.connections_max = connections_max
         s.idle_timeout_ms = milliseconds(keepalive)
         s.header_timeout_ms = milliseconds(header_timeout)
@@ -356,35 +357,35 @@ cdef inline Request request_of(fc_http_req *req):
 
 
 cdef void on_request(fc_http_req *req) noexcept with gil:
-    cdef Listener l = <Listener>req.server.app
-    cdef WSGIServer server = l.server
-    cdef Request r = Request.__new__(Request)
-    r.server = server
-    r.req = req
-    r.length = -1
-    (<void **>fc_http_app(req))[0] = <void *>r
-    Py_INCREF(r)
+    cdef Listener listener = <Listener>req.server.app
+    cdef WSGIServer server = listener.server
+    cdef Request request = Request.__new__(Request)
+    request.server = server
+    request.req = req
+    request.length = -1
+    (<void **>fc_http_app(req))[0] = <void *>request
+    Py_INCREF(request)
     try:
-        r.secure = l.tls is not None
-        r.is_head = req.head.method_id == FC_METHOD_HEAD
-        r.minor = req.head.minor
-        r.number = req.conn.requests
-        r.environ = build_environ(l, r, req)
-        if "HTTP_UPGRADE" in r.environ or (server.stream_paths and r.environ["PATH_INFO"] in server.stream_paths):
-            r.environ["fastcore.take_socket"] = r.take_socket
-            r.environ["fastcore.take_connection"] = r.take_connection
+        request.secure = listener.tls is not None
+        request.is_head = req.head.method_id == FC_METHOD_HEAD
+        request.minor = req.head.minor
+        request.number = req.conn.requests
+        request.environ = build_environ(listener, request, req)
+        if "HTTP_UPGRADE" in request.environ or (server.stream_paths and request.environ["PATH_INFO"] in server.stream_paths):
+            request.environ["fastcore.take_socket"] = request.take_socket
+            request.environ["fastcore.take_connection"] = request.take_connection
         if server.eager_body and req.head.expect_continue:
             fc_http_send_continue(req)
         if server.connection_greenlets:
-            state_of(server, req.conn).dispatch(r)
+            state_of(server, req.conn).dispatch(request)
         else:
-            server.resume(server.greenlet(r, server.hub))
+            server.resume(server.greenlet(request, server.hub))
     except InvalidRequestError as refused:
-        refuse(r.server, req, refused.status, refused.reason)
-        r.end(False)
+        refuse(request.server, req, refused.status, refused.reason)
+        request.end(False)
     except BaseException:
-        server.hub.handle_error(r, *sys.exc_info())
-        r.abort()
+        server.hub.handle_error(request, *sys.exc_info())
+        request.abort()
 
 
 cdef void on_refuse(fc_http_req *req, int status, const char *reason) noexcept with gil:

@@ -190,16 +190,19 @@ cdef int set_server_keys(dict env) except -1:
     return 0
 
 
-cdef dict build_environ(Listener l, Request r, fc_http_req *req):
-    cdef WSGIServer server = l.server
+cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
+    """Return the WSGI environ of a request (PEP 3333). Raises InvalidRequestError where gunicorn would refuse it."""
+    cdef WSGIServer server = listener.server
     cdef fc_http1_head *head = &req.head
     cdef const char *base = req.base
-    cdef dict env = PyDict_Copy(l.template)
-    cdef fc_http1_field *f
+    cdef dict env = PyDict_Copy(listener.template)
+    cdef fc_http1_field *field
     cdef uint8_t kind
     cdef uint32_t i
     cdef Py_ssize_t size
-    cdef str value, script_name = server.script_name, uri, scheme = None
+    cdef str value, uri
+    cdef str script_name = server.script_name
+    cdef str scheme = None
     cdef size_t line_bytes = head.method.len + head.target.len + 10  # Plus two spaces and "HTTP/1.1".
     if server.limit_line and line_bytes > server.limit_line:
         raise InvalidRequestError(414, f"Request Line is too large ({line_bytes} > {server.limit_line})")
@@ -209,41 +212,42 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
         method = latin1(base, head.method)
         env["REQUEST_METHOD"] = method
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
-            raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
+            raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!request}'")
     set_peer_keys(server, env, &req.conn.peer)
-    if l.parse_proxy_header is not None:
-        r.proxy_header = state_of(server, req.conn).proxy_header
-        if r.proxy_header is not None:
-            env.update(r.proxy_header.environ)
+    if listener.parse_proxy_header is not None:
+        request.proxy_header = state_of(server, req.conn).proxy_header
+        if request.proxy_header is not None:
+            env.update(request.proxy_header.environ)
     if server.observer is not None:
-        r.request_headers = []
-        r.peer = peer_address(&req.conn.peer)
+        request.request_headers = []
+        request.peer = peer_address(&req.conn.peer)
     for i in range(head.fields_len):
-        f = &head.fields[i]
-        if server.limit_field and f.value.off + f.value.len + 2 - f.name.off > server.limit_field:
+        field = &head.fields[i]
+        if server.limit_field and field.value.off + field.value.len + 2 - field.name.off > server.limit_field:
             raise InvalidRequestError(431, "Error parsing headers: 'limit request headers fields size'")
-        key = server.names.key_of(base + f.name.off, f.name.len, &kind)
-        value = latin1(base, f.value)
+        key = server.names.key_of(base + field.name.off, field.name.len, &kind)
+        value = latin1(base, field.value)
         if kind == NAME_UNDERSCORE or kind == NAME_SCHEME:
-            upper = latin1(base, f.name).upper()
+            upper = latin1(base, field.name).upper()
             if kind == NAME_SCHEME and server.last_peer_trusted:
-                this = "https" if value == server.secure_scheme_headers[upper] else "http"
-                if scheme is not None and scheme != this:
+                header_scheme = "https" if value == server.secure_scheme_headers[upper] else "http"
+                if scheme is not None and scheme != header_scheme:
                     raise InvalidRequestError(400, "Contradictory scheme headers")
-                scheme = this
+                scheme = header_scheme
             if "_" in upper and not accepts_underscore(server, upper):
                 continue
             if upper == "SCRIPT_NAME":
                 script_name = value
-        if r.request_headers is not None:
-            r.request_headers.append((latin1(base, f.name).upper(), value))
+        if request.request_headers is not None:
+            request.request_headers.append((latin1(base, field.name).upper(), value))
+        # If the dict does not grow, the header is repeated. This needs only one lookup.
         size = len(env)
         PyDict_SetDefault(env, key, value)
         if len(env) == size:
             merge_repeated_header(env, key, value, kind)
     if scheme is not None:
         env["wsgi.url_scheme"] = scheme
-    if l.by_host:
+    if listener.by_host:
         set_server_keys(env)
     uri = latin1(base, head.target)
     env["RAW_URI"] = uri
@@ -252,7 +256,7 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     if script_name:
         path = latin1(base, head.path)
         if not path.startswith(script_name):
-            raise InvalidRequestError(500, f"Request path {path!r} does not start with SCRIPT_NAME {script_name!r}")
+            raise InvalidRequestError(500, f"Request path {path!request} does not start with SCRIPT_NAME {script_name!request}")
         quoted = path[len(script_name):].encode("latin-1")
         env["PATH_INFO"] = percent_decode(PyBytes_AS_STRING(quoted), PyBytes_GET_SIZE(quoted))
         env["SCRIPT_NAME"] = script_name
@@ -263,8 +267,8 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     if head.framing == FC_BODY_NONE:
         env["wsgi.input"] = server.empty_input
     else:
-        r.input = input_for(r, req)
-        env["wsgi.input"] = r.input
-    env["wsgi.early_hints"] = r.early_hints
-    env["gunicorn.socket"] = client_socket_for(r)
+        request.input = input_for(request, req)
+        env["wsgi.input"] = request.input
+    env["wsgi.early_hints"] = request.early_hints
+    env["gunicorn.socket"] = client_socket_for(request)
     return env

@@ -83,12 +83,20 @@ cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
         return FIELD_HOP if memcmp(low, b"keep-alive", 10) == 0 else FIELD_PLAIN
     if n == 7:
         return FIELD_UPGRADE if memcmp(low, b"upgrade", 7) == 0 else FIELD_PLAIN
-    if ((n == 4 and memcmp(low, b"date", 4) == 0) or (n == 6 and memcmp(low, b"server", 6) == 0)
-            or (n == 2 and memcmp(low, b"te", 2) == 0) or (n == 8 and memcmp(low, b"trailers", 8) == 0)
-            or (n == 17 and memcmp(low, b"transfer-encoding", 17) == 0)
-            or (n == 18 and memcmp(low, b"proxy-authenticate", 18) == 0)
-            or (n == 19 and memcmp(low, b"proxy-authorization", 19) == 0)):
-        return FIELD_HOP
+    if n == 2:
+        return FIELD_HOP if memcmp(low, b"te", 2) == 0 else FIELD_PLAIN
+    if n == 4:
+        return FIELD_HOP if memcmp(low, b"date", 4) == 0 else FIELD_PLAIN
+    if n == 6:
+        return FIELD_HOP if memcmp(low, b"server", 6) == 0 else FIELD_PLAIN
+    if n == 8:
+        return FIELD_HOP if memcmp(low, b"trailers", 8) == 0 else FIELD_PLAIN
+    if n == 17:
+        return FIELD_HOP if memcmp(low, b"transfer-encoding", 17) == 0 else FIELD_PLAIN
+    if n == 18:
+        return FIELD_HOP if memcmp(low, b"proxy-authenticate", 18) == 0 else FIELD_PLAIN
+    if n == 19:
+        return FIELD_HOP if memcmp(low, b"proxy-authorization", 19) == 0 else FIELD_PLAIN
     return FIELD_PLAIN
 
 
@@ -404,6 +412,7 @@ cdef class Request:
         return self.write
 
     cdef int add_header(self, name, value) except -1:
+        """Validate a response header and keep it for `send_head`, unless the server sets that header itself."""
         cdef int kind
         cdef Py_ssize_t n
         cdef const uint8_t *p

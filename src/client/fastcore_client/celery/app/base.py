@@ -204,7 +204,9 @@ class Celery:
 
     def gen_task_name(self, name: str, module: str) -> str:
         """Return the name of a task that was not given one."""
-        return f"{self.main if module == '__main__' and self.main else module}.{name}"
+        if module == "__main__" and self.main:
+            module = self.main
+        return f"{module}.{name}"
 
     def find_task(self, name: str) -> Any:
         """Return the task called `name`, or None if this process does not know it."""
@@ -239,8 +241,10 @@ class Celery:
         """
 
         def discover() -> None:
-            for package in (packages() if callable(packages) else packages) or worker.django_packages():
-                _import_if_present(f"{package}.{related_name}" if related_name else package)
+            names = packages() if callable(packages) else packages
+            for package in names or worker.django_packages():
+                module = f"{package}.{related_name}" if related_name else package
+                _import_if_present(module)
 
         if force:
             discover()

@@ -26,12 +26,15 @@ class Control:
         if self.app.conf.task_always_eager:
             return
         sdk = self.app.sdk
-        for jid in map(str, task_id if isinstance(task_id, list | tuple | set) else [task_id]):
+        task_ids = task_id if isinstance(task_id, list | tuple | set) else [task_id]
+        for jid in map(str, task_ids):
             job = run(sdk.broker.job_op(jid)) if signals.task_revoked.receivers else None
             if not terminate and self._mark_if_running(jid):
                 continue
-            if (outcome := sdk.broker.cancel(jid)[jid]) != "unknown" and job is not None:
-                request = read_request(job, *self.app.sdk_task(job.jobtype).signature.decode(job, False))
+            outcome = sdk.broker.cancel(jid)[jid]
+            if outcome != "unknown" and job is not None:
+                args, kwargs = self.app.sdk_task(job.jobtype).signature.decode(job, False)
+                request = read_request(job, args, kwargs)
                 facts = {"terminated": outcome == "told", "signum": None, "expired": False}
                 signals.task_revoked.send(self.app.find_task(job.jobtype), request=request, **facts)
 
@@ -82,7 +85,8 @@ class Connection:
 
     def llen(self, queue: str) -> int:
         """Return the number of jobs that are ready in a queue."""
-        return int(from_json(self._app.sdk.broker.call("INFO") or b"")["faktory"]["queues"].get(queue, 0))
+        info = from_json(self._app.sdk.broker.call("INFO") or b"")
+        return int(info["faktory"]["queues"].get(queue, 0))
 
     def queue_declare(self, queue: str, **_: Any) -> QueueStatus:
         return QueueStatus(queue, self.llen(queue))

@@ -37,7 +37,9 @@ _RETRIES: dict[str, Any] = {"retry": INTEGER_RANGES["retry"][1], "backoff": Expo
 
 def as_list(value: Any) -> list[Any]:
     """Return the value of an option that takes None, one item or several."""
-    return list(value) if isinstance(value, list | tuple) else [] if value is None else [value]
+    if value is None:
+        return []
+    return list(value) if isinstance(value, list | tuple) else [value]
 
 
 def present(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -46,11 +48,13 @@ def present(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def encode_call(task: Any, name: str, args: Iterable[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Any]:
     """Serialize the arguments of a call. `task` may be None. Raises EncodeError with the argument's name."""
-    names = dict(enumerate(task.parameter_names if task else ()))
-    return (
-        [serialization.encode(value, f"{name}: argument {names.get(at, at)!r}") for at, value in enumerate(args)],
-        {key: serialization.encode(value, f"{name}: argument {key!r}") for key, value in kwargs.items()},
-    )
+    parameters = dict(enumerate(task.parameter_names if task else ()))
+    encoded_args = []
+    for position, value in enumerate(args):
+        parameter = parameters.get(position, position)
+        encoded_args.append(serialization.encode(value, f"{name}: argument {parameter!r}"))
+    encoded_kwargs = {key: serialization.encode(value, f"{name}: argument {key!r}") for key, value in kwargs.items()}
+    return encoded_args, encoded_kwargs
 
 
 def register_annotations(task: Any) -> None:
@@ -68,6 +72,14 @@ def enqueue_reusing_ids(app: "Celery", messages: "Iterable[Message]", enqueue: C
         if jids:
             app.sdk.broker.call("MUTATE", to_json({"cmd": "discard", "target": "dead", "filter": {"jids": jids}}))
         enqueue()
+
+
+def _has_max_priority(queue: Any) -> bool:
+    """Return whether a kombu queue declares a maximum priority."""
+    if getattr(queue, "max_priority", None):
+        return True
+    arguments = getattr(queue, "queue_arguments", None) or {}
+    return "x-max-priority" in arguments
 
 
 class Message:
@@ -88,10 +100,13 @@ class Message:
         queue = options.get("queue") or app.conf.task_default_queue
         self.queue = getattr(queue, "name", queue)
         self.id = str(options.get("task_id") or new_jid())
-        if (context := running()) is not None and context.id == self.id:  # The running job still has its id.
+        context = running()
+        if context is not None and context.id == self.id:  # The running job still has its id.
             self.id = new_jid()
-        self.start = to_datetime(start) if (start := options.get("countdown") or options.get("eta")) else None
-        self.result = (IgnoredResult if options.get("ignore_result") else AsyncResult)(self.id, app=app)
+        start = options.get("countdown") or options.get("eta")
+        self.start = to_datetime(start) if start else None
+        result_class = IgnoredResult if options.get("ignore_result") else AsyncResult
+        self.result = result_class(self.id, app=app)
         parent = current_task.request if current_task else {}
         self._headers = {
             "root_id": parent.get("root_id") or self.id,
@@ -166,14 +181,14 @@ class Message:
 
     def _priority(self) -> int | None:
         """Convert the priority. Higher numbers run first only on RabbitMQ, whose queues must declare a maximum."""
-        if not (priority := min(int(self.options.get("priority", 0)), 127)):
+        priority = min(int(self.options.get("priority", 0)), 127)
+        if not priority:
             return None
         conf = self._app.conf
-        maximums = (
-            getattr(queue, "max_priority", None) or "x-max-priority" in (getattr(queue, "queue_arguments", None) or {})
-            for queue in conf.task_queues or ()
-        )
-        return 128 + priority if conf.task_queue_max_priority or any(maximums) else 128 - priority
+        queues = conf.task_queues or ()
+        if conf.task_queue_max_priority or any(map(_has_max_priority, queues)):
+            return 128 + priority
+        return 128 - priority
 
     def _retention(self) -> float:
         if self.options.get("ignore_result") or not self._app.conf.result_backend:

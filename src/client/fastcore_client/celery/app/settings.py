@@ -71,10 +71,15 @@ class Settings:
             vars(self)["_source"] = pkgutil.resolve_name(self._source)
         while self._pending:
             self._pending.pop()()
-        if name in ("broker_url", "result_backend") and (value := os.environ.get(f"CELERY_{name.upper()}")):
-            return value
+        if name in ("broker_url", "result_backend"):
+            value = os.environ.get(f"CELERY_{name.upper()}")
+            if value:
+                return value
         source = self._source
-        for key in [*spellings(name, self._namespace), *(["TIME_ZONE"] if name == "timezone" else [])]:
+        keys = list(spellings(name, self._namespace))
+        if name == "timezone":
+            keys.append("TIME_ZONE")
+        for key in keys:
             if key in self.changes:
                 return self.changes[key]
             found = source.get(key, _MISSING) if isinstance(source, Mapping) else getattr(source, key, _MISSING)
@@ -83,7 +88,8 @@ class Settings:
         return self._defaults.get(name) if name.startswith(PREFIXES) else self._defaults[name]
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_") or (value := self.get(name, _MISSING)) is _MISSING:
+        value = _MISSING if name.startswith("_") else self.get(name, _MISSING)
+        if value is _MISSING:
             raise AttributeError(f"there is no setting {name!r}")
         return value
 
@@ -111,16 +117,21 @@ class Settings:
 
 def find_route(routes: Any, name: str, args: Any, kwargs: Any, options: dict[str, Any], task: Any) -> dict[str, Any]:
     """Return the options from the first router in `routes`, the setting `task_routes`, that has any for this call."""
-    for router in routes if isinstance(routes, list | tuple) else [routes or {}]:
-        router = pkgutil.resolve_name(router) if isinstance(router, str) else router
-        router = router() if isinstance(router, type) else router
+    routers = routes if isinstance(routes, list | tuple) else [routes or {}]
+    for router in routers:
+        if isinstance(router, str):
+            router = pkgutil.resolve_name(router)
+        if isinstance(router, type):
+            router = router()
         if hasattr(router, "route_for_task"):
             route = router.route_for_task(name, args, kwargs)
         elif callable(router):
             route = router(name, args, kwargs, options, task=task)
         else:
             table = dict(router)
-            route = table.get(name) or next((table[key] for key in table if _matches(key, name)), None)
+            route = table.get(name)
+            if not route:
+                route = next((table[pattern] for pattern in table if _matches(pattern, name)), None)
         if route:
             return {"queue": route} if isinstance(route, str) else dict(route)
     return {}

@@ -105,7 +105,10 @@ class Task:
     @property
     def request(self) -> Context:
         """The request of the innermost running call of this task, or an empty one."""
-        return next((request for task, request in reversed(calls.get()) if task is self), None) or Context()
+        for task, request in reversed(calls.get()):
+            if task is self:
+                return request or Context()
+        return Context()
 
     def push_request(self, *args: Any, **kwargs: Any) -> None:
         """Replace attributes of `request` until `pop_request` is called."""
@@ -152,9 +155,12 @@ class Task:
             raise exc or exceptions.Retry("the task was called directly, so it cannot be retried")
         if limit is not None and request.retries >= limit:
             raise exc or self.MaxRetriesExceededError(f"{self.name}[{request.id}] has used its {limit} retries")
-        retry = exceptions.Retry(exc=exc, when=eta or (self.default_retry_delay if countdown is None else countdown))
+        if countdown is None:
+            countdown = self.default_retry_delay
+        retry = exceptions.Retry(exc=exc, when=eta or countdown)
         changes = present({"args": args, "kwargs": kwargs, "headers": headers})
-        call = trace.describe_call(self, Context(vars(request) | changes, retries=request.retries + 1))
+        next_request = Context(vars(request) | changes, retries=request.retries + 1)
+        call = trace.describe_call(self, next_request)
         if "retry" in request.attempt:
             if (request.chain or request.chord) and call != request.attempt["next_call"]:
                 request.attempt["is_split"] = True  # An exception raised here could be swallowed by the task.
@@ -168,10 +174,12 @@ class Task:
     def _send_earlier_retry(self, request: Any) -> None:
         """Send the retry that this attempt has already asked for as a new task."""
         hard, soft = request.timelimit or (None, None)
-        (self.apply if request.is_eager else self.apply_async)(
+        send = self.apply if request.is_eager else self.apply_async
+        delivery_info = request.get("delivery_info") or {}
+        send(
             **serialization.decode(request.attempt["next_call"]),
             eta=request.attempt["retry"].when,
-            queue=(request.get("delivery_info") or {}).get("routing_key"),
+            queue=delivery_info.get("routing_key"),
             time_limit=hard,
             soft_time_limit=soft,
             link=request.callbacks,
@@ -186,8 +194,10 @@ class Task:
         encoded = serialization.encode([state, meta], f"{self.name}: the argument 'meta'")
         if task_id in (None, request.id):
             request.attempt["state"] = encoded
-        if (task_id := task_id or request.id) and not request.is_eager and self.app.conf.result_backend:
-            if len(text := to_json(encoded).decode()) > STATE_CHARACTERS_MAX:
+        task_id = task_id or request.id
+        if task_id and not request.is_eager and self.app.conf.result_backend:
+            text = to_json(encoded).decode()
+            if len(text) > STATE_CHARACTERS_MAX:
                 log.warning("%s %s: the state's meta is too large, and is left out", self.name, task_id)
                 text = to_json([state, None]).decode()
             self.app.sdk.broker.progress(str(task_id), 0, text)

@@ -146,9 +146,11 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
         signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
         return None
     # The broker can delay only a whole workflow, not one of its steps or a run of a schedule.
-    if (delay := serialization.decode(job.custom.get(MEMBER, {}).get("delay"))) and not job.failures:
+    delay = serialization.decode(job.custom.get(MEMBER, {}).get("delay"))
+    if delay and not job.failures:
         request.eta = context.step("eta", lambda: to_datetime(delay).isoformat())
-        if (wait := _seconds_until(request.eta)) > 0:
+        wait = _seconds_until(request.eta)
+        if wait > 0:
             raise fastcore_client.Snooze(wait)
     try:
         task.check_arguments(request.args, request.kwargs)
@@ -160,13 +162,15 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     was_killed = job.failure is not None and job.failure.errtype in serialization.TIME_LIMITS
     later_steps = list(request.chain or ())
     state, value, _einfo = trace(task, request, False, was_killed)
+    retry = request.attempt.get("retry")
     if request.attempt.get("is_split"):
         state = states.FAILURE
         value = NotImplementedError(f"{task.name}: later steps cannot follow different retries")
-    elif (retry := request.attempt.get("retry")) is not None:
+    elif retry is not None:
         _save_next_call(task, job, request.attempt["next_call"], _seconds_until(retry.when))
-        serialization.attach_arguments(retry.exc or retry, None)
-        raise fastcore_client.Retry(in_=_seconds_until(retry.when)) from retry.exc or retry
+        cause = retry.exc or retry
+        serialization.attach_arguments(cause, None)
+        raise fastcore_client.Retry(in_=_seconds_until(retry.when)) from cause
     if later_steps and not request.chain:
         task.app.sdk.broker.cancel(*later_steps)
     if state == states.SUCCESS:
@@ -294,10 +298,12 @@ def call_errbacks(app: Any, request: Any, error: BaseException, traceback_text: 
         errback = app.signature(errback)
         task = app.find_task(errback.task) if type(errback) is canvas.Signature else None
         parameters = signature_of(task.run).parameters.values() if task else ()
-        if len(parameters) > 1 or any(each.kind is each.VAR_POSITIONAL for each in parameters):
+        takes_varargs = any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters)
+        if len(parameters) > 1 or takes_varargs:
             _call_hook(errback, request, request, error, traceback_text)
         else:
-            _call_hook(errback.apply if request.is_eager else errback.apply_async, request, (request.id,))
+            send = errback.apply if request.is_eager else errback.apply_async
+            _call_hook(send, request, (request.id,))
 
 
 def _call_hook(hook: Callable[..., object], request: Any, *args: Any) -> None:

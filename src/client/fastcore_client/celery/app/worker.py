@@ -122,4 +122,9 @@ def _announce_worker(app: "Celery") -> None:
     signals.celeryd_after_setup.send(worker.hostname, instance=worker, conf=app.conf)
     signals.worker_before_create_process.send(worker)
     signals.worker_ready.send(worker)
-    atexit.register(lambda: os.getpid() == worker.pid and signals.worker_shutdown.send(worker))
+
+    def announce_shutdown() -> None:
+        if os.getpid() == worker.pid:  # Forks inherit the exit handlers.
+            signals.worker_shutdown.send(worker)
+
+    atexit.register(announce_shutdown)

@@ -16,4 +16,5 @@ def to_datetime(value: datetime | timedelta | float | str) -> datetime:
         value = datetime.fromisoformat(value)
     if isinstance(value, datetime):
         return value if value.tzinfo else value.replace(tzinfo=UTC)
-    return datetime.now(UTC) + (value if isinstance(value, timedelta) else timedelta(seconds=float(value)))
+    delay = value if isinstance(value, timedelta) else timedelta(seconds=float(value))
+    return datetime.now(UTC) + delay
