@@ -227,7 +227,8 @@ cdef uint32_t probability_to_ppm(object value, str name) except? 0:
     return <uint32_t>(value * 1000000 + 0.5)
 
 
-cdef int sim_options(fc_disk_sim_options *options, seed, capacity, crash_at, write_fail, sync_fail, sync_stall) except -1:
+cdef int sim_options(fc_disk_sim_options *options, seed, capacity, crash_at, write_fail, sync_fail,
+                     sync_stall) except -1:
     memset(options, 0, sizeof(options[0]))  # C tests have further faults.
     options.seed = checked_uint(seed, "seed")
     options.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")

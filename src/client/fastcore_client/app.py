@@ -608,7 +608,13 @@ def _has_random_id(job: Job) -> bool:
 def _find_repeated(jobs: Sequence[Job]) -> set[int]:
     """Find the jobs whose job id already occurs earlier in `jobs`, and return their Python object identities."""
     first: dict[str, Job] = {}
-    return {id(job) for job in jobs if "enqueue_token" in job.custom and first.setdefault(job.jid, job) is not job}
+    repeated = set()
+    for job in jobs:
+        if "enqueue_token" not in job.custom:
+            continue
+        if first.setdefault(job.jid, job) is not job:
+            repeated.add(id(job))
+    return repeated
 
 
 def _check_duplicate(job: Job) -> bool:

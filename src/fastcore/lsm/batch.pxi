@@ -47,30 +47,30 @@ cdef class WriteBatch(Exclusive):
             ttl: Seconds from this call until the key expires. None means never.
             keyspace: A keyspace of the same store. Defaults to the one that created the batch.
         """
-        cdef fc_batch *b = self.use()
-        cdef Writer w = self.target(keyspace)
-        cdef uint64_t expires = 0 if ttl is None else w.core.expiry(ttl)
-        cdef bytes k = w.full_key(key)
-        cdef bytes v = bytes_of(value, "value")
-        fc_batch_put(b, w.id, slice_of(k), slice_of(v), expires)
+        cdef fc_batch *batch = self.use()
+        cdef Writer writer = self.target(keyspace)
+        cdef uint64_t expires = 0 if ttl is None else writer.core.expiry(ttl)
+        cdef bytes full_key = writer.full_key(key)
+        cdef bytes value_bytes = bytes_of(value, "value")
+        fc_batch_put(batch, writer.id, slice_of(full_key), slice_of(value_bytes), expires)
         self.check()
 
     def delete(self, key, *, keyspace=None):
         """Add a deletion of `key` to the batch. The key need not exist."""
-        cdef fc_batch *b = self.use()
-        cdef Writer w = self.target(keyspace)
-        cdef bytes k = w.full_key(key)
-        fc_batch_delete(b, w.id, slice_of(k))
+        cdef fc_batch *batch = self.use()
+        cdef Writer writer = self.target(keyspace)
+        cdef bytes full_key = writer.full_key(key)
+        fc_batch_delete(batch, writer.id, slice_of(full_key))
         self.check()
 
     def delete_range(self, begin=None, end=None, *, keyspace=None):
         """Add a deletion of all keys in [begin, end) to the batch. None means unbounded."""
-        cdef fc_batch *b = self.use()
-        cdef Writer w = self.target(keyspace)
+        cdef fc_batch *batch = self.use()
+        cdef Writer writer = self.target(keyspace)
         cdef bytes lower, upper
-        lower, upper = w.full_bounds(begin, end, None, True, False)
+        lower, upper = writer.full_bounds(begin, end, None, True, False)
         if not is_empty(lower, upper):
-            fc_batch_delete_range(b, w.id, slice_of(lower or b""), slice_of(upper or b""))
+            fc_batch_delete_range(batch, writer.id, slice_of(lower or b""), slice_of(upper or b""))
         self.check()
 
     def expect(self, key, version, *, keyspace=None):
@@ -81,23 +81,23 @@ cdef class WriteBatch(Exclusive):
         Args:
             version: A version from `get_entry`, or 0 or None to require that the key does not exist.
         """
-        cdef fc_batch *b = self.use()
-        cdef Writer w = self.target(keyspace)
-        cdef bytes k = w.full_key(key)
-        fc_batch_expect(b, w.id, slice_of(k), version_of(version))
-        self.expected.append(k if w.prefix is None else k[len(w.prefix):])
+        cdef fc_batch *batch = self.use()
+        cdef Writer writer = self.target(keyspace)
+        cdef bytes full_key = writer.full_key(key)
+        fc_batch_expect(batch, writer.id, slice_of(full_key), version_of(version))
+        self.expected.append(full_key if writer.prefix is None else full_key[len(writer.prefix):])
         self.check()
 
     def append(self, WriteBatch other not None):
         """Append the operations and conditions of another batch of the same store."""
-        cdef fc_batch *b = self.use()
+        cdef fc_batch *batch = self.use()
         if other.writer.core is not self.writer.core:
             raise ValueError(
                 "the batch passed to append() belongs to another store; both batches must come from the same store"
             )
         if other is self:
             raise ValueError("a batch cannot be appended to itself")
-        fc_batch_append(b, other.use())
+        fc_batch_append(batch, other.use())
         self.expected.extend(other.expected)
         self.check()
 

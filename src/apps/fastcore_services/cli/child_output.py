@@ -67,7 +67,9 @@ class OutputRelay(logging.Handler):
         logging.root.removeHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._write(OWN_NAME, sys.stderr, logformat.FORMATTER.format(record).encode(errors="replace").split(b"\n"))
+        text = logformat.FORMATTER.format(record)
+        lines = text.encode(errors="replace").split(b"\n")
+        self._write(OWN_NAME, sys.stderr, lines)
 
     def _read(self, stream: _Stream) -> None:
         if not (data := os.read(stream.source.fileno(), LINE_BYTES_MAX)):
@@ -105,4 +107,5 @@ def _add_field(name: str, line: bytes) -> bytes:
         record = _decode_object(text)
     except (msgspec.DecodeError, RecursionError):
         return msgspec.json.encode({"service": name, "message": text})
-    return msgspec.json.encode({"fastcore_service" if "service" in record else "service": name, **record})
+    field = "fastcore_service" if "service" in record else "service"
+    return msgspec.json.encode({field: name, **record})

@@ -117,9 +117,10 @@ def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLCo
     """
     if server is None and not (arguments.tls or arguments.ca or arguments.cert):
         return None
-    context = (
-        _pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)
-    )
+    if server and not arguments.ca:
+        context = _pinned_context(server)
+    else:
+        context = ssl.create_default_context(cafile=arguments.ca)
     if arguments.cert:
         context.load_cert_chain(arguments.cert)
     elif server and server.requires_client_certificate():

@@ -52,6 +52,9 @@ def run(arguments: Sequence[str], environment: Mapping[str, str], kept_fds: Coll
 def _set_title(title: str) -> None:
     """Replace the command line that `ps` shows, which is the supervisor's."""
     with contextlib.suppress(OSError), Path("/proc/self/mem").open("r+b", buffering=0) as memory:
+        # Fields 48 and 49 in proc(5) are the addresses at which the command line starts and ends.
         start, end = map(int, process_stat(os.getpid())[45:47])
+        size = end - start
+        text = title.encode()[: size - 1]
         memory.seek(start)
-        memory.write(title.encode()[: end - start - 1].ljust(end - start, b"\0"))
+        memory.write(text.ljust(size, b"\0"))

@@ -52,7 +52,9 @@ def parser(commands: Collection[str] = SUMMARIES) -> argparse.ArgumentParser:
     subparsers = root.add_subparsers(metavar="COMMAND", required=True)
     for name, summary in SUMMARIES.items():
         if name in commands:
-            importlib.import_module(f"fastcore_services.cli.commands.{name.replace('-', '_')}").add(subparsers)
+            module_name = name.replace("-", "_")
+            module = importlib.import_module(f"fastcore_services.cli.commands.{module_name}")
+            module.add(subparsers)
         else:
             subparsers.add_parser(name, help=summary)
     return root
@@ -103,7 +105,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         gc.disable()
     args = sys.argv[1:] if argv is None else argv
     try:
-        arguments = parser([word for word in args if word in SUMMARIES][:1]).parse_args(args)
+        commands = [word for word in args if word in SUMMARIES]
+        arguments = parser(commands[:1]).parse_args(args)
         reject_unused_process_flags(arguments)
         if argv is None:
             gc.freeze()
@@ -122,7 +125,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stderr.close()
         return FAILED
     except KeyboardInterrupt:
-        return 130
+        return 128 + signal.SIGINT
     return status
 
 

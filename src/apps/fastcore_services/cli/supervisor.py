@@ -204,6 +204,10 @@ class Supervisor:
                 self._handle_exit(child, run, status)
 
     def _handle_exit(self, child: Child, run: Run, status: int) -> None:
+        """React to the exit of a child: stop everything if it is the main one, and otherwise schedule its restart.
+
+        Raises CommandError if a service has exited during start-up.
+        """
         ended = f"{child.name} ended ({describe_exit(status)})"
         if child.is_main:
             if status == -signal.SIGINT:
@@ -286,7 +290,10 @@ def describe_exit(status: int) -> str:
     """Describe the return code of a process."""
     if status >= 0:
         return f"exit status {status}"
-    return f"signal {next((each.name[3:] for each in signal.Signals if each == -status), -status)}"
+    for known in signal.Signals:
+        if known == -status:
+            return f"signal {known.name.removeprefix('SIG')}"
+    return f"signal {-status}"
 
 
 def _has_terminal() -> bool:

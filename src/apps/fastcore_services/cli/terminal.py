@@ -33,7 +33,8 @@ class TerminalLoan:
             stop = os.waitid(os.P_PID, self.group, os.WSTOPPED | os.WNOHANG)
             if stop and stop.si_status != signal.SIGSTOP and os.tcgetpgrp(STDIN) != os.getpgrp():
                 os.killpg(0, signal.SIGTSTP)  # This returns after `fg` or `bg`.
-            if is_foreground := os.tcgetpgrp(STDIN) == os.getpgrp():
+            is_foreground = os.tcgetpgrp(STDIN) == os.getpgrp()
+            if is_foreground:
                 self._modes = self._modes or termios.tcgetattr(STDIN)
                 os.tcsetpgrp(STDIN, self.group)
             if is_foreground or (stop and stop.si_status == signal.SIGTSTP):

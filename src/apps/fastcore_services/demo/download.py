@@ -39,8 +39,11 @@ def registry_url() -> str:
     for npmrc in (".npmrc", "~/.npmrc"):
         with contextlib.suppress(OSError, RuntimeError):  # RuntimeError: the user has no home directory.
             text = Path(npmrc).expanduser().read_text(errors="replace")
-            urls += re.findall(r"""^\s*registry\s*=\s*["']?([^\s"']+)""", text, re.MULTILINE)[-1:]
-    return re.sub(r"//[^/]*@", "//", next(filter(None, urls), DEFAULT_REGISTRY)).rstrip("/")
+            settings = re.findall(r"""^\s*registry\s*=\s*["']?([^\s"']+)""", text, re.MULTILINE)
+            urls += settings[-1:]  # The last line of a file wins.
+    url = next(filter(None, urls), DEFAULT_REGISTRY)
+    without_credentials = re.sub(r"//[^/]*@", "//", url)
+    return without_credentials.rstrip("/")
 
 
 def fetch_package(registry: str, package: str, pinned: modules.Modules) -> dict[str, bytes]:

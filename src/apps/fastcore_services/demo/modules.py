@@ -104,13 +104,17 @@ def _scan_file(directory: Path, resolved: Modules, file: Path) -> None:
 
 
 def _package(path: str) -> str:
-    return "/".join(path.split("/")[: 2 if path.startswith("@") else 1])
+    """Return the package of an import path. The name of a scoped package, such as @scope/name, has two segments."""
+    segments = path.split("/")
+    count = 2 if path.startswith("@") else 1
+    return "/".join(segments[:count])
 
 
 def _exported(manifest: Any, path: str) -> str:
     """Return the file that a package exports for browsers. See https://nodejs.org/api/packages.html#exports."""
-    exports = manifest.get("exports", manifest.get("module", manifest.get("main")))
-    target = exports[path] if isinstance(exports, dict) and path in exports else exports
+    target = manifest.get("exports", manifest.get("module", manifest.get("main")))
+    if isinstance(target, dict) and path in target:
+        target = target[path]
     while isinstance(target, dict):
         target = next(value for condition, value in target.items() if condition in CONDITIONS)
     return str(target).removeprefix("./")

@@ -26,10 +26,11 @@ class Settings:
 
 def from_environment(environ: Mapping[str, str]) -> Settings:
     """Read the settings from the environment variables that `fastcore up` sets."""
-    url, key, secret = (environ.get(f"FASTCORE_REALTIME_{name}", "") for name in ("URL", "API_KEY", "TOKEN_SECRET"))
+    url = environ.get("FASTCORE_REALTIME_URL", "")
+    key = environ.get("FASTCORE_REALTIME_API_KEY", "")
+    secret = environ.get("FASTCORE_REALTIME_TOKEN_SECRET", "")
+    kv_url = environ.get("FASTCORE_KV_URL", "")
     modules = environ.get("FASTCORE_DEMO_MODULES")
     if modules is None and is_current(default_directory()):
         modules = str(default_directory())
-    return Settings(
-        url.rstrip("/"), key, secret, modules=Path(modules) if modules else None, kv=environ.get("FASTCORE_KV_URL", "")
-    )
+    return Settings(url.rstrip("/"), key, secret, modules=Path(modules) if modules else None, kv=kv_url)

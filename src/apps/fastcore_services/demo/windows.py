@@ -44,7 +44,10 @@ class Summary:
     def top(self, limit: int) -> list[tuple[str, int]]:
         """Return the `limit` most frequent keys with their counts. Ties are ordered by key."""
         items = self._keys.get_frequent_items(frequent_items_error_type.NO_FALSE_NEGATIVES)
-        return sorted(((key, estimate) for key, estimate, _, _ in items), key=lambda item: (-item[1], item[0]))[:limit]
+        counts = [(key, estimate) for key, estimate, _, _ in items]
+        counts.sort()
+        counts.sort(key=lambda pair: pair[1], reverse=True)  # The sort is stable, so ties keep their order.
+        return counts[:limit]
 
     def distinct(self) -> int:
         """Return the estimated number of distinct users."""
@@ -122,7 +125,8 @@ class Windows:
 
     def _window(self, end: int) -> Window:
         covered = range(end - self._panes, end)
-        for index in [index for index in self._summaries if index < covered.start]:
+        expired = [index for index in self._summaries if index < covered.start]
+        for index in expired:
             del self._summaries[index]
         sliding = Summary()
         for index in covered:

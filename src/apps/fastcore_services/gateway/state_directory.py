@@ -7,4 +7,5 @@ from pathlib import Path
 def state_directory() -> Path:
     """Return the directory's path. It may not exist yet."""
     # systemd sets this variable to a list of paths.
-    return Path(os.environ.get("STATE_DIRECTORY", "").partition(":")[0] or "var/gateway")
+    first, _, _ = os.environ.get("STATE_DIRECTORY", "").partition(":")
+    return Path(first or "var/gateway")

@@ -27,10 +27,13 @@ class TimeSlicer:
         self._started = time.perf_counter()
 
     def __call__(self) -> None:
-        if (now := time.perf_counter()) - self._started > self._seconds:
+        now = time.perf_counter()
+        if now - self._started > self._seconds:
             # Yield with a zero-length timer, so that pending I/O is handled. gevent.sleep(0) would resume before the
             # event loop has polled its sockets.
             with contextlib.closing(self._hub.loop.timer(0)) as timer:
                 self._hub.wait(timer)
             self.begin()
-            self._seconds = max(self._seconds_min, min((self._started - now) * BUSY_FRACTION, STRETCHED_SECONDS_MAX))
+            others_seconds = self._started - now  # The other greenlets ran for this long.
+            stretched = min(others_seconds * BUSY_FRACTION, STRETCHED_SECONDS_MAX)
+            self._seconds = max(self._seconds_min, stretched)

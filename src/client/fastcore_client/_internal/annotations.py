@@ -121,14 +121,20 @@ def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None
 
     It checks the items of containers, but not the fields of objects, which are their class's responsibility.
     """
-    compiled = {} if compiled is None else compiled
+    known = {} if compiled is None else compiled
     key = id(annotation)
-    if key not in compiled:
+
+    def forward(value: Any) -> None:
+        _, final_check = known[key]
+        return final_check(value)
+
+    if key not in known:
         # Register a forwarding function first, so that compiling an annotation that refers to itself does not recurse
         # forever.
-        compiled[key] = annotation, lambda value: compiled[key][1](value)
-        compiled[key] = annotation, _compile(_unwrap(annotation), lambda inner: compile_check(inner, compiled))
-    return compiled[key][1]
+        known[key] = annotation, forward
+        known[key] = annotation, _compile(_unwrap(annotation), lambda inner: compile_check(inner, known))
+    _, check = known[key]
+    return check
 
 
 def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:

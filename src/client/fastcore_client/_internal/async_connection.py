@@ -58,7 +58,10 @@ class AsyncConnection(BaseConnection):
     async def request(self, request: bytes, wait: float = 0.0) -> Any:
         """Send a request and return its reply, like `Connection.request`."""
         while self._sock is None and self.error is None:
-            await (self._open() if self._opening is None else self._opening.wait())
+            if self._opening is None:
+                await self._open()
+            else:
+                await self._opening.wait()
         if self.error is not None:
             raise copy.copy(self.error)  # A shared exception would collect the tracebacks of all callers.
         reply = await self.send(request, wait)

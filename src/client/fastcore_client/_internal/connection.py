@@ -211,7 +211,8 @@ class Connection(BaseConnection):
     def _acquire(self, lock: "threading.Lock", deadline: float | None) -> None:
         """Acquire `lock`, or raise TimeoutError once `deadline` has passed and no replies are arriving."""
         while not lock.acquire(timeout=-1 if deadline is None else _seconds_until(deadline)):
-            if (deadline := self.responsive_until) <= time.monotonic():
+            deadline = self.responsive_until
+            if deadline <= time.monotonic():
                 raise TimeoutError
 
     def _wait_readable(self, deadline: float) -> None:

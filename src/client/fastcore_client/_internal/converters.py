@@ -70,7 +70,8 @@ def _load_datetime(cls: Any, state: Any) -> Any:
 def _dump_timezone(zone: timezone) -> list[Any]:
     offset = zone.utcoffset(None)
     name = zone.tzname(None)
-    return [offset] if name == timezone(offset).tzname(None) else [offset, name]
+    default_name = timezone(offset).tzname(None)
+    return [offset] if name == default_name else [offset, name]
 
 
 def _dump_zone_info(zone: ZoneInfo) -> str:
@@ -310,7 +311,8 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
 def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
     others = state.pop("__dict__", {})
     _check_fields(state, cls.__struct_fields__, cls.__struct_fields__)
-    value = cls(**copy.deepcopy(state) if hasattr(cls, "__post_init__") else state)
+    arguments = copy.deepcopy(state) if hasattr(cls, "__post_init__") else state
+    value = cls(**arguments)
     # Assign the decoded field values again, because the constructor ran __post_init__, which may have changed them.
     for name, field in state.items():
         msgspec.structs.force_setattr(value, name, field)

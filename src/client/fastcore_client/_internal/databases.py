@@ -111,7 +111,8 @@ def _with_placeholder_of(cursor: Any, statement: str) -> str:
 def _query_sqlalchemy(connection: Any, statement: str, parameters: tuple[Any, ...]) -> str:
     _require_postgresql(connection.dialect.name)
     clause = sys.modules["sqlalchemy"].text(statement.replace("%s", ":value"))
-    return str(connection.scalar(clause, {"value": parameters[0]} if parameters else {}))
+    values = {"value": parameters[0]} if parameters else {}
+    return str(connection.scalar(clause, values))
 
 
 def _require_postgresql(vendor: str) -> None:

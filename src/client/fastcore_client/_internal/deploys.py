@@ -31,9 +31,11 @@ def postpone(app: "App", job: ReceivedJob, problem: Exception) -> None:
         return
     age = time.time() - loaded_at
     with contextlib.suppress(ValueError):
-        age = min(age, time.time() - datetime.fromisoformat(job.created_at).timestamp())
+        created = datetime.fromisoformat(job.created_at)
+        age = min(age, time.time() - created.timestamp())
     if age < DEPLOY_SECONDS:
-        delay = min(max(DELAYS[0], age / 10), DELAYS[1])
+        shortest, longest = DELAYS
+        delay = min(max(shortest, age / 10), longest)
         log.warning(
             "%s %s is requeued for %.0f s, for another release to run: %s", job.jobtype, job.jid, delay, problem
         )

@@ -36,7 +36,8 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     Args:
         context: The context variables of the coroutine. Defaults to a copy of the caller's.
     """
-    if (replacement := delegate.get()) is not None:
+    replacement = delegate.get()
+    if replacement is not None:
         return cast(R, replacement(coroutine, context))
     loop = current_loop.get() or get_loop()
     context = contextvars.copy_context() if context is None else context
@@ -54,8 +55,9 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
         tasks[0].add_done_callback(lambda _: ended.release())
 
     def wait() -> None:
-        while not ended.acquire(timeout=WAKE_SECONDS) and not (tasks and tasks[0].done()):
-            pass
+        while not ended.acquire(timeout=WAKE_SECONDS):
+            if tasks and tasks[0].done():
+                return
 
     loop.call_soon_threadsafe(start)
     try:

@@ -167,7 +167,7 @@ def run(task: Task[..., Any], context: Context) -> Any:
     result = None  # Middleware may suppress the task's exception.
     with (
         job_span(context.job) or _NULL_CONTEXT,
-        apply_middleware([each.around_sync for each in middleware], [context]) if middleware else _NULL_CONTEXT,
+        apply_middleware([layer.around_sync for layer in middleware], [context]) if middleware else _NULL_CONTEXT,
     ):
         try:
             result = task.function(*args, **kwargs)
@@ -178,7 +178,7 @@ def run(task: Task[..., Any], context: Context) -> Any:
             # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
             pending = result
             result = None
-            remaining = [each for each in middleware if each.has_two_forms]
+            remaining = [layer for layer in middleware if layer.has_two_forms]
             result = eventloop.run(_call_async(lambda: pending, remaining, context))
     return result
 

@@ -146,12 +146,15 @@ class BaseConnection:
         self.greeting = msgspec.json.decode(greeting[3:], type=dict[str, Any])
         self._line_bytes = self.greeting.get("line_bytes", math.inf)
         hello = {**self._hello, **self._password_hash()}
-        yield from _send_op(sock, self._encrypt(b"HELLO %b\r\n" % msgspec.json.encode(hello)))
+        request = b"HELLO %b\r\n" % msgspec.json.encode(hello)
+        yield from _send_op(sock, self._encrypt(request))
         reply = yield from self._read_reply_op(sock)
         if isinstance(reply, RejectedError):
             if reply.code == "UNAVAILABLE":
                 raise ConnectionLostError(str(reply))
-            raise AuthenticationError(f"{self.address}: {reply}") if "pwdhash" in hello else reply
+            if "pwdhash" in hello:
+                raise AuthenticationError(f"{self.address}: {reply}")
+            raise reply
 
     def _password_hash(self) -> dict[str, str]:
         """Return HELLO's `pwdhash` field, the iterated SHA-256 of password and salt, if the broker requires it."""

@@ -67,5 +67,6 @@ def _on_event_loop(manager: AbstractAsyncContextManager[Any]) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         stack.push(lambda kind, error, trace: eventloop.run(manager.__aexit__(kind, error, trace), context))
         for variable, value in context.items():
-            stack.callback(variable.reset, variable.set(value))
+            token = variable.set(value)
+            stack.callback(variable.reset, token)
         yield

@@ -43,11 +43,14 @@ class Schedule:
 
     def _seconds(self) -> Any:
         seconds = self.every.total_seconds() if isinstance(self.every, timedelta) else self.every
-        return int(seconds) if isinstance(seconds, float) and seconds.is_integer() else seconds
+        if isinstance(seconds, float) and seconds.is_integer():
+            return int(seconds)
+        return seconds
 
     def to_wire(self) -> dict[str, Any]:
         """Return the schedule's protocol fields. Raises the errors of `Task.enqueue` for invalid arguments."""
-        template = from_json(to_json(self._draft().build()[0]), type=dict[str, Any])
+        draft_job = self._draft().build()[0]
+        template = from_json(to_json(draft_job), type=dict[str, Any])
         steps = template["args"] if isinstance(self.job, Workflow) else []
         jobs = [step["job"] for step in steps if "job" in step]
         for job, call in zip(jobs or [template], self._draft().calls(), strict=False):

@@ -45,13 +45,16 @@ def capture_crash(errtype: str, message: str, jid: str | None, jobtype: str | No
     """Send the death of another process to Sentry in the background. `jid` and `jobtype` name the job at fault."""
     sdk: Any = sys.modules.get("sentry_sdk")
     if sdk is not None:
-        event = {
+        event: dict[str, Any] = {
             "level": "error",
             "exception": {"values": [{"type": errtype, "value": message}]},
             "fingerprint": [errtype, jobtype or ""],  # The message differs each time.
             "extra": {"stderr": stderr},
         }
-        sdk.capture_event(event | ({"tags": {"task": jobtype}, "contexts": {"job": {"id": jid}}} if jid else {}))
+        if jid:
+            event["tags"] = {"task": jobtype}
+            event["contexts"] = {"job": {"id": jid}}
+        sdk.capture_event(event)
 
 
 def flush() -> None:

@@ -92,8 +92,9 @@ class Signature:
         """
         if not kwargs and self._min_args <= len(args) + injected <= self._max_args:
             return args, kwargs
+        placeholders = [None] * injected
         try:
-            bound = self._signature.bind(*[None] * injected, *args, **kwargs)
+            bound = self._signature.bind(*placeholders, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self._name}{self._signature}: {error}") from None
         return bound.args[injected:], bound.kwargs
@@ -221,7 +222,8 @@ class Signature:
         keyword_kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         result = self._slot("return", self._signature.return_annotation)
         if typing.get_origin(result.annotation) in (Awaitable, Coroutine):
-            result = self._slot("return", (typing.get_args(result.annotation) or [Any])[-1])
+            type_arguments = typing.get_args(result.annotation)
+            result = self._slot("return", type_arguments[-1] if type_arguments else Any)
         types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
         types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
         self._takes_json = all(slot.is_json for slot in slots.values())

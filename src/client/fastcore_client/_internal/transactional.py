@@ -69,7 +69,8 @@ def _find_schema_op(broker: "Commands", database: Database) -> Operation[str]:
     the wrong broker.
     """
     try:
-        server = msgspec.json.decode((yield from broker.call_op("INFO")) or b"{}").get("server", {})
+        reply = yield from broker.call_op("INFO")
+        server = msgspec.json.decode(reply or b"{}").get("server", {})
     except AuthenticationError:
         raise
     except TasksError as error:
@@ -81,7 +82,8 @@ def _find_schema_op(broker: "Commands", database: Database) -> Operation[str]:
                 "enqueue after the commit instead, which in Django is the enqueue mode 'on_commit'"
             )
         return check_schema(server["store_schema"])
-    schemas = (yield from database.query_op(FIND_SCHEMAS)).split()
+    found = yield from database.query_op(FIND_SCHEMAS)
+    schemas = found.split()
     if len(schemas) != 1:
         raise UnavailableError(
             "cannot choose a PostgreSQL schema for the job, because the broker is unreachable and the database has "

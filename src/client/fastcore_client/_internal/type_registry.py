@@ -95,9 +95,9 @@ class TypeRegistry:
         unknown.
         """
         if ":" not in name:
-            return _BUILTIN_BY_NAME.get(name) or next(
-                (secret for secret in secret_converters() if secret.name == name), None
-            )
+            if name in _BUILTIN_BY_NAME:
+                return _BUILTIN_BY_NAME[name]
+            return next((secret for secret in secret_converters() if secret.name == name), None)
         for registry in self._lookup_order:
             if name in registry._by_name:
                 return registry._by_name[name]

@@ -81,7 +81,8 @@ class Watcher:
     async def _run(self) -> None:
         try:
             while self._waiters:
-                for jid, status in _REPLY.decode(await self._call("WATCH", self._next_request) or b"{}").items():
+                reply = await self._call("WATCH", self._next_request)
+                for jid, status in _REPLY.decode(reply or b"{}").items():
                     # If the id was added again, this status may be that of an earlier job with the same id.
                     if jid not in self._unsent:
                         for future in self._waiters.pop(jid, ()):

@@ -87,7 +87,8 @@ def _hide_credentials(record: logging.LogRecord) -> bool:
     text = record.getMessage()
     if record.exc_info:
         text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
-    text = _URL.sub(lambda word: urls.mask_url(word[0]), _HEADER_OR_PASSWORD.sub(rf"\1{urls.MASK}", text))
+    text = _HEADER_OR_PASSWORD.sub(rf"\1{urls.MASK}", text)
+    text = _URL.sub(lambda url: urls.mask_url(url.group()), text)
     record.msg = text
     record.args = ()
     record.exc_info = None

@@ -27,7 +27,8 @@ class Address(NamedTuple):
         """Return the URL without its password, so that it is safe to log."""
         if self.path:
             return f"unix://{self.path}"
-        return f"{'tls' if self.tls else 'tcp'}://{self.host}:{self.port}"
+        scheme = "tls" if self.tls else "tcp"
+        return f"{scheme}://{self.host}:{self.port}"
 
 
 Brokers = str | Address | Sequence[str | Address] | None

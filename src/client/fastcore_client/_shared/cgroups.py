@@ -68,7 +68,8 @@ def _locate(root: Path, controller: str) -> Iterator[tuple[str, PurePosixPath]]:
         if controllers and controller not in controllers.split(","):
             continue
         path = PurePosixPath(own)
-        yield f"{DEFAULT_MOUNT}/{controller}" if controllers else DEFAULT_MOUNT, path.relative_to("/")
+        usual_mount = f"{DEFAULT_MOUNT}/{controller}" if controllers else DEFAULT_MOUNT
+        yield usual_mount, path.relative_to("/")
         for mounted, mount, kind, options in mounts:
             is_own_hierarchy = controller in options.split(",") if controllers else kind == "cgroup2"
             # A container without a cgroup namespace sees its path on the host, although only its own cgroup is mounted.

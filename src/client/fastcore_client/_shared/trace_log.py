@@ -32,8 +32,10 @@ class Parent(NamedTuple):
 
 def sampled_parent(traceparent: object) -> Parent | None:
     """Parse a `traceparent`. Return None if it is invalid or its trace is not sampled."""
-    match = _SAMPLED.fullmatch(traceparent) if isinstance(traceparent, str) else None
-    return Parent(match[1], match[2]) if match else None
+    if not isinstance(traceparent, str):
+        return None
+    match = _SAMPLED.fullmatch(traceparent)
+    return Parent(*match.group(1, 2)) if match else None
 
 
 def add_handler_if_requested() -> None:

@@ -345,13 +345,12 @@ def check(target: str, urls: str | None) -> int:
         )
     for name, task in sorted(app.tasks.items()):
         defaults = structs.asdict(type(task.job_options)())
-        overrides = (
-            f"{key}={value!r}" for key, value in structs.asdict(task.job_options).items() if value != defaults[key]
-        )
+        options = structs.asdict(task.job_options)
+        overrides = [f"{key}={value!r}" for key, value in options.items() if value != defaults[key]]
         print(f"{name}{signature_of(task.function)}  {' '.join(overrides)}".rstrip())
-    for one in sorted(schedules, key=lambda one: one["name"]):
-        timing = f"{one['cron']} ({one['tz']})" if "cron" in one else f"every {one['every']} s"
-        print(f"schedule {one['name']}: {timing}")
+    for schedule in sorted(schedules, key=lambda schedule: schedule["name"]):
+        timing = f"{schedule['cron']} ({schedule['tz']})" if "cron" in schedule else f"every {schedule['every']} s"
+        print(f"schedule {schedule['name']}: {timing}")
     try:
         client.call("INFO")
     except TasksError as error:

@@ -107,7 +107,7 @@ class ChildHandle(ProcessHandle):
         self.heartbeat: Heartbeat | None = None
         self._timeout = settings.heartbeat_timeout
         memory = JobTable.create()
-        (read, self._write) = os.pipe()
+        read, self._write = os.pipe()
         self.table = JobTable(memory)
         self._pipe = JobPipe(read, self._write)
         self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
@@ -227,7 +227,8 @@ class ChildHandle(ProcessHandle):
         status, cause = self.wait()
         running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
         owner = self.isolation.owner if self.isolation else self
-        if (heartbeat := owner.heartbeat) is not None:
+        heartbeat = owner.heartbeat
+        if heartbeat is not None:
             del heartbeat.processes[self.tag]
             heartbeat.report(self._final_report(cause, running, list(heartbeat.processes.values())))
         if self.isolation is not None:

@@ -64,7 +64,10 @@ class Escalation:
     def poll(self, now: float, cancelled: Collection[str]) -> Iterator[tuple[Step, Entry, type[BaseException]]]:
         """Yield the steps that are due at monotonic time `now`. `cancelled` is the last heartbeat's list of jobs."""
         # Each list is used once, because a new job may reuse the id of a cancelled one.
-        cancelled, self._cancelled = () if cancelled is self._cancelled else cancelled, cancelled
+        is_repeated = cancelled is self._cancelled
+        self._cancelled = cancelled
+        if is_repeated:
+            cancelled = ()
         table = self._table
         plans = self._plans
         self._plans = {}
@@ -86,15 +89,19 @@ class Escalation:
             else:
                 continue
             self._plans[index, deadline] = error, steps
-            if steps and now >= steps[0][0]:
-                step = steps.pop(0)[1]
-                job = table.read(index)
-                if step is Step.RAISE:
-                    table.interrupt(index, deadline, error)
-                    if error is not SoftTimeLimitError:  # That is logged as the job's failure.
-                        extra = {"fields": {"job_id": job.jid}}
-                        log.info("%s %s is interrupted with %s", job.jobtype, job.jid, error.__name__, extra=extra)
-                yield step, job, error
+            if not steps:
+                continue
+            due_at, step = steps[0]
+            if now < due_at:
+                continue
+            del steps[0]
+            job = table.read(index)
+            if step is Step.RAISE:
+                table.interrupt(index, deadline, error)
+                if error is not SoftTimeLimitError:  # That is logged as the job's failure.
+                    extra = {"fields": {"job_id": job.jid}}
+                    log.info("%s %s is interrupted with %s", job.jobtype, job.jid, error.__name__, extra=extra)
+            yield step, job, error
 
     def cleanup(self, index: int, error: type[BaseException]) -> float:
         """Return the seconds from raising `error` in a job to the kill. A job may choose them for its time limit."""

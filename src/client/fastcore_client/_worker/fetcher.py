@@ -95,11 +95,11 @@ class Fetcher:
     def _run(self) -> None:
         pause = 0.0
         while not self._stopped and self._remaining != 0:
-            n = self._wait_for_capacity()
-            if not n:
+            count = self._wait_for_capacity()
+            if not count:
                 continue
             try:
-                self._fetch(n)
+                self._fetch(count)
                 pause = 0.0
             except TasksError as error:
                 if self._stopped:
@@ -111,7 +111,8 @@ class Fetcher:
                     self._inflight.table.times[FETCHED] = time.monotonic()
                 # Jitter keeps the workers from retrying at the same time.
                 self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311
-                pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
+                shortest, longest = RETRY_DELAYS
+                pause = min(max(shortest, pause * 2), longest)
                 self._client.close()
         if self._remaining == 0:
             self._on_max_jobs()
@@ -143,10 +144,11 @@ class Fetcher:
         capacity = min(self._inflight.slots - busy + extra, free, FETCHED_MAX)
         return capacity if self._remaining is None else min(capacity, self._remaining)
 
-    def _fetch(self, n: int) -> None:
+    def _fetch(self, count: int) -> None:
         started = time.monotonic()
-        request = {"n": n, "queues": self._queues, "weights": self._weights, "wait": WAIT}
-        jobs = self._read(self._client.call("FETCHB", to_json(request)) or b"[]")
+        request = {"n": count, "queues": self._queues, "weights": self._weights, "wait": WAIT}
+        reply = self._client.call("FETCHB", to_json(request))
+        jobs = self._read(reply or b"[]")
         now = time.monotonic()
         self._inflight.table.times[FETCHED] = now
         if self._stopped:

@@ -46,9 +46,10 @@ class Health:
         if supervisor.broker_unreachable:
             return f"no response from the broker at {supervisor.broker}"
         for process_group in supervisor.process_groups:
-            if process_group.size and not any(
-                child.is_active for child in supervisor.children if child.group is process_group.group
-            ):
+            has_active_child = any(
+                child.is_active and child.group is process_group.group for child in supervisor.children
+            )
+            if process_group.size and not has_active_child:
                 return f"no child process is ready for {process_group.name}"
         return ""
 

@@ -85,7 +85,8 @@ class Output:
 def outputs() -> tuple[Output, Output]:
     """Return standard output and standard error. They are one object if they are one file, so that lines do not mix."""
     stderr = Output(2)
-    return stderr if os.path.sameopenfile(1, 2) else Output(1), stderr
+    stdout = stderr if os.path.sameopenfile(1, 2) else Output(1)
+    return stdout, stderr
 
 
 def redirect_logging() -> None:

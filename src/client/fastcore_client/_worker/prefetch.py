@@ -23,7 +23,8 @@ class Prefetch:
 
     def record_round_trip(self, seconds: float) -> None:
         """Add the latency of a non-blocking broker request to the moving average."""
-        self._round_trip += (seconds - self._round_trip) * (WEIGHT if self._round_trip else 1)
+        weight = WEIGHT if self._round_trip else 1  # The first sample replaces the initial 0.
+        self._round_trip += (seconds - self._round_trip) * weight
 
     @property
     def window_seconds(self) -> float:
@@ -40,4 +41,5 @@ class Prefetch:
         The extra jobs should keep the process busy for `window_seconds`. Early run time estimates are unreliable, so
         the result is at most twice the number of jobs finished so far.
         """
-        return min(int(self._slots * self.window_seconds / max(self._run_time, 1e-6)), 2 * self._jobs)
+        jobs_per_window = self._slots * self.window_seconds / max(self._run_time, 1e-6)
+        return min(int(jobs_per_window), 2 * self._jobs)

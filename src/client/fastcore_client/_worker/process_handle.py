@@ -65,7 +65,8 @@ class ProcessHandle:
             packet, fds, _, _ = socket.recv_fds(self.control, messages.PACKET_MAX, 1)
         except ConnectionResetError:
             return None, []
-        return messages.from_child(packet) if packet else None, fds
+        message = messages.from_child(packet) if packet else None
+        return message, fds
 
     def forward(self, relay: Relay) -> bytes | None:
         """Forward output like `Relay.forward`, and keep the last lines of standard error for a crash report."""

@@ -72,11 +72,13 @@ def _unblock() -> None:
 
 def _reset() -> None:
     slots.is_fork = True
-    if (context := running()) is not None:
+    context = running()
+    if context is not None:
         context.is_fork = True
     for number in STOP_SIGNALS:
         if signal.getsignal(number) is _ignore:
-            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+            handler = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
+            signal.signal(number, handler)
     signal.signal(INTERRUPT_SIGNAL, signal.SIG_DFL)
     faulthandler.unregister(DUMP_STACKS_SIGNAL)
     signal.set_wakeup_fd(-1)  # It leads to the event loop of the parent.

@@ -15,9 +15,11 @@ class Stabilizer:
 
     def update(self, now: float, recommended: int) -> int:
         """Record a recommended process count at time `now`, in seconds, and return the count to use."""
+        # The window holds (time, count) in decreasing order of count, so its first entry is the recent maximum.
         while self._window and self._window[-1][1] <= recommended:
             self._window.pop()
         self._window.append((now, recommended))
         while self._window[0][0] <= now - SCALE_DOWN_SECONDS:
             self._window.popleft()
-        return min(max(self._window[0][1], self.min_children), self.max_children)
+        _, highest = self._window[0]
+        return min(max(highest, self.min_children), self.max_children)

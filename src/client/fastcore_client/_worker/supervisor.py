@@ -393,9 +393,8 @@ class Supervisor:
 
     def _check_broker(self, now: float) -> None:
         heartbeats = [child.heartbeat for child in self.children if child.heartbeat is not None]
-        self.broker_unreachable = bool(heartbeats) and not any(
-            heartbeat.is_broker_reachable(now) for heartbeat in heartbeats
-        )
+        is_reachable = any(heartbeat.is_broker_reachable(now) for heartbeat in heartbeats)
+        self.broker_unreachable = bool(heartbeats) and not is_reachable
         if self.broker_unreachable:
             last_error = heartbeats[0].last_error or f"no response yet from the task queue at {self.broker}"
             if last_error not in self._logged_errors:  # Log each distinct error once per outage.

@@ -371,7 +371,8 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
         request.minor = req.head.minor
         request.number = req.conn.requests
         request.environ = build_environ(listener, request, req)
-        if "HTTP_UPGRADE" in request.environ or (server.stream_paths and request.environ["PATH_INFO"] in server.stream_paths):
+        if "HTTP_UPGRADE" in request.environ or (server.stream_paths
+                                                 and request.environ["PATH_INFO"] in server.stream_paths):
             request.environ["fastcore.take_socket"] = request.take_socket
             request.environ["fastcore.take_connection"] = request.take_connection
         if server.eager_body and req.head.expect_continue:

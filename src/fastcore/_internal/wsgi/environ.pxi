@@ -212,7 +212,7 @@ cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
         method = latin1(base, head.method)
         env["REQUEST_METHOD"] = method
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
-            raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!request}'")
+            raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
     set_peer_keys(server, env, &req.conn.peer)
     if listener.parse_proxy_header is not None:
         request.proxy_header = state_of(server, req.conn).proxy_header
@@ -256,7 +256,7 @@ cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
     if script_name:
         path = latin1(base, head.path)
         if not path.startswith(script_name):
-            raise InvalidRequestError(500, f"Request path {path!request} does not start with SCRIPT_NAME {script_name!request}")
+            raise InvalidRequestError(500, f"Request path {path!r} does not start with SCRIPT_NAME {script_name!r}")
         quoted = path[len(script_name):].encode("latin-1")
         env["PATH_INFO"] = percent_decode(PyBytes_AS_STRING(quoted), PyBytes_GET_SIZE(quoted))
         env["SCRIPT_NAME"] = script_name

@@ -153,8 +153,11 @@ def _check_repeated_keys(consumers: dict[int, Any]) -> None:
     first: dict[str, int] = {}
     for number, consumer in consumers.items():
         for key in filter(None, consumer.get("keys", ())):
-            digest = key.get("sha256", "").lower() or hashlib.sha256(key["key"].encode()).hexdigest()
-            if first.setdefault(digest, number) != number:
+            digest = key.get("sha256", "").lower()
+            if not digest:
+                digest = hashlib.sha256(key["key"].encode()).hexdigest()
+            first_number = first.setdefault(digest, number)
+            if first_number != number:
                 raise CommandError(f"line {number}: a key is also on line {first[digest]} - at `$.keys`", FAILED)
 
 

@@ -66,8 +66,9 @@ def add_process_flags(parser: argparse.ArgumentParser) -> None:
 
 def _parse_umask(text: str) -> int:
     """Parse a mask as gunicorn does: it is octal only with a leading zero."""
+    base = 8 if re.fullmatch(r"0\d+", text) else 0
     try:
-        mask = int(text, 8 if re.fullmatch(r"0\d+", text) else 0)
+        mask = int(text, base)
     except ValueError:
         mask = -1
     if not 0 <= mask <= 0o777:

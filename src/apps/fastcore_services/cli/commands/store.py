@@ -279,7 +279,9 @@ def _as_dict(value: object) -> object:
         return {name: _as_dict(item) for name, item in value.items()}
     if isinstance(value, tuple):
         fields = getattr(value, "_fields", None)
-        return dict(zip(fields, map(_as_dict, value), strict=True)) if fields else [_as_dict(item) for item in value]
+        if fields:
+            return {name: _as_dict(item) for name, item in zip(fields, value, strict=True)}
+        return [_as_dict(item) for item in value]
     return value
 
 
@@ -335,7 +337,7 @@ json: one object per line with "key" and "value", or "key_base64" and "value_bas
 def _dump(arguments: argparse.Namespace) -> int:
     from fastcore.lsm import KeyspaceError
 
-    line = json_line if arguments.format == "json" else text_line
+    format_line = json_line if arguments.format == "json" else text_line
     if arguments.prefix is not None and (arguments.start is not None or arguments.stop is not None):
         raise CommandError("--prefix must not be combined with --from or --to", USAGE)
     with _open(arguments) as store:
@@ -357,7 +359,7 @@ def _dump(arguments: argparse.Namespace) -> int:
         )
         with entries:
             for key, value in entries:
-                sys.stdout.write(line(key, value) + "\n")
+                sys.stdout.write(format_line(key, value) + "\n")
     return OK
 
 

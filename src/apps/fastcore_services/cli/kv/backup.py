@@ -124,13 +124,13 @@ def connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
 
     address, *alternatives = (_parse_address(host, arguments.port) for host in arguments.host.split(","))
     secret = read_password(arguments.password_file)
-    tls = load_tls(arguments.ca, arguments.cert) if arguments.tls or arguments.ca or arguments.cert else None
+    uses_tls = arguments.tls or arguments.ca or arguments.cert
+    tls = load_tls(arguments.ca, arguments.cert) if uses_tls else None
     try:
         return closing(StoreClient(address, secret, tls, alternatives, arguments.user))
     except OSError as error:
-        raise CommandError(
-            f"cannot connect to {address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE
-        ) from None
+        host, port = address
+        raise CommandError(f"cannot connect to {host}:{port}: {error.strerror or error}", UNAVAILABLE) from None
 
 
 def load_tls(ca: str | None, cert: str | None) -> ssl.SSLContext:

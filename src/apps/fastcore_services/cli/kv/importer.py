@@ -123,6 +123,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directory: Path) -> int:
+    """Import a snapshot of `source` and then its later writes, until SIGINT or SIGTERM. Return the exit status."""
     from fastcore_services.kv.transfer.follow import PAUSE_MS, Follower
     from fastcore_services.kv.transfer.writer import Writer
 
@@ -134,7 +135,8 @@ def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directo
     )
     with ExitStack() as stack:
         for number in (signal.SIGINT, signal.SIGTERM):
-            stack.callback(signal.signal, number, signal.signal(number, lambda *_: follower.stop()))
+            old_handler = signal.signal(number, lambda *_: follower.stop())
+            stack.callback(signal.signal, number, old_handler)
         with _translate_errors(consequence):
             follower.run()
     print("the import is complete; start the application with the store's address")

@@ -153,10 +153,12 @@ def read_secret(file: Path) -> str:
 
 def free_ports(host: str, count: int, preferred: tuple[int, ...] = ()) -> list[int]:
     """Return `count` free TCP ports on `host`: the `preferred` ports if all are free, and otherwise ephemeral ones."""
-    for wanted in (preferred, (0,) * count):
+    ephemeral = (0,) * count
+    for wanted in (preferred or ephemeral, ephemeral):
         with ExitStack() as stack:
             try:
-                return [stack.enter_context(_listen(host, port)).getsockname()[1] for port in wanted or (0,) * count]
+                sockets = [stack.enter_context(_listen(host, port)) for port in wanted]
+                return [sock.getsockname()[1] for sock in sockets]
             except OSError:
                 continue
     raise OSError(f"cannot listen on {host}: it has no free TCP ports, or it is not an address of this machine")

@@ -178,4 +178,7 @@ def _names(nodes: Sequence[int]) -> str:
 
 def find_node(cluster: ClusterView, name: str) -> NodeView | None:
     """Return the node whose ID, peer address or client address is `name`, or None."""
-    return next((node for node in cluster.nodes if name in (str(node.id), node.address, node.clients)), None)
+    for node in cluster.nodes:
+        if name in (str(node.id), node.address, node.clients):
+            return node
+    return None

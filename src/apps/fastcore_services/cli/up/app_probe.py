@@ -151,7 +151,10 @@ def _describe(error: BaseException) -> str:
     if isinstance(error, AppImportError):
         return str(error)
     trace = error.__traceback__
-    while trace and trace.tb_frame.f_globals.get("__name__", "").startswith(("__main__", "gunicorn.", "importlib")):
+    while trace:
+        module = trace.tb_frame.f_globals.get("__name__", "")
+        if not module.startswith(("__main__", "gunicorn.", "importlib")):
+            break
         trace = trace.tb_next
     return "".join(traceback.format_exception(type(error), error, trace)).rstrip()
 

@@ -76,7 +76,9 @@ class AppServer(WSGIApplication, _WithIdleMaster):  # type: ignore[misc]
 def django_settings() -> Any:
     """Return the settings if the loaded application is a Django project, and otherwise None."""
     conf = sys.modules.get("django.conf")
-    return conf.settings if conf is not None and conf.settings.configured else None
+    if conf is None or not conf.settings.configured:
+        return None
+    return conf.settings
 
 
 def _with_development_static_files(app: Any, interface: str) -> Any:
@@ -87,8 +89,9 @@ def _with_development_static_files(app: Any, interface: str) -> Any:
     from django.contrib.staticfiles import handlers
     from django.core.exceptions import ImproperlyConfigured
 
+    handler_class = handlers.ASGIStaticFilesHandler if interface == "asgi" else handlers.StaticFilesHandler
     try:
-        return (handlers.ASGIStaticFilesHandler if interface == "asgi" else handlers.StaticFilesHandler)(app)
+        return handler_class(app)
     except ImproperlyConfigured:  # STATIC_URL is unset or contains MEDIA_URL.
         return app
 

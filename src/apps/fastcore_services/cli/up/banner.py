@@ -52,7 +52,9 @@ class Banner:
     def _token_parameter(self, separator: str) -> str:
         """Return the end of a login link. A token that the user has chosen may be valid elsewhere, so it is omitted."""
         token = self.services.generated_token
-        return f"{separator}token={quote(token.get_secret_value())}" if self.gateway.control_token == token else ""
+        if self.gateway.control_token != token:
+            return ""
+        return f"{separator}token={quote(token.get_secret_value())}"
 
     def _demo_examples(self) -> list[str]:
         """Return the banner's lines with commands and pages to try, for the services that are running."""

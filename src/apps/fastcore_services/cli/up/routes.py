@@ -101,7 +101,10 @@ def _upstreams(**targets: Address | None) -> str:
 
 
 def _settings(upstreams: str, routes: str) -> str:
-    return "workers: 1\n" + (f"upstreams:\n{upstreams}routes:\n{routes}" if routes else "")
+    text = "workers: 1\n"
+    if routes:
+        text += f"upstreams:\n{upstreams}routes:\n{routes}"
+    return text
 
 
 def _route_name(prefix: str, number: int) -> str:

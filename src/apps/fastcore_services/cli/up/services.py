@@ -149,7 +149,9 @@ class Service:
 
     def child(self) -> Child:
         """Return the process of the service."""
-        command = ["fastcore", self.name, *(["-c", self.file] if self.file else [])]
+        command = ["fastcore", self.name]
+        if self.file:
+            command += ["-c", self.file]
         # The user's OTEL_SERVICE_NAME names the application.
         environment = {
             **dict.fromkeys(CLIENT_VARIABLES),

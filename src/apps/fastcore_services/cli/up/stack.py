@@ -199,7 +199,9 @@ class Stack:
 
     def _write_demo_routes(self) -> None:
         tasks = self._services.tasks
-        jobs = tasks.settings.control if tasks and is_private(self._gateway) else None
+        jobs = None
+        if tasks and is_private(self._gateway):
+            jobs = tasks.settings.control
         self._files.write_gateway(routes.demo_routes(self._app_address, self._realtime, jobs))
 
     def _start_application(self) -> dict[str, str]:
@@ -299,14 +301,16 @@ class Stack:
 
     def _create_gateway(self, lock: int) -> Child:
         gateway = self._gateway
-        command = ["fastcore", "gateway", "-c", self._config or str(self._files.directory / "gateway.yaml")]
+        config = self._config or str(self._files.directory / "gateway.yaml")
+        command = ["fastcore", "gateway", "-c", config]
         for (name,), (flag, value) in flags(self._arguments).items():
-            command += [f"{flag}={item}" for item in (value if name == "listen" else [value])]
+            items = value if name == "listen" else [value]
+            command += [f"{flag}={item}" for item in items]
         # The `fastcore up` process has no metrics endpoint. Setting HELPER_VARIABLE makes the gateway's metrics include
         # the number of log lines that this process has dropped.
         environment = {**self._gateway_variables, logstream.HELPER_VARIABLE: "1"}
         environment[process_table.VARIABLE] = str(self._files.processes)
-        addresses = [*(each.address for each in gateway.listen), gateway.control]
+        addresses = [*(listener.address for listener in gateway.listen), gateway.control]
         child = Child("gateway", command, addresses, environment, is_forked=True)
         child.row = process_table.Row(command="fastcore gateway", address=str(gateway.addresses()[0]))
         self._prepare_service(child, lock)
@@ -329,7 +333,8 @@ class Stack:
                 self._check_reloadable()
             if self._arguments.app:
                 # gunicorn would exit if its new workers failed to import the application.
-                environment = self._application.worker_environment(self._application.probe(self._supervisor))
+                info = self._application.probe(self._supervisor)
+                environment = self._application.worker_environment(info)
         except CommandError as error:
             log.error("the reload is cancelled, and the previous code keeps running: %s", error)
             return

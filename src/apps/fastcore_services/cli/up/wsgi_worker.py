@@ -24,7 +24,8 @@ class WsgiWorker(ThreadWorker):  # type: ignore[misc]
     def notify(self) -> None:
         super().notify()
         now = time.monotonic()
-        if self.nr_conns - len(self.keepalived_conns) - len(self.pending_conns) < self.cfg.threads:
+        busy_threads = self.nr_conns - len(self.keepalived_conns) - len(self.pending_conns)
+        if busy_threads < self.cfg.threads:
             self._warn_at = math.inf
         elif self._warn_at == math.inf:
             self._warn_at = now + BUSY_SECONDS

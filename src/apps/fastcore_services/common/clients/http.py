@@ -210,7 +210,8 @@ class ConnectionPool:
         parts = urlsplit(url)
         assert tls is not None or parts.scheme == "http"
         self._tls = tls if parts.scheme == "https" else None
-        self._address = Address(parts.hostname or "", parts.port or (443 if self._tls else 80))
+        default_port = 443 if self._tls else 80
+        self._address = Address(parts.hostname or "", parts.port or default_port)
         self._current = HostAddresses(self._address)
         self._target = urlunsplit(("", "", parts.path or "/", parts.query, ""))
         self._authority = parts.netloc
@@ -247,13 +248,19 @@ class ConnectionPool:
             self._idle.pop()[1].close()
 
     def _take_idle(self) -> Connection | None:
+        """Return the most recently used connection that is still usable, or None. Close the unusable ones."""
         if self._idle:
             self._current.refresh()
-        oldest = time.monotonic() - (IDLE_SECONDS if self._is_idempotent else SAFE_IDLE_SECONDS)
-        while self._idle and self._idle[0][0] < oldest:
-            self._idle.popleft()[1].close()
+        idle_seconds = IDLE_SECONDS if self._is_idempotent else SAFE_IDLE_SECONDS
+        cutoff = time.monotonic() - idle_seconds
         while self._idle:
-            connection = self._idle.pop()[1]
+            used_at, oldest = self._idle[0]
+            if used_at >= cutoff:
+                break
+            self._idle.popleft()
+            oldest.close()
+        while self._idle:
+            _, connection = self._idle.pop()
             if self._current.includes(connection.peer) and connection.is_reusable():
                 return connection
             connection.close()

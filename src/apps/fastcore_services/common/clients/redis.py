@@ -238,7 +238,10 @@ def script_hash(script: str) -> bytes:
 
 
 def _with_script_hash(command: Command) -> Command:
-    return ("EVALSHA", script_hash(command[1]), *command[2:]) if command[0] == "EVAL" else command
+    if command[0] != "EVAL":
+        return command
+    _, script, *arguments = command
+    return "EVALSHA", script_hash(script), *arguments
 
 
 def _evaluate(client: Any, pipelines: Pipelines, data: bytes, count: int, scripts: Mapping[bytes, str]) -> list[Any]:

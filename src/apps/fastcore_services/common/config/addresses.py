@@ -14,7 +14,8 @@ def check_addresses(
     """Yield an error for missing or conflicting addresses, and for a public control address without a token."""
     if not listen and not tls:
         yield ("listen",), "at least one address is required in listen or tls.listen"
-    paths: list[Path] = [("listen", i) for i in range(len(listen))] + [("tls", "listen", i) for i in range(len(tls))]
+    paths: list[Path] = [("listen", i) for i in range(len(listen))]
+    paths += [("tls", "listen", i) for i in range(len(tls))]
     addresses = (*listen, *tls)
     for index, (path, address) in enumerate(zip(paths, addresses, strict=True)):
         if any(collide(address, other) for other in addresses[:index]):

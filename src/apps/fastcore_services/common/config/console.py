@@ -62,7 +62,8 @@ def instance_names(instances: Sequence[Instance]) -> Iterator[str]:
     for instance in instances:
         service = instance.service
         seen[service] += 1
-        yield instance.name or (service if totals[service] == 1 else f"{service}-{seen[service]}")
+        default_name = service if totals[service] == 1 else f"{service}-{seen[service]}"
+        yield instance.name or default_name
 
 
 def check_console(instances: Sequence[Instance], control: Address, has_token: bool) -> Iterator[Finding]:

@@ -38,8 +38,10 @@ class InvalidSettingsError(Exception):
     @classmethod
     def of(cls, problems: list[Problem]) -> "InvalidSettingsError":
         """Return an error whose message lists `problems`."""
-        more = [f"and {len(problems) - SHOWN_MAX} more"] if len(problems) > SHOWN_MAX else []
-        return cls("\n".join([*map(str, problems[:SHOWN_MAX]), *more]))
+        lines = [str(problem) for problem in problems[:SHOWN_MAX]]
+        if len(problems) > SHOWN_MAX:
+            lines.append(f"and {len(problems) - SHOWN_MAX} more")
+        return cls("\n".join(lines))
 
 
 class Layout:
@@ -90,7 +92,9 @@ class Loaded(Generic[Model]):
     def written_problem(self, path: Path, message: str) -> Problem:
         """Like `problem`, but for a path in the file. `message` must not contain inserted values."""
         source = self.written_override(path)
-        return Problem(path, message, None if source else self.document.position(path), source or self.document.file)
+        if source:
+            return Problem(path, message, None, source)
+        return Problem(path, message, self.document.position(path), self.document.file)
 
     def origin(self, path: Path) -> str:
         """Return the source of the value at `path`: a file position, an environment variable, a flag or "default"."""
@@ -240,7 +244,9 @@ def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
 
 def without_extensions(data: Any) -> Any:
     """Remove the top-level keys that start with `x-`, which exist to hold YAML anchors."""
-    return {key: value for key, value in data.items() if not key.startswith("x-")} if isinstance(data, dict) else data
+    if not isinstance(data, dict):
+        return data
+    return {key: value for key, value in data.items() if not key.startswith("x-")}
 
 
 def leaves(data: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -308,7 +314,8 @@ def _apply_otel_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> 
     section = loaded.data.get("tracing")
     if model is None or ("tracing" in loaded.data and not isinstance(section, dict)):
         return
-    for name, (variable, value) in tracing_defaults(model, section, environ, loaded.warnings.append).items():
+    defaults = tracing_defaults(model, section, environ, loaded.warnings.append)
+    for name, (variable, value) in defaults.items():
         _put(loaded.data, ("tracing", name), value)
         loaded.overrides["tracing", name] = f"environment {variable}"
 
@@ -356,7 +363,8 @@ def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
     if origin in (list, tuple, dict) and path:
         item_type = arguments[-1] if origin is dict else arguments[0]
         return model_at(item_type, path[1:])
-    return model_at(arguments[0], path) if hasattr(annotation, "__metadata__") else None
+    is_annotated = hasattr(annotation, "__metadata__")
+    return model_at(arguments[0], path) if is_annotated else None
 
 
 def describe_invalid(model: type[BaseModel], entry: Mapping[str, Any]) -> tuple[Path, str]:

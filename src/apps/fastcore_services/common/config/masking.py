@@ -48,8 +48,12 @@ def mask_text(text: str) -> str:
 
 
 def _mask_word(found: re.Match[str]) -> str:
-    word = found[0].rstrip(_CLOSING_PUNCTUATION)
-    return mask_url(word) + found[0][len(word) :] if _URL_SYNTAX.search(word) else found[0]
+    text = found.group()
+    word = text.rstrip(_CLOSING_PUNCTUATION)
+    if not _URL_SYNTAX.search(word):
+        return text
+    punctuation = text[len(word) :]
+    return mask_url(word) + punctuation
 
 
 def is_masked(value: str) -> bool:
@@ -135,7 +139,8 @@ class _MaskedRecord(logging.LogRecord):
         super().__init__(*args, **kwargs)
         # Precompute the masked traceback text, which log formatters use instead of formatting the exception again.
         if self.exc_info:
-            self.exc_text = mask_text("".join(traceback.format_exception(*self.exc_info))).rstrip()
+            text = "".join(traceback.format_exception(*self.exc_info))
+            self.exc_text = mask_text(text).rstrip()
 
     def getMessage(self) -> str:
         return mask_text(super().getMessage())

@@ -111,8 +111,8 @@ def _options(variables: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
         yield "service_name", *named
     if name := _exporter_variable(variables, "TIMEOUT"):
         # The specification says milliseconds, but Python's SDK reads seconds, so both are in use.
-        is_milliseconds = re.fullmatch(r"[1-9]\d{2,}", variables[name])
-        yield "export_timeout", name, variables[name] + ("ms" if is_milliseconds else "s")
+        unit = "ms" if re.fullmatch(r"[1-9]\d{2,}", variables[name]) else "s"
+        yield "export_timeout", name, variables[name] + unit
     if delay := variables.get("OTEL_BSP_SCHEDULE_DELAY"):
         yield "export_interval", "OTEL_BSP_SCHEDULE_DELAY", f"{delay}ms"
 
@@ -123,7 +123,7 @@ def _sample(variables: Mapping[str, str], warn: Warn) -> tuple[str, float | str]
     root = sampler.removeprefix("parentbased_")
     if root not in ("always_on", "always_off", "traceidratio"):
         warn(f"environment {SAMPLER}={sampler} is not supported; parentbased_always_on is used instead")
-    elif root == sampler != "always_off":
+    elif root == sampler and sampler != "always_off":
         warn(f"environment {SAMPLER}={sampler} is applied as parentbased_{sampler}")
     if root == "traceidratio":
         return SAMPLER_ARGUMENT, variables.get(SAMPLER_ARGUMENT, 1.0)

@@ -94,13 +94,15 @@ def files_of(file: str) -> list[str]:
 def _read_from_disk(file: str, size: int) -> bytes:
     if file.startswith(LISTING):
         return b"".join(os.fsencode(name) + b"\0" for name in files_of(file))[:size]
-    if (files := _to_sync.get()) is not None:
+    files = _to_sync.get()
+    if files is not None:
         files.add(file)
     try:
         with Path(file).open("rb") as stream:
             return stream.read(size)
     except PermissionError:
-        if (read_as_root := root_reader.get()) is not None:
+        read_as_root = root_reader.get()
+        if read_as_root is not None:
             return read_as_root(file, size)
         if file in root_only_files:
             return root_only_files[file][:size]
@@ -133,7 +135,9 @@ def find_problem(file: str) -> str | None:
 
 def describe_error(error: OSError | ValueError) -> str:
     """Return a readable message for `error`. For an OSError, it includes the file name."""
-    return f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.strerror else str(error)
+    if isinstance(error, OSError) and error.strerror:
+        return f"{error.filename}: {error.strerror}"
+    return str(error)
 
 
 def file_version(file: str, *, ctime: bool = False) -> str:
@@ -150,4 +154,5 @@ def file_version(file: str, *, ctime: bool = False) -> str:
         stat = os.stat(file)  # noqa: PTH116
     except OSError:
         return ""
-    return f"{stat.st_dev} {stat.st_ino} {stat.st_ctime_ns if ctime else stat.st_mtime_ns} {stat.st_size}"
+    changed_ns = stat.st_ctime_ns if ctime else stat.st_mtime_ns
+    return f"{stat.st_dev} {stat.st_ino} {changed_ns} {stat.st_size}"

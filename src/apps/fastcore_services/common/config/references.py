@@ -86,16 +86,22 @@ class Expander:
         return data
 
     def _expand_text(self, text: str) -> Expanded:
-        values = {found[0]: self._resolve(found) for found in _REFERENCE.finditer(text)}
-        escaped = {key: re.sub(r"[{}]", r"\g<0>\g<0>", value) for key, value in values.items()} | {"$${": "${"}
-        result = Expanded(_REFERENCE.sub(lambda found: values[found[0]], text))
+        """Replace the references in `text`, and record what they have inserted, so that it can be masked."""
+        values = {}
+        escaped = {}  # In a template, inserted braces are doubled so that they do not form placeholders.
+        inserted = {}
+        for found in _REFERENCE.finditer(text):
+            reference = found.group()
+            value = self._resolve(found)
+            values[reference] = value
+            escaped[reference] = value.replace("{", "{{").replace("}", "}}")
+            if reference != "$${" and value != found["default"]:
+                inserted[reference] = value
+        escaped["$${"] = "${"
+        result = Expanded(_REFERENCE.sub(lambda found: values[found.group()], text))
         result.written = text
-        result.inserted = {
-            found[0]: values[found[0]]
-            for found in _REFERENCE.finditer(text)
-            if found[0] != "$${" and values[found[0]] != found["default"]
-        }
-        result.template = _REFERENCE.sub(lambda found: escaped[found[0]], text)
+        result.inserted = inserted
+        result.template = _REFERENCE.sub(lambda found: escaped[found.group()], text)
         return result
 
     def _resolve(self, reference: re.Match[str]) -> str:

@@ -105,7 +105,8 @@ class ServiceSettings(Generic[Model]):
             InvalidSettingsError: This process is root, and `user` does not exist or cannot be used safely.
             FileError: The config file cannot be read.
         """
-        with acting_as(worker_account(self._prefix, file, flags) if text is None else None):
+        account = worker_account(self._prefix, file, flags) if text is None else None
+        with acting_as(account):
             return self._load(file, text, environ, flags)
 
     def _load(
@@ -126,7 +127,8 @@ class ServiceSettings(Generic[Model]):
         if loaded.settings:
             self._warn_about_weak_secrets(loaded)
             findings += self._findings(loaded.settings, environment)
-        if isinstance(settings := loaded.settings, ProcessSettings):
+        settings = loaded.settings
+        if isinstance(settings, ProcessSettings):
             findings += check_console(settings.console, settings.control, settings.control_token is not None)
             findings += ((("metrics_token",), message) for message in self._check_metrics_token(settings))
         loaded.add_problems(loaded.problem(path, message) for path, message in findings)

@@ -28,4 +28,5 @@ def read_settings(file: str) -> str:
 
 def file_error(error: FileError) -> CommandError:
     """Convert `error` to a CommandError with the exit status NO_PERMISSION or NO_INPUT."""
-    return CommandError(str(error), NO_PERMISSION if error.errno in (errno.EACCES, errno.EPERM) else NO_INPUT)
+    status = NO_PERMISSION if error.errno in (errno.EACCES, errno.EPERM) else NO_INPUT
+    return CommandError(str(error), status)

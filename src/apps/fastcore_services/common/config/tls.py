@@ -143,7 +143,8 @@ def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> 
     if tls is None:
         return
     if (tls.certificate is None) != (tls.key is None):
-        yield path, f"required key {'key' if tls.key is None else 'certificate'} is missing"
+        missing = "key" if tls.key is None else "certificate"
+        yield path, f"required key {missing} is missing"
     elif not tls.all_certificates() and placeholder is None:
         yield path, "required key certificate is missing: set `certificate` and `key`"
     else:
@@ -170,7 +171,5 @@ def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
 def check_client_tls(tls: ClientTls, path: Path) -> Iterator[Finding]:
     """Yield an error if the client TLS settings contradict each other. `path` is the section's key path."""
     if not tls.verify and (tls.ca_file is not None or tls.server_name is not None):
-        yield (
-            (*path, "verify"),
-            ("ca_file and server_name have no effect with verify: false; remove them, or set verify: true"),
-        )
+        message = "ca_file and server_name have no effect with verify: false; remove them, or set verify: true"
+        yield (*path, "verify"), message

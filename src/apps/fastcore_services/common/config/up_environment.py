@@ -26,7 +26,8 @@ class SuppliedSettings(msgspec.Struct):
     def merge_into(self, data: dict[str, Any]) -> list[tuple[str | int, ...]]:
         """Add these settings to the unvalidated settings `data`, and return the paths that they determine."""
         paths: list[tuple[str | int, ...]] = []
-        if isinstance(console := data.setdefault("console", []), list):
+        console = data.setdefault("console", [])
+        if isinstance(console, list):
             urls = {str(instance.get("url")).rstrip("/") for instance in console if isinstance(instance, dict)}
             for instance in self.console:
                 if instance["url"] not in urls:

@@ -47,7 +47,8 @@ class Problem:
     source: str = ""
 
     def __str__(self) -> str:
-        parts = [str(self.position) if self.position else self.source, dotted(self.path), self.message]
+        origin = str(self.position) if self.position else self.source
+        parts = [origin, dotted(self.path), self.message]
         return masking.mask_text(": ".join(part for part in parts if part))
 
 

@@ -73,9 +73,7 @@ class History(Recorder[Sample]):
 
     def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
         latency = current.latency.since(previous.latency)
-        total = [
-            *(current.sums[name] for name in self._columns.levels),
-            *((current.sums[name] - previous.sums[name]) / seconds for name in self._columns.rates),
-            *(latency.quantile(quantile) if latency.count else math.nan for quantile in LATENCIES.values()),
-        ]
-        return total, {}
+        levels = [current.sums[name] for name in self._columns.levels]
+        rates = [(current.sums[name] - previous.sums[name]) / seconds for name in self._columns.rates]
+        quantiles = [latency.quantile(quantile) if latency.count else math.nan for quantile in LATENCIES.values()]
+        return [*levels, *rates, *quantiles], {}

@@ -116,12 +116,14 @@ class Recorder(ABC, Generic[Sample]):
             gevent.sleep(max(until_next_second, sampling_seconds / self.time_fraction_max))
 
     def _record(self, at: float, sample: Sample) -> None:
+        """Append a row to each span whose step has ended. Short steps are averaged over the last WINDOW_SECONDS."""
         for name, span in self.spans.items():
             since, previous = self._previous.setdefault(name, (at, sample))
             if at // span.step != since // span.step:
                 self._previous[name] = at, sample
                 if span.step < WINDOW_SECONDS:
-                    recent = (one for one in self._window if at - WINDOW_SECONDS - span.step / 2 < one[0] < since)
+                    window_start = at - WINDOW_SECONDS - span.step / 2
+                    recent = [(taken_at, old) for taken_at, old in self._window if window_start < taken_at < since]
                     self._window = [*recent, (since, previous)]
                     since, previous = self._window[0]
                 if at > since:  # Skip the interval if the system clock has been set back.

@@ -53,8 +53,9 @@ def check_https(path: Path, url: str, allow_http: bool) -> Iterator[Finding]:
 
 
 def _is_loopback(host: str) -> bool:
+    address = f"[{host}]:80" if ":" in host else f"{host}:80"
     try:
-        return parse_address(f"[{host}]:80" if ":" in host else f"{host}:80").is_loopback
+        return parse_address(address).is_loopback
     except ValueError:
         return False
 

@@ -33,7 +33,8 @@ def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_
     tls = tls_context("https:", ca_file)  # The keys may use https even if the issuer does not.
 
     def fetch() -> bytes:
-        metadata = json_object(_get(tls, f"{issuer.removesuffix('/')}/.well-known/openid-configuration", timeout))
+        metadata_url = f"{issuer.removesuffix('/')}/.well-known/openid-configuration"
+        metadata = json_object(_get(tls, metadata_url, timeout))
         if metadata.get("issuer") != issuer:
             raise ValueError(f"the discovered issuer must be {issuer!r}, not {metadata.get('issuer')!r:.200}")
         url = issuer_url(str(metadata.get("jwks_uri")))

@@ -99,7 +99,8 @@ class RemoteKeys:
         while True:
             self.fetch()
             # After a failed fetch, retry sooner than usual, because new tokens may need a key that is not cached.
-            gevent.sleep(self._interval if self.error else max(self._refresh, self._interval))
+            seconds = self._interval if self.error else max(self._refresh, self._interval)
+            gevent.sleep(seconds)
 
     def _fetch_once(self) -> None:
         self.fetches += 1

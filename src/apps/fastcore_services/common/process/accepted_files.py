@@ -36,8 +36,9 @@ def recording() -> Iterator[dict[str, bytes]]:
 def save(files: Mapping[str, bytes]) -> None:
     """Replace the saved contents with `files`, from which the active settings were loaded."""
     if path := os.environ.get(VARIABLE):
+        by_name = {os.fsencode(file): data for file, data in files.items()}
         try:
-            durable.write(path, msgspec.msgpack.encode({os.fsencode(file): data for file, data in files.items()}))
+            durable.write(path, msgspec.msgpack.encode(by_name))
         except OSError as error:
             log.error("cannot save the active settings, so a restart after a crash may use others: %s", error)
 

@@ -151,7 +151,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         # Workers of another user cannot signal the master, and a new master polls for the exit of the old one.
         if self.cfg.uid == os.geteuid() and not self.master_pid:
             timeout = IDLE_POLL_SECONDS
-        return super().wait_for_signals(timeout if self._pending is None else RELOAD_POLL_SECONDS)
+        if self._pending is not None:
+            timeout = RELOAD_POLL_SECONDS
+        return super().wait_for_signals(timeout)
 
     def reload(self) -> None:
         """Start new workers with the reloaded settings. `manage_workers` later commits or rolls back the reload."""
@@ -220,8 +222,12 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         try:
             super().reap_workers()
         except HaltServer:
-            expendable = self._draining | (self._pending.new_workers if self._pending else set())
-            if not (exited := expendable & (workers.keys() - self.WORKERS.keys())):
+            expendable = set(self._draining)
+            if self._pending:
+                expendable |= self._pending.new_workers
+            reaped = workers.keys() - self.WORKERS.keys()
+            exited = expendable & reaped
+            if not exited:
                 raise
             for pid in exited:
                 workers[pid].tmp.close()

@@ -87,11 +87,9 @@ def helper_environment() -> dict[str, str]:
     This includes packages found through gunicorn's --pythonpath. The working directory, which gunicorn adds to
     `sys.path`, is included only if fastcore itself is installed there.
     """
-    path = [
-        entry
-        for entry in INITIAL_SYS_PATH
-        if _is_working_directory(PACKAGE_ROOT) or not _is_working_directory(Path(entry))
-    ]
+    path = list(INITIAL_SYS_PATH)
+    if not _is_working_directory(PACKAGE_ROOT):
+        path = [entry for entry in path if not _is_working_directory(Path(entry))]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(path)}
 
 

@@ -61,10 +61,12 @@ def bind(address: Address, options: Config) -> Any:
     the owner in `options`.
     """
     cfg = Config()
-    # Only root can give the file to another user.
-    owner = {"user": os.geteuid() or options.uid, "group": os.getegid() if os.geteuid() else options.gid}
-    for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": options.umask, **owner}.items():
-        cfg.set(name, value)
+    cfg.set("bind", [str(address)])
+    cfg.set("backlog", BACKLOG)
+    cfg.set("umask", options.umask)
+    is_root = os.geteuid() == 0  # Only root can give the file to another user.
+    cfg.set("user", options.uid if is_root else os.geteuid())
+    cfg.set("group", options.gid if is_root else os.getegid())
     try:
         (listener,) = create_sockets(cfg, log)
     except SystemExit:  # gunicorn has logged the reason.
@@ -84,13 +86,15 @@ def _probe_port(address: Address) -> Address:
 
     The socket never listens, because a script that waits for the port would take that for the start of the service.
     """
-    with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM) as sock:
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_STREAM) as sock:
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((address.host, address.port))
         except OSError as error:
             raise bind_error(address, error) from None
-        return Address(sock.getsockname()[0], address.port)
+        ip, *_ = sock.getsockname()
+        return Address(ip, address.port)
 
 
 def _probe_path(address: Address) -> None:
@@ -134,13 +138,15 @@ def bind_error(address: Address, error: OSError) -> CommandError:
 
 def _describe_owner(address: Address) -> str:
     """Return text such as " by nginx (pid 42)" for the process on `address`, or "" if /proc does not show it."""
-    inodes = _listening_inodes(address)
-    for process in Path("/proc").glob("[0-9]*") if inodes else ():
+    links = {f"socket:[{inode}]" for inode in _listening_inodes(address)}
+    if not links:
+        return ""
+    for process in Path("/proc").glob("[0-9]*"):
         try:
             for entry in (process / "fd").iterdir():
-                link = str(entry.readlink())
-                if link.startswith("socket:[") and link[8:-1] in inodes:
-                    return f" by {(process / 'comm').read_text().strip()} (pid {process.name})"
+                if str(entry.readlink()) in links:
+                    name = (process / "comm").read_text().strip()
+                    return f" by {name} (pid {process.name})"
         except OSError:
             continue
     return ""

@@ -34,7 +34,8 @@ class LogSettings:
 
     @classmethod
     def of(cls, settings: ProcessSettings) -> "LogSettings":
-        return cls(settings.log_level if "log_level" in settings.model_fields_set else None, settings.log_format)
+        level = settings.log_level if "log_level" in settings.model_fields_set else None
+        return cls(level, settings.log_format)
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,10 +41,12 @@ class Account:
         gid = entry.pw_gid
         try:
             if group is not None:
-                gid = (grp.getgrgid(int(group)) if group.isdecimal() else grp.getgrnam(group)).gr_gid
+                group_entry = grp.getgrgid(int(group)) if group.isdecimal() else grp.getgrnam(group)
+                gid = group_entry.gr_gid
         except (KeyError, OverflowError):
             raise ValueError(f"the group {group!r} does not exist") from None
-        return cls(entry.pw_name, entry.pw_uid, gid, tuple(os.getgrouplist(entry.pw_name, gid)), entry.pw_dir)
+        groups = tuple(os.getgrouplist(entry.pw_name, gid))
+        return cls(entry.pw_name, entry.pw_uid, gid, groups, entry.pw_dir)
 
     def environment(self) -> dict[str, str]:
         """Return the variables that replace root's, so that libraries do not look for their files in /root."""

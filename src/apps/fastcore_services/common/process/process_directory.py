@@ -89,7 +89,8 @@ def _lock(directory: Path, operation: int) -> int:
 
 def _temporary_directory() -> Path:
     with contextlib.suppress(FileNotFoundError):
+        directory = Path(tempfile.gettempdir())
         # Avoid the working directory, which tempfile uses as a last resort, because it may hold a service's data.
-        if (directory := Path(tempfile.gettempdir())).resolve() != Path.cwd():
+        if directory.resolve() != Path.cwd():
             return directory
     return memory_directory() or Path(tempfile.gettempdir())

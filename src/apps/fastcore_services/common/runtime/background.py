@@ -62,7 +62,9 @@ def run_restarting(loop: Callable[..., object], *args: Any) -> None:
             log.exception("background task %s failed; restarting it in %g s", loop.__qualname__, RESTART_DELAY)
         else:
             return
-        consecutive = consecutive + 1 if time.monotonic() - started < STABLE_SECONDS else 1
+        if time.monotonic() - started >= STABLE_SECONDS:
+            consecutive = 0
+        consecutive += 1
         if consecutive >= CRASH_LOOP_FAILURES:
             _crash_loops[loop.__qualname__] = None
         gevent.sleep(RESTART_DELAY)

@@ -25,8 +25,9 @@ def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: F
     was_full = False
     while True:
         full = is_store_full()
+        threshold = RECOVERED_FROM if was_full else FULL_BELOW
         with contextlib.suppress(OSError):
-            full = full or shutil.disk_usage(directory).free < (RECOVERED_FROM if was_full else FULL_BELOW)
+            full = full or shutil.disk_usage(directory).free < threshold
         if full and not was_full:
             log.error("data directory %s: the disk is full, so new data may be rejected; free some space", directory)
         elif was_full and not full:

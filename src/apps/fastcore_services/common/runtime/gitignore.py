@@ -19,5 +19,6 @@ def ignore_file(path: Path) -> None:
     """Add `path` to the .gitignore of its directory, unless that already lists it. Raises OSError."""
     rules = path.with_name(GITIGNORE)
     rule = f"/{path.name}".encode()
-    if not rules.exists() or {b"*", rule}.isdisjoint(rules.read_bytes().splitlines()):
+    existing = rules.read_bytes().splitlines() if rules.exists() else []
+    if b"*" not in existing and rule not in existing:
         durable.append_line(rules, rule)

@@ -15,7 +15,9 @@ def readable_bytes(n: float) -> str:
         if n < 1000 or unit == UNITS[-1]:
             break
         n /= 1024
-    return f"{n:.0f}{unit}" if unit == "B" or n >= 100 else f"{n:.3g}{unit}"
+    if unit == "B" or n >= 100:
+        return f"{n:.0f}{unit}"
+    return f"{n:.3g}{unit}"
 
 
 class Progress:

@@ -59,9 +59,10 @@ def endpoints(service: str, prefix: str = "") -> list[Endpoint]:
 
     `prefix` is the path under which the caller serves these endpoints.
     """
-    template = Template((resources.files(__package__) / "index.html").read_text())
-    index = template.substitute(service=service, prefix=prefix).encode()
-    return [_endpoint("/", "Get the web console, which prompts for the token.", index, TYPES["html"]), *_files(service)]
+    file = resources.files(__package__) / "index.html"
+    html = Template(file.read_text()).substitute(service=service, prefix=prefix)
+    index = _endpoint("/", "Get the web console, which prompts for the token.", html.encode(), TYPES["html"])
+    return [index, *_files(service)]
 
 
 @functools.cache

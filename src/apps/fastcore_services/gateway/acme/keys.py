@@ -22,4 +22,5 @@ def placeholder_certificate() -> bytes:
     now = datetime.datetime.now(datetime.UTC)
     builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
     builder = builder.not_valid_before(now).not_valid_after(now + datetime.timedelta(days=365))
-    return key_pem + builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    certificate = builder.sign(key, hashes.SHA256())
+    return key_pem + certificate.public_bytes(serialization.Encoding.PEM)

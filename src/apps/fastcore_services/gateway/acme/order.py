@@ -37,7 +37,7 @@ def order_certificate(settings: Acme, domain: str) -> None:
     """Order a certificate with a new private key, and store both."""
     storage = Storage(settings)
     account_key = storage.account_key()
-    (_, key) = generate_key()
+    _, key = generate_key()
     authority = _log_in(settings, storage, account_key)
     order = authority.new_order(crypto_util.make_csr(key, [domain]))
     for authorization in order.authorizations:
@@ -45,7 +45,8 @@ def order_certificate(settings: Acme, domain: str) -> None:
             is_pending = authorization.body.status == challenge.status == messages.STATUS_PENDING
             if is_pending and isinstance(challenge.chall, challenges.HTTP01):
                 authority.answer_challenge(challenge, challenge.chall.response(account_key))
-    storage.save(domain, key + authority.poll_and_finalize(order).fullchain_pem.encode())
+    finalized = authority.poll_and_finalize(order)
+    storage.save(domain, key + finalized.fullchain_pem.encode())
 
 
 def _describe(error: Exception) -> str:

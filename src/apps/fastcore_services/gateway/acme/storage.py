@@ -48,7 +48,8 @@ class Certificate:
         leaf = x509.load_pem_x509_certificate(pem)
         start = leaf.not_valid_before_utc.timestamp()
         end = leaf.not_valid_after_utc.timestamp()
-        return cls(pem, end, end - (end - start) / 3)
+        renew_at = end - (end - start) / 3
+        return cls(pem, end, renew_at)
 
 
 class Storage:
@@ -57,9 +58,8 @@ class Storage:
     def __init__(self, settings: Acme):
         self._settings = settings
         self._directory = settings.account_directory()
-        self._settings_digest = hashlib.sha256(
-            settings.model_dump_json(exclude={"storage", "domains"}).encode()
-        ).hexdigest()
+        order_settings = settings.model_dump_json(exclude={"storage", "domains"})
+        self._settings_digest = hashlib.sha256(order_settings.encode()).hexdigest()
         self.last_valid: dict[str, Certificate] = {}
         """The certificate that `load` last returned for each domain."""
 
@@ -113,9 +113,8 @@ class Storage:
 
     def record_attempts(self, domain: str, count: int) -> None:
         """Start the backoff that follows `count` unsuccessful orders."""
-        durable.write(
-            self._directory / f"{domain}.attempts", json.dumps([count, time.time(), self._settings_digest]).encode()
-        )
+        record = json.dumps([count, time.time(), self._settings_digest])
+        durable.write(self._directory / f"{domain}.attempts", record.encode())
 
     def lock(self, name: str, *, wait: bool = False) -> IO[bytes]:
         """Take a lock, which closing the result releases. Without `wait`, raises BlockingIOError if it is taken."""

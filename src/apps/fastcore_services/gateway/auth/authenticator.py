@@ -208,6 +208,7 @@ class AuthService:
                 state.remote.stop()
 
     def _build_state(self, name: str, provider: Provider, demands: Demands, old: ProviderState | None) -> ProviderState:
+        """Return the state of a provider. It keeps the verifier and the keys of `old` if the settings are equal."""
         if old is not None and old.provider == provider and old.demands == demands:
             return old
         if old is not None and old.provider == provider:
@@ -362,7 +363,9 @@ class AuthService:
             expires = numeric_date(json_object(Token(token).payload), "exp")
         except CredentialError:
             expires = None
-        return MAX_REVOCATION_SECONDS if expires is None else max(1.0, expires + leeway - now)
+        if expires is None:
+            return MAX_REVOCATION_SECONDS
+        return max(1.0, expires + leeway - now)
 
     # --- Verification ---
 
@@ -379,12 +382,12 @@ class AuthService:
     def _dispatch(self, number: int, key: bytes, client: int) -> None:
         # Only the auth providers of the current and the previous configuration are kept. If this credential stayed in
         # the queue through two reloads, its provider may no longer exist, so reject it.
-        if (state := self._by_number.get(number)) is None:
+        state = self._by_number.get(number)
+        if state is None:
             self.authenticator.complete(key, engine.pack_auth_result("unavailable"))
-        elif (
-            isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier)
-            and not state.provider.has_consumers
-        ):
+            return
+        is_local = isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier)
+        if is_local and not state.provider.has_consumers:
             self._resolve(state, key, client)  # These never wait.
         else:
             gevent.spawn_raw(self._resolve, state, key, client)

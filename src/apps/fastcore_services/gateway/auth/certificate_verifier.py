@@ -18,8 +18,9 @@ class CertificateVerifier:
         claims, expires = parse_certificate(credential)
         if now >= expires:  # The certificate expired after the handshake.
             raise CredentialError("expired")
-        value = claims[self._settings.subject]
-        subject = value[0] if isinstance(value, list) and value else value
+        subject = claims[self._settings.subject]
+        if isinstance(subject, list) and subject:
+            subject = subject[0]
         if not isinstance(subject, str) or not subject:
             raise CredentialError("claim", self._settings.subject)
         if self._settings.allowed and subject not in self._settings.allowed:

@@ -38,6 +38,9 @@ class Demands:
 
     def required(self, scopes: tuple[str, ...], rules: Mapping[str, Accepted]) -> bytes:
         """Return the bit mask of a route that requires these scopes and rules."""
-        bits = {self.scopes[scope] for scope in scopes} | {self.rules[repr(rule)][0] for rule in rules.items()}
+        bits = {self.scopes[scope] for scope in scopes}
+        for rule in rules.items():
+            bit, *_ = self.rules[repr(rule)]
+            bits.add(bit)
         mask = sum(1 << bit for bit in bits)
         return mask.to_bytes((mask.bit_length() + 7) // 8, "little")

@@ -16,7 +16,8 @@ class ForwardVerifier:
     @property
     def headers(self) -> tuple[str, ...]:
         """The names of the response headers that the identity depends on."""
-        return tuple(sorted({*self._forwarded, *filter(None, self._claim_headers.values())}))
+        claim_headers = {name for name in self._claim_headers.values() if name}
+        return tuple(sorted(claim_headers.union(self._forwarded)))
 
     def verify(self, credential: bytes, now: float) -> Identity:
         """Return the identity in `credential`, which consists of the service's header lines."""

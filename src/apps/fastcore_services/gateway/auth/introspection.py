@@ -35,6 +35,7 @@ class Introspector:
         return self._validate_response(document, now)
 
     def _validate_response(self, document: dict[str, object], now: float) -> Identity:
+        """Return the identity in an introspection response (RFC 7662). Raises CredentialError if it is unacceptable."""
         settings = self._settings
         if document.get("active") is not True:
             raise CredentialError("inactive")
@@ -52,14 +53,9 @@ class Introspector:
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
         until = now + settings.cache_ttl / 1000
-        return Identity(
-            subject,
-            document.get("scope"),
-            document,
-            until if expires is None else min(expires, until),
-            jti,
-            numeric_date(document, "iat"),
-        )
+        if expires is not None:
+            until = min(expires, until)
+        return Identity(subject, document.get("scope"), document, until, jti, numeric_date(document, "iat"))
 
 
 def _basic_auth(client: str, secret: str) -> str:

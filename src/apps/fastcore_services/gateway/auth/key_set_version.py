@@ -37,8 +37,8 @@ class KeySetVersion:
             # While the issuer is down, a new worker accepts the tokens that were valid for the last known set.
             self.value[:] = self._shared.get(self._shared_key) or self.value
             return
-        text = repr(sorted((key.thumbprint, key.kid or "") for key in keys.keys))
-        version = hashlib.sha256(text.encode()).digest()[:BYTES]
+        key_ids = sorted((key.thumbprint, key.kid or "") for key in keys.keys)
+        version = hashlib.sha256(repr(key_ids).encode()).digest()[:BYTES]
         if version != self.value:
             self.value[:] = version
             with contextlib.suppress(TimeoutError):

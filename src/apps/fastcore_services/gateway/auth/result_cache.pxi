@@ -137,8 +137,8 @@ cdef class CachingVerifier:
         It covers everything that the upstream can learn about the user, and nothing that is specific to this node.
         """
         issuer = identity.claims.get("iss", identity.claims.get("issuer"))  # Certificates use the second name.
-        parts = (self.name, issuer, identity.subject, sorted(identity.scopes), fields,
-                 presented if self.forwards_credential else b"")
+        credential = presented if self.forwards_credential else b""
+        parts = (self.name, issuer, identity.subject, sorted(identity.scopes), fields, credential)
         cdef char[32] digest
         text = ascii(parts).encode()
         sha256(slice_of(text), fc_slice(NULL, 0), digest)

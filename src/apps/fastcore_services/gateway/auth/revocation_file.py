@@ -180,7 +180,9 @@ class DefaultRevocationFile(RevocationFile):
     def exists(self) -> bool:
         """Return whether the file exists, or may exist in a state directory that this user cannot enter."""
         directory = self._path.parent
-        return os.path.lexists(self._path if os.access(directory, os.X_OK) else directory)
+        if not os.access(directory, os.X_OK):
+            return os.path.lexists(directory)
+        return os.path.lexists(self._path)
 
     def extend(self, records: Iterable[RevocationRecord]) -> None:
         if not self.exists():

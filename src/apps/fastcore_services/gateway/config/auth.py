@@ -174,7 +174,8 @@ class Provider(Section):
     @property
     def upstream_headers(self) -> tuple[str, ...]:
         """The headers that this provider sets."""
-        return (*self.headers, *(self.forward_auth.response_headers if self.forward_auth else ()))
+        copied = self.forward_auth.response_headers if self.forward_auth else ()
+        return (*self.headers, *copied)
 
     @property
     def identity_headers(self) -> list[str]:

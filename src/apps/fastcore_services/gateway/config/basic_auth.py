@@ -78,7 +78,10 @@ def _read_htpasswd(file: str) -> Iterator[tuple[str, str, str]]:
     except PermissionError as error:
         raise ValueError(f"{describe_error(error)}; the workers must be able to read this file") from None
     # An empty file is valid. Otherwise removing the last user would fail the reload, and that user would keep access.
-    for number, line in enumerate(read(file, allow_empty=True).decode("utf-8-sig", "surrogateescape").split("\n"), 1):
-        if line.strip() and not line.lstrip().startswith("#"):
-            user, _, rest = line.strip().partition(":")
-            yield f"{file}:{number}: ", user, rest.partition(":")[0]
+    text = read(file, allow_empty=True).decode("utf-8-sig", "surrogateescape")
+    for number, line in enumerate(text.split("\n"), 1):
+        entry = line.strip()
+        if entry and not entry.startswith("#"):
+            user, _, rest = entry.partition(":")
+            hashed, _, _ = rest.partition(":")
+            yield f"{file}:{number}: ", user, hashed

@@ -57,10 +57,13 @@ def _identity(route: Route) -> Hashable:
 def _find_heirs(route: Route, settings: Gateway, router: Router) -> Iterator[int]:
     """Yield the indexes of the routes in `settings` that match sample requests for `route`."""
     # The samples for a route without methods have an unusual one, which a route for GET would not match.
-    for variant in (route, route.model_copy(update={"methods": route.methods or ("GET", "POST")})):
+    with_methods = route.model_copy(update={"methods": route.methods or ("GET", "POST")})
+    for variant in (route, with_methods):
         for listener, scheme in schemes_by_listener(settings):
-            if route.scheme in (None, scheme) and (not route.listeners or listener in route.listeners):
-                yield from (index for index in match_samples(variant, router, listener, scheme) if index is not None)
+            accepts_listener = not route.listeners or listener in route.listeners
+            if accepts_listener and route.scheme in (None, scheme):
+                matches = match_samples(variant, router, listener, scheme)
+                yield from (index for index in matches if index is not None)
 
 
 def _is_weaker(public: Route, previous: Route) -> bool:
@@ -71,12 +74,15 @@ def _is_weaker(public: Route, previous: Route) -> bool:
 
 
 def _admits_more(before: IpFilter | None, after: IpFilter | None) -> bool:
+    """Return whether the IP filter `after` may admit a client that `before` refuses."""
     if before is None or not before.table:
         return False
     if after is None:
         return True
-    allows_more = bool(before.allow) and not (after.allow and set(after.allow) <= set(before.allow))
-    return allows_more or not set(before.deny) <= set(after.deny)
+    keeps_allow_list = bool(after.allow) and set(after.allow) <= set(before.allow)
+    if before.allow and not keeps_allow_list:
+        return True
+    return not set(before.deny) <= set(after.deny)
 
 
 def _has_request_hook(route: Route) -> bool:

@@ -61,7 +61,8 @@ class ForwardAuth(Section):
     def target(self) -> str:
         """The path and query of requests to the service."""
         parts = split_url(self.url)
-        return (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+        path = parts.path or "/"
+        return f"{path}?{parts.query}" if parts.query else path
 
     @property
     def login_prefix(self) -> str:

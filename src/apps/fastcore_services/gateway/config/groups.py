@@ -106,13 +106,15 @@ class RouteTree(Layout):
         return self._loaded.written_override(written) or str(self._loaded.document.position(written))
 
     def _add(self, entries: list[Any], at: Path, conditions: Policies, policies: Policies) -> None:
+        """Flatten the routes and groups in `entries`, which inherit the match `conditions` and the `policies`."""
         for index, entry in enumerate(entries):
             here = (*at, index)
             if not isinstance(entry, dict):
                 self._routes.append(entry)
                 self._places.append((here, {}))
                 continue
-            own = policies.nested({key: value for key, value in entry.items() if key not in NOT_POLICIES}, here)
+            stated = {key: value for key, value in entry.items() if key not in NOT_POLICIES}
+            own = policies.nested(stated, here)
             matching = self._narrowed(conditions, entry, here)
             if "routes" in entry or "include" in entry:
                 if self._check_group(entry, here):

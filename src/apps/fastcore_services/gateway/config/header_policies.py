@@ -47,11 +47,14 @@ def check_header_policies(settings: Gateway) -> Iterator[Finding]:
 
 
 def _replaces_authorization(route: Route, settings: Gateway) -> bool:
-    providers = map(settings.auth.providers.get, route.auth.providers if route.auth else ())
+    if not route.auth:
+        return False
+    providers = map(settings.auth.providers.get, route.auth.providers)
     return any("Authorization" in provider.upstream_headers for provider in providers if provider)
 
 
 def _identity_problem(route: Route, key: Path, header: str, providers: set[str]) -> str | None:
+    """Return why the setting `key` of a route cannot use `header`, which `providers` set, or None if it can."""
     if key[0] == "headers":
         return "so a condition must not test it: routes are chosen before authentication"
     if route.request_headers and key[:2] == ("request_headers", "rename"):

@@ -18,7 +18,8 @@ _HOST = re.compile(r"([A-Za-z0-9._-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?")
 
 
 def _status(value: Any) -> str:
-    text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
+    is_number = isinstance(value, int) and not isinstance(value, bool)
+    text = str(value) if is_number else value
     if not isinstance(text, str) or not _STATUS.fullmatch(text):
         raise ValueError(f"invalid status {value!r}: must be a code such as 503 or a class such as 5xx")
     return text
@@ -66,8 +67,11 @@ def status_codes(statuses: Iterable[str]) -> tuple[int, ...]:
     """Expand patterns such as `503` and `5xx` to a sorted tuple of status codes."""
     codes: set[int] = set()
     for status in statuses:
-        first = int(status[0]) * 100
-        codes |= set(range(first, first + 100)) if status.endswith("xx") else {int(status)}
+        if status.endswith("xx"):
+            first = int(status[0]) * 100
+            codes.update(range(first, first + 100))
+        else:
+            codes.add(int(status))
     return tuple(sorted(codes))
 
 

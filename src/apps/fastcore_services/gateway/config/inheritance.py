@@ -202,6 +202,8 @@ def _expanded(key: str, value: Any) -> Any:
 
 @functools.cache
 def _short_forms(key: str) -> list[Any]:
+    """Return the functions that expand the short forms of the route policy `key` to its full form."""
+
     def annotations(kind: Any) -> Iterator[Any]:
         yield from getattr(kind, "__metadata__", ())
         if type(None) in get_args(kind):
@@ -209,5 +211,7 @@ def _short_forms(key: str) -> list[Any]:
                 yield from annotations(option)
 
     info = Route.model_fields.get(key)
-    found = [*info.metadata, *annotations(info.annotation)] if info and key not in ACTIONS else []
-    return [each.func for each in found if isinstance(each, BeforeValidator)]
+    if not info or key in ACTIONS:
+        return []
+    metadata = [*info.metadata, *annotations(info.annotation)]
+    return [validator.func for validator in metadata if isinstance(validator, BeforeValidator)]

@@ -130,24 +130,29 @@ def _kind(route: Route) -> int:
 
 
 def sample_values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
-    return [
-        (name, item.equals if item.equals is not None else _WORD)
-        for name, item in conditions.items()
-        if item.present is not False
-    ]
+    """Return (name, value) pairs that meet the header or query `conditions`, except perhaps those with a regex."""
+    pairs = []
+    for name, condition in conditions.items():
+        if condition.present is not False:
+            value = _WORD if condition.equals is None else condition.equals
+            pairs.append((name, value))
+    return pairs
 
 
 def _paths(route: Route) -> Iterator[str]:
     """Yield sample paths that represent all paths matched by `route`. A regex is approximated by its literal prefix."""
     if route.regex is not None:
-        pattern = quote(Regex(route.regex).literal.rpartition(b"/")[0]) + "/{rest*}"
+        directory, _, _ = Regex(route.regex).literal.rpartition(b"/")
+        pattern = quote(directory) + "/{rest*}"
     else:
         pattern = quote(route.exact or route.template or route.path or "", safe=VISIBLE)
     if route.path is not None:
         yield pattern
         pattern = pattern.removesuffix("/") + "/{rest*}"
     for segment in _SEGMENTS:
-        start, catch_all, _ = re.sub(r"\{\w+\*\}", "\0", re.sub(r"\{\w+\}", segment, pattern)).partition("\0")
+        filled = re.sub(r"\{\w+\}", segment, pattern)
+        start, *after_catch_all = re.split(r"\{\w+\*\}", filled, maxsplit=1)
         yield start
-        for depth in _DEPTHS if catch_all else ():
-            yield start + "/".join([segment] * depth)
+        if after_catch_all:
+            for depth in _DEPTHS:
+                yield start + "/".join([segment] * depth)

@@ -214,7 +214,9 @@ def _enclosing_prefixes(path: str) -> Iterator[str]:
 
 def _hosts(route: dict[str, Any]) -> list[str]:
     hosts = listed(route.get("host"))
-    return [fold_host(host) for host in hosts] if hosts and isinstance(hosts, list) else [ANY_HOST]
+    if not hosts or not isinstance(hosts, list):
+        return [ANY_HOST]
+    return [fold_host(host) for host in hosts]
 
 
 def fold_host(host: Any) -> str:

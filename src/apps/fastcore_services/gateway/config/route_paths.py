@@ -21,18 +21,19 @@ class RoutePaths:
         self.route = route
         self.regex = Regex(route.regex) if route.regex else None
         if self.regex:
-            text = quote(self.regex.literal.rpartition(b"/")[0])
+            directory, _, _ = self.regex.literal.rpartition(b"/")
+            text = quote(directory)
         else:
             text = route.exact or route.template or (route.path or "").removesuffix("/")
         self.has_rest = text.endswith("*}") or not (route.exact or route.template)
         parts = re.sub(r"/\{\w+\*\}", "", text).split("/")
         self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
-        length = [*self.segments, None].index(None)
+        literal_segments = self.segments.index(None) if None in self.segments else len(self.segments)
         if self.regex:
             self.literal = self.regex.literal.decode(errors="ignore")
         else:
             self.literal = unquote(route.path or text.partition("{")[0])
-        self.prefixes = [tuple(self.segments[: end + 1]) for end in range(length)]
+        self.prefixes = [tuple(self.segments[: end + 1]) for end in range(literal_segments)]
 
     @cached_property
     def samples(self) -> list[str]:

@@ -58,7 +58,8 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
     builder = RouterBuilder()
     backends = number_backends(settings, maybe_yield)
     for index, route in enumerate(settings.routes):
-        add_rule(builder, index, route, guards_of(route), 0 if route.mirror else backends.get(route.upstream, 0))
+        backend = 0 if route.mirror else backends.get(route.upstream, 0)
+        add_rule(builder, index, route, guards_of(route), backend)
         maybe_yield()
     return builder
 

@@ -140,8 +140,11 @@ def check_static(at: Path, static: Static, warn: Callable[[Path, str], None]) ->
         for key in sorted(static.model_fields_set & {"index", "fallback", "try_files", "follow_symlinks", "dotfiles"}):
             yield (*at, key), f"{key} has no effect without `directory`"
     if static.directory and "{host}" in path:
-        path = path.partition("{host}")[0].rpartition("/")[0] or "."
-    if re.search(r"\{[a-z.]+\}", (static.directory or "").replace("{host}", "", 1)):
+        before_host, _, _ = path.partition("{host}")
+        parent, _, _ = before_host.rpartition("/")
+        path = parent or "."
+    without_host = (static.directory or "").replace("{host}", "", 1)
+    if re.search(r"\{[a-z.]+\}", without_host):
         yield (*at, "directory"), "the only placeholder in a directory is one {host}"
     try:
         mode = pathlib.Path(path).stat().st_mode

@@ -205,7 +205,8 @@ class Redirect(Section):
 
     def location(self) -> tuple[Part, ...]:
         location = parse_template(self.to)
-        if self.query and "?" not in self.to and not any(part.kind.startswith("request.query") for part in location):
+        has_own_query = "?" in self.to or any(part.kind.startswith("request.query") for part in location)
+        if self.query and not has_own_query:
             location = (*location, Part("request.query_tail"))
         return location
 
@@ -337,4 +338,5 @@ def check_respond(at: Path, respond: Respond | None) -> Iterator[Finding]:
     try:
         respond.content()
     except (OSError, ValueError) as error:
-        yield (*at, "file") if respond.file else at, describe_error(error)
+        error_path = (*at, "file") if respond.file else at
+        yield error_path, describe_error(error)

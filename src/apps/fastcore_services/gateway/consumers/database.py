@@ -79,9 +79,11 @@ class Database:
             if not path.exists():
                 durable.create(path, b"")
             self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
-            if (found := self._value("PRAGMA user_version")) not in (0, FORMAT):
+            found = self._value("PRAGMA user_version")
+            if found not in (0, FORMAT):
                 raise OSError(f"the database has format {found}, but this version of fastcore requires {FORMAT}")
-            self._db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {'' if found else _SCHEMA}")
+            schema = "" if found else _SCHEMA
+            self._db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {schema}")
 
     @contextlib.contextmanager
     def writing(self, *, commit: bool = True) -> Iterator[None]:
@@ -102,7 +104,8 @@ class Database:
         """Store `record` with a version that exceeds the current one, even if another machine's clock is ahead."""
         old = self._value("SELECT data FROM records WHERE id = ?", record.id) or "0"
         version = max(time.time_ns(), int(old[:VERSION_DIGITS]) + 1)
-        self._store(record, f"{version:0{VERSION_DIGITS}}{msgspec.json.encode(record).decode()}")
+        text = msgspec.json.encode(record).decode()
+        self._store(record, f"{version:0{VERSION_DIGITS}}{text}")
 
     def owner_of(self, digest: str) -> Record | None:
         """Return the consumer that has the key with this hash."""

@@ -61,7 +61,9 @@ class ConsumerStore:
     @property
     def problem(self) -> str:
         """Why keys cannot be verified, or an empty string."""
-        return self._error or (NOT_LOADED if self.is_loading else "")
+        if self._error:
+            return self._error
+        return NOT_LOADED if self.is_loading else ""
 
     def owner_of(self, digest: str) -> Record | None:
         """Return the consumer that has the key with this hash. Raises CredentialError if that cannot be determined."""

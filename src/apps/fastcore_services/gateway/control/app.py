@@ -120,7 +120,9 @@ class DrainableService:
 def _supervised_processes() -> list[dict[str, Any]]:
     """Return the process table of `fastcore up`, or nothing if the gateway runs alone or the file has been removed."""
     try:
-        return list(json.loads(Path(os.environ["FASTCORE_UP_PROCESSES"]).read_bytes())["processes"])
+        file = Path(os.environ["FASTCORE_UP_PROCESSES"])
+        table = json.loads(file.read_bytes())
+        return list(table["processes"])
     except (KeyError, OSError, ValueError):
         return []
 

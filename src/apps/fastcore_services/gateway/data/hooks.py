@@ -160,9 +160,9 @@ class HookRunner:
     def _call(self, call: HookCall) -> None:
         process_log.request_fields.set(call.log_fields)
         pipeline = self._pipelines[call.function]
-        if not self._try_execute(pipeline, call) and (
-            pipeline.fallback is None or not self._try_execute(pipeline.fallback, call)
-        ):
+        if self._try_execute(pipeline, call):
+            return
+        if pipeline.fallback is None or not self._try_execute(pipeline.fallback, call):
             call.fail()
 
     def _try_execute(self, pipeline: Pipeline, call: HookCall) -> bool:

@@ -214,7 +214,9 @@ cdef class Tree:
             link = &link[0].next
             count += 1
         self.at += 1
-        return self.reject_duplicates(parent, count) if parent.kind == OBJECT and count > 1 else 0
+        if parent.kind == OBJECT and count > 1:
+            return self.reject_duplicates(parent, count)
+        return 0
 
     cdef int reject_duplicates(self, const Node *parent, size_t count) except -1 nogil:
         """Raise ValueError if two of the `count` members of the JSON object `parent` have the same name.
@@ -377,11 +379,11 @@ cdef class Tree:
 
 
 cdef int compare_names(const void *left, const void *right) noexcept nogil:
-    cdef Text a = (<const Name **>left)[0].decoded
-    cdef Text b = (<const Name **>right)[0].decoded
-    if a.length != b.length:
-        return -1 if a.length < b.length else 1
-    return memcmp(a.start, b.start, a.length * 4)
+    cdef Text first = (<const Name **>left)[0].decoded
+    cdef Text second = (<const Name **>right)[0].decoded
+    if first.length != second.length:
+        return -1 if first.length < second.length else 1
+    return memcmp(first.start, second.start, first.length * 4)
 
 
 cdef inline bint is_same(const Name *a, const Name *b) noexcept nogil:

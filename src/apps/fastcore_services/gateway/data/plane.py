@@ -253,7 +253,10 @@ class DataPlane:
         return [self._engine_metrics.upstream(member.engine, workers) for member in self._upstreams]
 
     def limits(self) -> dict[str, Any]:
-        return {**self._limits.view(), **({"redis": self._quotas.view} if self._quotas else {})}
+        view = dict(self._limits.view())
+        if self._quotas:
+            view["redis"] = self._quotas.view
+        return view
 
     def reset_limit(self, name: str, key: Mapping[str, str], provider: str | None) -> bool:
         """Reset the rate limit `name` for one `key`, such as a client IP, so that the key has its full quota again.

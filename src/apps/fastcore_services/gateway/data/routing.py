@@ -65,7 +65,9 @@ class RouteSource:
 
     def hooks(self, route: Route) -> engine.RouteHooks | None:
         has_hooks = route.hooks or route.request_json or route.response_json
-        return self.register_hooks(route) if has_hooks and self.register_hooks else None
+        if has_hooks and self.register_hooks:
+            return self.register_hooks(route)
+        return None
 
     def branch(self, route: Route, upstream: str) -> Route:
         """Return the route for the share of a traffic split that goes to `upstream`."""

@@ -45,7 +45,10 @@ class ListenerTls(TlsWatcher):
         return arguments
 
     def _file_versions(self) -> list[object]:
-        return [*super()._file_versions(), *(self._acme.certificates() if self._acme else ())]
+        versions = list(super()._file_versions())
+        if self._acme:
+            versions += self._acme.certificates()
+        return versions
 
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
         """Record each certificate's expiry time for the metrics. Called whenever the certificate files have been
@@ -85,5 +88,6 @@ class HealthCheckTls:
 
     def wrap(self, sock: Any, host: str) -> Any:
         """Run the TLS handshake on a connected socket. `host` may include a port. Raises OSError on failure."""
-        name = host.rpartition(":")[0] if host.rpartition(":")[2].isdigit() else host
+        before_port, _, port = host.rpartition(":")
+        name = before_port if port.isdigit() else host
         return self._context.wrap_socket(sock, server_hostname=self._name or name.strip("[]"))

@@ -122,8 +122,11 @@ class DryRun(contextlib.ExitStack):
 
     def _auth(self, auth: RouteAuth) -> engine.RouteAuth:
         providers = self._settings.auth.providers
-        sources = [credential(list(providers).index(name), name, providers[name], Demands()) for name in auth.providers]
-        sources = [dataclasses.replace(source, service=None) for source in sources]
+        sources = []
+        for name in auth.providers:
+            number = list(providers).index(name)
+            source = credential(number, name, providers[name], Demands())
+            sources.append(dataclasses.replace(source, service=None))
         if auth.required:
             # This source needs no credential, so a request without one is treated as a user of the first provider.
             sources.append(engine.Credential(sources[0].id, sources[0].fingerprint, "request"))

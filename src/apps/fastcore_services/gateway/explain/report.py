@@ -208,8 +208,9 @@ def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:
         values["rate_limits"] = {name: settings.rate_limits[name] for name in route.rate_limits}
     if route.upstream:
         values["upstream"] = {route.upstream: settings.upstreams[route.upstream]}
-    for key in ("limits", "timeouts", "buffering") if route.upstream or route.split else ():
-        values[key] = masking.dump(getattr(route, key))
+    if route.upstream or route.split:
+        for key in ("limits", "timeouts", "buffering"):
+            values[key] = masking.dump(getattr(route, key))
     for key in dict.fromkeys([*STAGES, *values]):
         if key in values:
             yield f"{key}: {_format(values[key])}"
@@ -251,7 +252,10 @@ def _message(message: bytes) -> list[str]:
 
     Any other body may be a file that the user is not allowed to read, because the dry run accepts every credential.
     """
-    return _lines(message if _ENGINE_ERROR.match(message) else message.partition(b"\r\n\r\n")[0])
+    if _ENGINE_ERROR.match(message):
+        return _lines(message)
+    head, _, _ = message.partition(b"\r\n\r\n")
+    return _lines(head)
 
 
 def _lines(data: bytes) -> list[str]:

@@ -56,7 +56,8 @@ def parse_header(line: str) -> str:
     """Return `line`, or raise ValueError if it is not a header of a request without a body."""
     if ":" not in line or "\r" in line or "\n" in line:
         raise ValueError("a header must be one line of the form 'Name: value'")
-    if field_token(line.partition(":")[0]).lower() in ("transfer-encoding", "expect"):
+    name, _, _ = line.partition(":")
+    if field_token(name).lower() in ("transfer-encoding", "expect"):
         raise ValueError("the request has no body; use Content-Length to explain an upload")
     return line
 

@@ -35,15 +35,17 @@ class QuotaFile:
         """Return the hash key, the records, and the nanoseconds to add to their times."""
         try:
             data = self._path.read_bytes()
-            if data[4:12] != _MAGIC or data[:4] != zlib.crc32(data[4:]).to_bytes(4, "little"):
+            checksum = data[:4]
+            content = data[4:]
+            if not content.startswith(_MAGIC) or checksum != zlib.crc32(content).to_bytes(4, "little"):
                 raise OSError("the file is damaged or has another format")
         except FileNotFoundError:
             return None, b"", 0
         except OSError as error:
             log.error("cannot read %s: %s; quotas start unused", self._path, describe_error(error))
             return None, b"", 0
-        _, key, offset = _HEAD.unpack_from(data, 4)
-        return key, data[4 + _HEAD.size :], offset - _clock_offset()
+        _, key, offset = _HEAD.unpack_from(content)
+        return key, content[_HEAD.size :], offset - _clock_offset()
 
     def save(self, limits: Limits) -> float:
         """Replace the snapshot if the usage has changed, and return the seconds until the next one is due."""
@@ -55,7 +57,8 @@ class QuotaFile:
             with self._path.with_name(".quotas.lock").open("wb") as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 records = limits.export_usage()
-                if (checksum := zlib.crc32(records, 1)) != self._checksum:
+                checksum = zlib.crc32(records, 1)
+                if checksum != self._checksum:
                     data = _HEAD.pack(_MAGIC, limits.hash_key, _clock_offset()) + records
                     durable.write(self._path, zlib.crc32(data).to_bytes(4, "little") + data)
             self._checksum = checksum

@@ -125,5 +125,7 @@ def reset_key(client: Client, key: bytes, span_ns: int, is_window: bool) -> bool
     Gateways normally write the usage that they remember back to Redis, which would undo the reset. That is disabled for
     this key for at least `span_ns`, the nanoseconds that a fully used quota takes to refill.
     """
-    (before,) = client.execute(("EVAL", _RESET_WINDOW if is_window else _RESET, 1, key, span_ns // NS + 2))
+    script = _RESET_WINDOW if is_window else _RESET
+    seconds = span_ns // NS + 2
+    (before,) = client.execute(("EVAL", script, 1, key, seconds))
     return before is not None and any(before[:16])  # Both kinds of value begin with a time, which a reset clears.

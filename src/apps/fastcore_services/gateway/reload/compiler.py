@@ -107,10 +107,9 @@ class Compiler:
         with self._lock:
             if self._idle_timer is not None:
                 self._idle_timer.kill(block=False)
+            timeout_error = TimeoutError(f"config validation timed out after {TIMEOUT_SECONDS:g} s")
             try:
-                with gevent.Timeout(
-                    TIMEOUT_SECONDS, TimeoutError(f"config validation timed out after {TIMEOUT_SECONDS:g} s")
-                ):
+                with gevent.Timeout(TIMEOUT_SECONDS, timeout_error):
                     response = self._execute((operation, _Launch(self._file, self._flags), *arguments))
             except BaseException:
                 # Kill the validation process, because the next call could otherwise read the rest of this call's
@@ -170,8 +169,9 @@ class _Launch(NamedTuple):
 
     def load(self, compiled: Compiled) -> Loaded[Gateway]:
         # If the gateway started without a config file, the text is empty, which means the default settings.
+        text = "{}" if is_empty(compiled.text) else compiled.text
         with reading_from(compiled.included):
-            loaded = load_settings(self.file, text="{}" if is_empty(compiled.text) else compiled.text, flags=self.flags)
+            loaded = load_settings(self.file, text=text, flags=self.flags)
         if loaded.settings is None:
             raise InvalidSettingsError.of(loaded.problems)
         return loaded

@@ -155,7 +155,8 @@ class History:
     def entries(self) -> list[Entry]:
         """Return the metadata of all stored configurations, oldest first. The last is the active configuration."""
         try:
-            return [Entry(**each) for each in json.loads((self.directory / INDEX).read_bytes())]
+            index = json.loads((self.directory / INDEX).read_bytes())
+            return [Entry(**fields) for fields in index]
         except FileNotFoundError:
             return []
         except ValueError:

@@ -50,6 +50,8 @@ def idle_priority(pid: int) -> Iterator[None]:
 def _cpu_seconds(pid: int) -> float:
     """Return the CPU time of a process and its exited children, or 0 if that is unavailable."""
     try:
-        return sum(map(int, process_stat(pid)[11:15])) / os.sysconf("SC_CLK_TCK")
+        # Fields 14 to 17 in proc(5) are the user and system times of the process, and those of its children.
+        ticks = sum(map(int, process_stat(pid)[11:15]))
+        return ticks / os.sysconf("SC_CLK_TCK")
     except OSError:
         return 0

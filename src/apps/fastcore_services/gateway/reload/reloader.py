@@ -214,6 +214,10 @@ class Reloader:
     def _change(
         self, text: str, included: dict[str, bytes], source: str, by: str, save: bool, expect: int | None
     ) -> dict[str, Any]:
+        """Validate and activate the configuration `text`, and return the reply of the control plane.
+
+        With `save`, also write it to the config files. `expect` is the number of the configuration that it must replace.
+        """
         # A configuration can read files and load code, so not every local user may change it.
         if self._plane.settings.control_token is None:
             raise TokenRequiredError(

@@ -90,7 +90,8 @@ class PurgeExchange:
         while True:
             gevent.sleep(POLL_SECONDS)
             progress = self.progress()
-            if time.monotonic() - progress.attempted >= (RETRY_SECONDS if progress.error else POLL_SECONDS):
+            interval = RETRY_SECONDS if progress.error else POLL_SECONDS
+            if time.monotonic() - progress.attempted >= interval:
                 self._take_turn()
             self._outage.report(self._progress.error)
 

@@ -41,7 +41,8 @@ class SharedTimeSeries(TimeSeries):
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
         routes = msgspec.msgpack.encode({label: _pack(row) for label, row in labelled.items()})
         step = _Step(at, _pack(total), msgspec.Raw(routes))
-        self._store.set(self._key(int(at // self.step)), msgspec.msgpack.encode(step))
+        number = int(at // self.step)
+        self._store.set(self._key(number), msgspec.msgpack.encode(step))
 
     def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
         series = TimeSeries(self.step, self._length)

@@ -48,14 +48,23 @@ class RecentRequests:
     def publish(self, *, log_failures: bool) -> None:
         """Move this worker's new requests to shared memory."""
         for kind in get_args(Kind):
-            if not (lines := self._proxy.take_recent(slow=kind == "slow")):
+            lines = self._proxy.take_recent(slow=kind == "slow")
+            if not lines:
                 continue
             new = [msgspec.json.decode(line, type=RecentRequest) for line in lines]
             kept = _newest(new + self._load(kind, self._slot))[:KEPT]
             self._store.set(f"{kind}:{self._slot}".encode(), msgspec.msgpack.encode(kept))
-            for one in new[:LOGGED] if log_failures and kind == "failed" else ():
-                outcome = f"{one.status} ({one.error})" if one.error else one.status
-                log.warning("%s %r failed with status %s; request ID %s", one.method, one.path, outcome, one.request_id)
+            if not log_failures or kind != "failed":
+                continue
+            for request in new[:LOGGED]:
+                outcome = f"{request.status} ({request.error})" if request.error else request.status
+                log.warning(
+                    "%s %r failed with status %s; request ID %s",
+                    request.method,
+                    request.path,
+                    outcome,
+                    request.request_id,
+                )
 
     def read(self, kind: Kind) -> list[RecentRequest]:
         """Return the last KEPT requests of all workers, newest first."""

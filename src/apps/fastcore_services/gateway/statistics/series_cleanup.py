@@ -34,7 +34,8 @@ class SeriesCleanup:
         before = self._percent
         self._percent = int(self._metrics.usage * 100)
         self._used.set(self._percent if is_leader else 0)
-        if self._percent >= FULL_PERCENT > before and is_leader:
+        has_become_full = before < FULL_PERCENT <= self._percent
+        if has_become_full and is_leader:
             log.warning(
                 'the metrics are full, so further routes are counted together as route="%s"; raise metric_series (%d) '
                 "and restart the gateway",

@@ -27,10 +27,18 @@ class EventLog:
         """Take the upstream's events for the next `write`, and return whether there were any."""
         events = upstream.take_events()
         for kind, target, cause, code, count in events:
-            if code:
-                cause += f" {code}" if code > 0 else f": {os.strerror(-code)}"
-            text = {"failed": f"request failed: {cause}", "ejected": f"ejected: {cause}"}.get(kind, "no longer ejected")
-            self._add(": ".join(filter(None, (f"upstream {upstream.name}", target, text))), count)
+            if code > 0:
+                cause += f" {code}"
+            elif code < 0:
+                cause += f": {os.strerror(-code)}"
+            if kind == "failed":
+                text = f"request failed: {cause}"
+            elif kind == "ejected":
+                text = f"ejected: {cause}"
+            else:
+                text = "no longer ejected"
+            subject = f"upstream {upstream.name}: {target}" if target else f"upstream {upstream.name}"
+            self._add(f"{subject}: {text}", count)
         return bool(events)
 
     def follow_breaker(self, upstream: Upstream) -> None:
@@ -48,12 +56,17 @@ class EventLog:
     def write(self, *, final: bool = False) -> None:
         """Log the messages that are due. With `final`, repetitions are due too."""
         now = time.monotonic()
-        self._quiet_until = {text: until for text, until in self._quiet_until.items() if until > now and not final}
-        for text in [text for text in self._counts if text not in self._quiet_until][:LINES_PER_REPORT]:
+        if final:
+            self._quiet_until = {}
+        else:
+            self._quiet_until = {text: until for text, until in self._quiet_until.items() if until > now}
+        due = [text for text in self._counts if text not in self._quiet_until]
+        for text in due[:LINES_PER_REPORT]:
             count = self._counts.pop(text)
             log.warning("%s%s", text, f" ({count} times)" if count > 1 else "")
             self._quiet_until[text] = now + REPEAT_SECONDS
 
     def _add(self, text: str, count: int) -> None:
-        fits = text in self._counts or len(self._counts) < BACKLOG_MAX
-        self._counts[text if fits else "further upstream events were not recorded"] += count
+        if text not in self._counts and len(self._counts) >= BACKLOG_MAX:
+            text = "further upstream events were not recorded"
+        self._counts[text] += count

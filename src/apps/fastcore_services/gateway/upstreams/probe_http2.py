@@ -53,7 +53,8 @@ def _read_response(
     body = b""
     while True:
         sock.sendall(connection.data_to_send())
-        if not (data := sock.recv(READ_BYTES)):
+        data = sock.recv(READ_BYTES)
+        if not data:
             raise CheckFailedError("the connection closed without an HTTP/2 response")
         for event in connection.receive_data(data):
             match event:

@@ -23,7 +23,8 @@ class SharedAnswers:
 
     def get(self, address: Address) -> Answer:
         """Return the latest answer, which is empty if there is none."""
-        return msgspec.json.decode(self._table.get(str(address).encode(), b"[]"), type=Answer)
+        data = self._table.get(str(address).encode(), b"[]")
+        return msgspec.json.decode(data, type=Answer)
 
     def set(self, address: Address, answer: Answer, interval: float) -> None:
         """Store an answer that will be stored again within `interval` seconds, plus the time of a lookup."""

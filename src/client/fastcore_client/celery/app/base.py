@@ -148,11 +148,12 @@ class Celery:
             sdk = worker.CeleryApp(self, None)
             sdk.broker = TransportAdapter(EagerMode(sdk, False, False))
             return sdk
-        if not all(url.partition(":")[0] in SCHEMES for url in urls):
+        schemes = [url.partition(":")[0] for url in urls]
+        if not all(scheme in SCHEMES for scheme in schemes):
             if not os.environ.get("FASTCORE_TASKS_URL"):
                 raise exceptions.ImproperlyConfigured(
                     f"broker_url must be that of a fastcore broker, such as tcp://127.0.0.1:7419, not "
-                    f"{urls[0].partition(':')[0]}://...; or set FASTCORE_TASKS_URL"
+                    f"{schemes[0]}://...; or set FASTCORE_TASKS_URL"
                 )
             urls = []
         return worker.CeleryApp(self, urls or None)
@@ -182,7 +183,8 @@ class Celery:
 
         def declare(function: Callable[..., Any]) -> Any:
             declaration = Declaration(function, options)
-            (_shared if shared else self._declarations).append(declaration)
+            declarations = _shared if shared else self._declarations
+            declarations.append(declaration)
             return Proxy(lambda: self.create_task(declaration))
 
         return declare(*function) if function else declare
@@ -269,7 +271,9 @@ class Celery:
         self, schedule: Any, sig: Any, args: Iterable[Any] = (), kwargs: Any = (), name: str | None = None, **opts: Any
     ) -> str:
         """Add a signature or a task to the schedules of `beat_schedule`, and return the entry's name."""
-        sig = (sig if isinstance(sig, canvas.Signature) else sig.s()).clone(args, dict(kwargs), **opts)
+        if not isinstance(sig, canvas.Signature):
+            sig = sig.s()
+        sig = sig.clone(args, dict(kwargs), **opts)
         name = name or repr(sig)
         self.periodic_tasks[name] = {**sig, "schedule": schedule}
         return name
@@ -310,7 +314,8 @@ def shared_task(*function: Any, **options: Any) -> Any:
     """Register a function as a task of every application, like `Celery.task`. Calls use the current application."""
 
     def declare(function: Callable[..., Any]) -> Any:
-        _shared.append(declaration := Declaration(function, options))
+        declaration = Declaration(function, options)
+        _shared.append(declaration)
         return Proxy(lambda: get_current_app().create_task(declaration))
 
     return declare(*function) if function else declare

@@ -93,6 +93,7 @@ def _check_server(connection: psycopg.Connection[Row]) -> None:
 
 
 def _version(connection: psycopg.Connection[Row], db: ConnectionPool, table: str) -> int:
+    """Return the latest migration that is recorded in `table`, or 0. Create the schema and the table if necessary."""
     [(exists,)] = connection.execute("SELECT to_regclass(%s) IS NOT NULL", (f'"{db.schema}".{table}',)).fetchall()
     if not exists:
         [(exists,)] = connection.execute("SELECT to_regnamespace(%s) IS NOT NULL", (f'"{db.schema}"',)).fetchall()

@@ -77,7 +77,10 @@ class SharedState:
         return StoreContents(pickle.dumps(vars(self)), self.directory, self.descriptors())
 
     def descriptors(self) -> list[int]:
-        return [*self.listeners.values(), *([] if self.region is None else [self.region])]
+        descriptors = list(self.listeners.values())
+        if self.region is not None:
+            descriptors.append(self.region)
+        return descriptors
 
     def close(self) -> None:
         """Close this process's file descriptors for the listening sockets and the shared memory region."""
