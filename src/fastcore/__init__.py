@@ -76,5 +76,8 @@ def get_include() -> str:
     path = os.path  # Use os.path, because importing pathlib would add 10 ms to start-up.
     here = path.dirname(path.abspath(__file__))
     installed = path.join(here, "include")
+    if path.isdir(installed):
+        return installed
     # An installed package contains the headers. In a source checkout, they are in cext/include instead.
-    return installed if path.isdir(installed) else path.join(path.dirname(path.dirname(here)), "cext", "include")
+    checkout = path.dirname(path.dirname(here))
+    return path.join(checkout, "cext", "include")

@@ -216,7 +216,8 @@ cdef class Disk:
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.disk.{type(self).__name__} {'closed' if self.closed else repr(self.root)}>"
+        state = "closed" if self.closed else repr(self.root)
+        return f"<fastcore.disk.{type(self).__name__} {state}>"
 
 
 # --- Simulated disk ---

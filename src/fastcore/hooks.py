@@ -116,7 +116,8 @@ class Headers(MutableMapping[str, str]):
         return isinstance(name, str) and bool(self.all(name))
 
     def __iter__(self) -> Iterator[str]:
-        return iter({self._fold(name): name.lower() for name, _ in self._fields}.values())
+        names = {self._fold(name): name.lower() for name, _ in self._fields}
+        return iter(names.values())
 
     def __len__(self) -> int:
         return len({self._fold(name) for name, _ in self._fields})
@@ -221,7 +222,8 @@ class Request(_Message):
         spelling, such as `//%61dmin` for `/admin`.
         """
         decoded = unquote(self.path).replace("%", "%25")
-        return unquote(normalise(re.sub("/+", "/", decoded).encode()))
+        merged = re.sub("/+", "/", decoded)
+        return unquote(normalise(merged.encode()))
 
     @property
     def target(self) -> str:
@@ -269,9 +271,11 @@ class Response(_Message):
 
     def text(self) -> bytes:
         """Serialize the status line and headers. Raise ValueError unless a changed status is between 200 and 599."""
-        if self.status != self._original_status[0] and not 200 <= self.status <= 599:
-            raise ValueError(f"status must be between 200 and 599, not {self.status}")
-        reason = self._original_status[1] if self.status == self._original_status[0] else _reason(self.status)
+        original_status, reason = self._original_status
+        if self.status != original_status:
+            if not 200 <= self.status <= 599:
+                raise ValueError(f"status must be between 200 and 599, not {self.status}")
+            reason = _reason(self.status)
         return self._text(f"{self._version} {self.status} {reason}")
 
 

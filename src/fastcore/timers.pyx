@@ -121,9 +121,9 @@ cdef class TimerWheel:
 
     cdef int64_t ticks(self, object when, bint up, str what) except? -1:
         """Convert `when` to ticks, rounding up if `up` is true and down otherwise."""
-        cdef double t, nearest
+        cdef double in_ticks, nearest
         if isinstance(when, float):
-            t = when
+            in_ticks = when
         elif self.int_tick and isinstance(when, int):
             count = -(-when // self.tick) if up else when // self.tick
             if not -(1 << 63) < count < (1 << 63) - 1:
@@ -134,21 +134,21 @@ cdef class TimerWheel:
             return count
         else:
             try:
-                t = when
+                in_ticks = when
             except OverflowError:
-                t = INFINITY
-        t /= self.seconds
-        if not fabs(t) < 9.2e18:
+                in_ticks = INFINITY
+        in_ticks /= self.seconds
+        if not fabs(in_ticks) < 9.2e18:
             raise ValueError(
                 f"{what} is out of range: {when!r} divided by the timer wheel's tick length must be finite and fit in "
                 "a signed 64-bit integer"
             )
-        nearest = rint(t)
-        # Treat a time that is almost a whole number of ticks as exact. The tolerance grows with `t`, as floating-point
-        # rounding error does.
-        if fabs(t - nearest) <= 1e-6 + fabs(t) * 1e-15:
-            t = nearest
-        return <int64_t>(ceil(t) if up else floor(t))
+        nearest = rint(in_ticks)
+        # Treat a time that is almost a whole number of ticks as exact. The tolerance grows with the time, as
+        # floating-point rounding error does.
+        if fabs(in_ticks - nearest) <= 1e-6 + fabs(in_ticks) * 1e-15:
+            in_ticks = nearest
+        return <int64_t>(ceil(in_ticks) if up else floor(in_ticks))
 
     cdef object time(self, uint64_t at):
         return <int64_t>(at - ZERO) * self.tick

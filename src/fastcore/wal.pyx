@@ -577,7 +577,8 @@ cdef class Log:
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.wal.Log {'closed' if self.closed else self.core.display_path!r}>"
+        state = "closed" if self.closed else self.core.display_path
+        return f"<fastcore.wal.Log {state!r}>"
 
 
 cdef object report_of(fc_wal *w):

@@ -287,7 +287,8 @@ class Client(Commands):
 
         The broker announces its limit when a client connects. Only a large job makes the client connect to learn it.
         """
-        request = _encode_request("WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else "PUSH", to_json(job))
+        command = "WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else "PUSH"
+        request = _encode_request(command, to_json(job))
         if len(request) > LARGE_JOB_BYTES and not self._get_connection().greeting:
             self.call("TRACK", b"GET " + job.jid.encode())
         limit = self._get_connection().greeting.get("line_bytes")
@@ -304,7 +305,9 @@ class Client(Commands):
             return self._connection
 
     def _get_async_connection(self, command: str) -> AsyncConnection:
-        key = asyncio.get_running_loop(), command if command in SEPARATE_COMMANDS else ""
+        """Return this event loop's connection for `command`. Each of SEPARATE_COMMANDS has one of its own."""
+        purpose = command if command in SEPARATE_COMMANDS else ""
+        key = asyncio.get_running_loop(), purpose
         with self._mutex:
             connection = self._async_connections.get(key)
             if connection is not None and connection.error is not None:

@@ -129,7 +129,8 @@ class Encoder:
             return self._encode_dict(value, depth)
         if isinstance(value, defaultdict) and value.default_factory not in DEFAULT_FACTORIES.values():
             return self._encode_dict(value, depth)
-        if (converter := self._types.for_class(cls)) is not None:
+        converter = self._types.for_class(cls)
+        if converter is not None:
             return self._encode_object(converter, value, depth)
         if self._codec is not None and not self._is_binary and self._codec_preserves(self._codec, value):
             return value

@@ -138,8 +138,10 @@ class Commands:
     def push_op(self, job: Job) -> Operation[bool]:
         """Enqueue a job like `push`."""
         if job.jobtype == WORKFLOW_JOBTYPE:  # This command accepts more than `limits.line_bytes`.
-            return (yield from self.call_op("WORKFLOW", b"PUSH " + to_json(job))) != b"DUPLICATE"
-        return (yield from self.call_op("PUSH", to_json(job))) != b"DUPLICATE"
+            reply = yield from self.call_op("WORKFLOW", b"PUSH " + to_json(job))
+        else:
+            reply = yield from self.call_op("PUSH", to_json(job))
+        return reply != b"DUPLICATE"
 
     def push_with_op(self, connection: Any, jobs: Sequence[Job], schema: str | None) -> Operation[list[bool]]:
         """Enqueue jobs in the transaction of a database connection, and return whether each was created.
@@ -166,18 +168,21 @@ class Commands:
         return errors
 
     def _push_frame_op(self, jobs: Sequence[Job], errors: dict[str, RejectedError]) -> Operation[None]:
+        """Send `jobs` in one PUSHB, or in two halves if they are too large, and add the rejections to `errors`."""
         text = to_json(jobs)
         fits = len(text) <= FRAME_BYTES or len(jobs) == 1
+        reply = None
         try:
-            reply = (yield from self.call_op("PUSHB", text)) if fits else None
+            if fits:
+                reply = yield from self.call_op("PUSHB", text)
         except TooLargeError as error:
             if len(jobs) == 1:
-                errors[jobs[0].jid] = error
-                if jobs[0].jobtype == WORKFLOW_JOBTYPE:
-                    yield from self._push_large_workflow_op(jobs[0], errors)
+                [job] = jobs
+                errors[job.jid] = error
+                if job.jobtype == WORKFLOW_JOBTYPE:
+                    yield from self._push_large_workflow_op(job, errors)
                 return
             fits = False
-            reply = None
         if not fits:
             half = len(jobs) // 2
             yield from self._push_frame_op(jobs[:half], errors)
@@ -254,7 +259,8 @@ class Commands:
     def track_many_op(self, jids: Sequence[str]) -> Operation[list[JobStatus]]:
         """Return the statuses of the first jobs, as many as fit into one reply."""
         request = b"MANY " + to_json([_sendable(jid) for jid in jids])
-        return _STATUSES.decode((yield from self.call_op("TRACK", request)) or b"[]")
+        reply = yield from self.call_op("TRACK", request)
+        return _STATUSES.decode(reply or b"[]")
 
     def job_op(self, jid: str) -> Operation[ReceivedJob | None]:
         """Return a job that is waiting, running or dead, or None if the broker stores no such job."""

@@ -50,7 +50,10 @@ def task_jobs(jobs: Iterable[Job]) -> list[Job]:
     """Return `jobs` with each workflow replaced by the jobs of its steps."""
     found: list[Job] = []
     for job in jobs:
-        found += [step["job"] for step in job.args if "job" in step] if job.jobtype == WORKFLOW_JOBTYPE else [job]
+        if job.jobtype == WORKFLOW_JOBTYPE:
+            found += [step["job"] for step in job.args if "job" in step]
+        else:
+            found.append(job)
     return found
 
 

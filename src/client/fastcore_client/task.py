@@ -241,7 +241,8 @@ class Task(Generic[P, R]):
         if isinstance(job_options.expires, datetime):
             custom["expires_at"] = format_time(job_options.expires)
         elif job_options.expires is not None:
-            custom["expires_at"] = format_time(time_after(at or self.app.clock(), job_options.expires, "expires"))
+            expires_at = time_after(at or self.app.clock(), job_options.expires, "expires")
+            custom["expires_at"] = format_time(expires_at)
 
         def compute(option: str) -> Any:
             if not injected:

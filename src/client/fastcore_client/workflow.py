@@ -150,7 +150,8 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
                 raise TypeError(f"a workflow must consist of task.job(...), chains, groups and chords, not {part!r}")
             if isinstance(part, Workflow) and part.workflow_options is not None:
                 raise ValueError(f"options() must be called on the outermost workflow, not on its part {part!r}")
-        self._depth: int = 1 + max((part._depth for part in self._parts if isinstance(part, Workflow)), default=0)
+        depths = [part._depth for part in self._parts if isinstance(part, Workflow)]
+        self._depth: int = 1 + max(depths, default=0)
         if self._depth > DEPTH_MAX:
             raise ValueError(f"chains and groups must be nested at most {DEPTH_MAX} levels deep")
 
@@ -270,11 +271,14 @@ def _summarize(parts: Sequence[Part[Any]], separator: str) -> str:
 
 
 def _check_limits(workflow: Job) -> None:
-    if (count := len(workflow.args)) > WORKFLOW_STEPS_MAX:
-        raise TooLargeError(f"a workflow must have at most {WORKFLOW_STEPS_MAX} jobs and groups, not {count}")
-    if (size := len(to_json(workflow))) > WORKFLOW_BYTES_MAX:
+    steps = len(workflow.args)
+    if steps > WORKFLOW_STEPS_MAX:
+        raise TooLargeError(f"a workflow must have at most {WORKFLOW_STEPS_MAX} jobs and groups, not {steps}")
+    size = len(to_json(workflow))
+    if size > WORKFLOW_BYTES_MAX:
         raise TooLargeError(f"a workflow and its arguments must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
-    [(jid, count)] = Counter(job.jid for job in (workflow, *task_jobs([workflow]))).most_common(1)
+    ids = Counter(job.jid for job in (workflow, *task_jobs([workflow])))
+    [(jid, count)] = ids.most_common(1)
     if count > 1:
         raise ValueError(f"a workflow and its jobs must have distinct ids, but {count} have the id {jid!r}")
 
@@ -333,4 +337,6 @@ def chord(jobs: Part[Any] | Iterable[Part[Any]], callback: Part[R], complete: Pa
         complete: Runs once after all members have ended, whether or not they succeeded. It receives no results.
     """
     members = group(jobs)
-    return chain(members if complete is None else _WithCallback(members, complete, "on_end"), callback)
+    if complete is None:
+        return chain(members, callback)
+    return chain(_WithCallback(members, complete, "on_end"), callback)

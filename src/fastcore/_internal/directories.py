@@ -116,8 +116,9 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
         advice += ". If a node wrote this log, create an empty file `node` there and run `fastcore kv repair`"
     contents = found.value
     if found is Format.UNRELATED:
-        names = _list_names(directory)
-        contents += f" such as {min((name for name in names if not NEUTRAL.fullmatch(name)), default='')!r}"
+        names = [name for name in _list_names(directory) if not NEUTRAL.fullmatch(name)]
+        example = min(names, default="")
+        contents += f" such as {example!r}"
     message = f"this directory contains {contents}, not {expected.value}; nothing was changed. {advice}"
     raise error(errno.EBADMSG, message, os.fsdecode(path))
 

@@ -257,7 +257,8 @@ cpdef check_parties(dict claims, tuple issuers, tuple audiences, str section):
         raise CredentialError("issuer", f"iss {str(claims.get('iss'))[:200]!r} is not in {section}.issuer")
     if audiences:
         audience = claims.get("aud")
-        for name in audience if isinstance(audience, list) else (audience,):
+        listed = audience if isinstance(audience, list) else (audience,)
+        for name in listed:
             if name in audiences:
                 return
         raise CredentialError("audience", f"aud {str(audience)[:200]!r} is not in {section}.audience")
@@ -364,10 +365,12 @@ cpdef check_kind(str typ, dict claims, dict required, bint is_typ_required=False
     """
     # Each mark is a kind, the name of the header or claim that states it, and whether the operator requires it.
     cdef list marks = []
-    if (kind := _kind_of_header(typ)) is not None:
+    kind = _kind_of_header(typ)
+    if kind is not None:
         marks.append((kind, "the typ header", is_typ_required))
     for name in KIND_CLAIMS:
-        if (kind := _kind_of(claims.get(name))) is not None:
+        kind = _kind_of(claims.get(name))
+        if kind is not None:
             marks.append((kind, name, bool(required.get(name))))
     if _has_events(claims):
         marks.append(("event", "events", "events" in required))
@@ -375,7 +378,7 @@ cpdef check_kind(str typ, dict claims, dict required, bint is_typ_required=False
     for name in ("at_hash", "c_hash"):
         if name in claims and ACCESS not in [mark[0] for mark in marks]:
             marks.append(("ID", name, name in required))
-    accepted = [mark[0] for mark in marks if mark[2]]
+    accepted = [marked_kind for marked_kind, _, is_required in marks if is_required]
     for kind, name, _ in marks:
         if kind != ACCESS and kind not in accepted:
             raise CredentialError("kind", f"according to {name}, this is not an access token but of the kind {kind[:80]!r}")

@@ -166,8 +166,12 @@ cdef dict read_histogram(const uint64_t *cells):
     # Represent each bucket by a duration just above its lower bound (17/16 of it), in seconds. If the caller recorded
     # the exact bound in another histogram, it could be counted one bucket too low.
     cdef int i
-    return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: cells[FC_HIST_FIRST + i]
-            for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if cells[FC_HIST_FIRST + i] > 0}
+    counts = {}
+    for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST):
+        if cells[FC_HIST_FIRST + i] > 0:
+            seconds = fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6
+            counts[seconds] = cells[FC_HIST_FIRST + i]
+    return counts
 
 
 cdef int errno_of(int error) except -1:

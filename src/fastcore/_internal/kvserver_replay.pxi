@@ -99,15 +99,15 @@ def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not No
     Raises:
         ValueError: A value is malformed, or the two have different CRDT types.
     """
-    cdef fc_crdt_side a = fc_crdt_side(checked_state(first), first_horizon)
-    cdef fc_crdt_side b = fc_crdt_side(checked_state(second), second_horizon)
+    cdef fc_crdt_side first_side = fc_crdt_side(checked_state(first), first_horizon)
+    cdef fc_crdt_side second_side = fc_crdt_side(checked_state(second), second_horizon)
     cdef fc_grow out = fc_grow(NULL, 0, 0, SIZE_MAX)
-    cdef int error = fc_crdt_merge(a, b, &out)
+    cdef int error = fc_crdt_merge(first_side, second_side, &out)
     try:
+        if error == FC_CRDT_ENOMEM:
+            raise MemoryError
         if error:
-            raise MemoryError if error == FC_CRDT_ENOMEM else ValueError(
-                "cannot merge CRDT states of different kinds, such as a set and a counter"
-            )
+            raise ValueError("cannot merge CRDT states of different kinds, such as a set and a counter")
         return PyBytes_FromStringAndSize(out.p, out.len)
     finally:
         free(out.p)

@@ -308,5 +308,6 @@ cdef class SnapshotReader:
         if error == -errno.EILSEQ:
             raise OSError(errno.EBADMSG, "the snapshot is damaged", self.path)
         if error < 0:
-            raise OSError(-error, os.strerror(-error) if error > -10000 else "the snapshot is truncated", self.path)
+            reason = os.strerror(-error) if error > -10000 else "the snapshot is truncated"
+            raise OSError(-error, reason, self.path)
         return error

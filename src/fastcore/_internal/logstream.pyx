@@ -142,7 +142,8 @@ def install(*, bint helper=False, burst_wait=None):
     if sys.__stderr__ is not None:
         fc_logstream_write(2, "", 0)
     for reference in list(logging._handlerList):
-        writer = getattr(getattr(reference(), "__dict__", {}).get("stream"), "buffer", None)
+        stream = getattr(reference(), "__dict__", {}).get("stream")
+        writer = getattr(stream, "buffer", None)
         if isinstance(writer, LineWriter) and not writer.closed:
             fc_logstream_write(writer.fileno(), "", 0)
 
@@ -371,7 +372,8 @@ cdef extend_line(bytearray line, const char *text, size_t n):
 
     A line that reaches this size is too long to buffer, and is dropped when it is complete.
     """
-    line.extend(text[:min(n, FC_LOGSTREAM_BUFFER_BYTES - <size_t>len(line))])
+    cdef size_t room = FC_LOGSTREAM_BUFFER_BYTES - <size_t>len(line)
+    line.extend(text[:min(n, room)])
 
 
 cdef wrap(file, bint owns_file):

@@ -297,6 +297,10 @@ cdef class Document:
     # Apply the structs of `run` that the document lacks, until one refers to content that has not arrived. Return
     # that content's client and clock, and the clock at which to resume; or None if all structs were applied.
     cdef tuple advance(self, Run run, Change change):
+        """Append the new structs of `run` to its client's history, and return None if all of them could be.
+
+        Otherwise return the client and the clock of a missing dependency, and the clock at which to resume.
+        """
         cdef Header header
         cdef Place[2] places
         cdef Place place
@@ -311,13 +315,15 @@ cdef class Document:
             # Wait for the dependencies of the first struct although it may be skipped. Otherwise an update that was
             # postponed when it arrived could be applied when it is loaded, which would change the document.
             run.open(0, reader, &header)
-            if missing := self.find_targets(&header, history, places):
+            missing = self.find_targets(&header, history, places)
+            if missing:
                 return missing + (run.start,)
         for index in range(run.find(clock), run.count):
             run.open(index, reader, &header)
             if clock > run.mark(index).clock:
                 header = continued_after(header, ID(run.client, clock - 1))
-            if missing := self.find_targets(&header, history, places):
+            missing = self.find_targets(&header, history, places)
+            if missing:
                 return missing + (clock,)
             place = self.locate(&header, places)
             check_structs(0 if change.is_stored else self.structs + 1)

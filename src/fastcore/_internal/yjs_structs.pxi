@@ -124,6 +124,10 @@ cdef int64_t skip_content(Reader reader, int kind) except -1:
 # Move the next `count` elements of the content that `Run.open` has opened to `out`. `is_rest` tells whether they are
 # the last ones. Text counts UTF-16 code units. As in Yjs, each half of a split surrogate pair becomes U+FFFD.
 cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, bytearray out) except -1:
+    """Copy `count` units of a struct's content to `out`, or with `is_rest` all that is left.
+
+    Strings count UTF-16 code units. As in Yjs, each half of a surrogate pair that is split becomes U+FFFD.
+    """
     cdef const char *replacement = b"\xef\xbf\xbd"
     if reader.is_split:
         put(out, replacement, 3)
@@ -143,6 +147,7 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
                 reader.is_split = True
                 reader.at = reader.at - 1
             else:
+                # Skip the continuation bytes. A character of four bytes counts as two units.
                 reader.take((first >= 0xC0) + (first >= 0xE0) + (first >= 0xF0))
                 count -= 1 + (first >= 0xF0)
     put(out, reader.p + start, reader.at - start)

@@ -165,7 +165,8 @@ cdef class TTLCache(Cache):
     def expire(self, time=None):
         """Remove the items that have expired by `time` (default: now) and return them as pairs, in expiry order."""
         found = []
-        self.expire_now(self.clock.read() if time is None else self.clock.number(time), found)
+        cdef double now = self.clock.read() if time is None else self.clock.number(time)
+        self.expire_now(now, found)
         return found
 
 

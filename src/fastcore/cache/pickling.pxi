@@ -74,14 +74,15 @@ def _restore(Cache self not None, state):
         if i != 0:
             touch(t, i)
     # As in cachetools, items with equal deadlines expire in least-recently-used order.
-    for position in sorted(order, key=times.__getitem__) if t.timed else ():
-        key = flat[2 * position]
-        at = times[position]
-        hash = hash_of(<PyObject *>key)
-        i = <uint32_t>find(t, <PyObject *>key, hash)
-        if i != 0:
-            reserve(t)
-            unschedule(t, i)
-            schedule(t, i, at, False)
+    if t.timed:
+        for position in sorted(order, key=times.__getitem__):
+            key = flat[2 * position]
+            at = times[position]
+            hash = hash_of(<PyObject *>key)
+            i = <uint32_t>find(t, <PyObject *>key, hash)
+            if i != 0:
+                reserve(t)
+                unschedule(t, i)
+                schedule(t, i, at, False)
     self.__setstate__({} if attributes is None else attributes)
     self.purge_expired()

@@ -149,7 +149,9 @@ cdef inline void index_add(Table *t, uint32_t i) noexcept:
 
 
 cdef inline void index_remove(Table *t, uint32_t i) noexcept:
-    cdef uint32_t hole = tag_of(t.entries[i].hash) >> t.shift, slot
+    """Remove entry `i` from the hash index, and move later slots back so that no probe sequence has a gap."""
+    cdef uint32_t hole = tag_of(t.entries[i].hash) >> t.shift
+    cdef uint32_t slot, home
     while t.slots[hole].entry != i:
         hole = (hole + 1) & t.mask
     slot = hole
@@ -157,7 +159,8 @@ cdef inline void index_remove(Table *t, uint32_t i) noexcept:
         slot = (slot + 1) & t.mask
         if t.slots[slot].entry == 0:
             break
-        if ((slot - (t.slots[slot].tag >> t.shift)) & t.mask) >= ((slot - hole) & t.mask):
+        home = t.slots[slot].tag >> t.shift
+        if ((slot - home) & t.mask) >= ((slot - hole) & t.mask):  # The hole lies between the home and the slot.
             t.slots[hole] = t.slots[slot]
             hole = slot
     t.slots[hole].entry = 0

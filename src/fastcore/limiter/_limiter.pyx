@@ -195,27 +195,27 @@ cdef struct Part:
     long long small
 
 
-cdef object encode_part(object o, Part *part):
+cdef object encode_part(object key, Part *part):
     """Point `part` at the bytes of a non-tuple key, and return the object that owns those bytes."""
     cdef int overflow = 0
-    if isinstance(o, str):
+    if isinstance(key, str):
         part.kind = 0
-        part.p = PyUnicode_AsUTF8AndSize(o, &part.n)
-        return o
-    if isinstance(o, bytes):
+        part.p = PyUnicode_AsUTF8AndSize(key, &part.n)
+        return key
+    if isinstance(key, bytes):
         part.kind = 1
-        part.p = PyBytes_AS_STRING(o)
-        part.n = PyBytes_GET_SIZE(o)
-        return o
-    if not isinstance(o, int):
-        raise TypeError(f"key must be str, bytes, int or a tuple of these, not {type(o).__name__}")
+        part.p = PyBytes_AS_STRING(key)
+        part.n = PyBytes_GET_SIZE(key)
+        return key
+    if not isinstance(key, int):
+        raise TypeError(f"key must be str, bytes, int or a tuple of these, not {type(key).__name__}")
     part.kind = 2
-    part.small = PyLong_AsLongLongAndOverflow(o, &overflow)
+    part.small = PyLong_AsLongLongAndOverflow(key, &overflow)
     if not overflow:
         part.p = <const char *>&part.small
         part.n = sizeof(part.small)
-        return o
-    big = int.to_bytes(o, o.bit_length() // 8 + 1, "little", signed=True)
+        return key
+    big = int.to_bytes(key, key.bit_length() // 8 + 1, "little", signed=True)
     part.p = PyBytes_AS_STRING(big)
     part.n = PyBytes_GET_SIZE(big)
     return big
@@ -381,14 +381,14 @@ cdef class RateLimiter:
         Returns:
             A RateLimitResult, which is truthy if the request was allowed.
         """
-        cdef fc_gcra_result a
+        cdef fc_gcra_result result
         cdef uint64_t full = self.windows.full  # An eviction increases it, although the limit is enforced.
         cdef bint enforced = self.check(
-            self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &a
+            self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &result
         )
         if not enforced or self.windows.full != full:
             warn_table_full(self)
-        return make_result(&a, enforced)
+        return make_result(&result, enforced)
 
     def peek(self, key, cost=1, now=None):
         """Check whether the limit would allow `cost` units for `key`, without using any quota.

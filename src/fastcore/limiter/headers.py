@@ -51,10 +51,14 @@ def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None 
     """
     items = []
     for policy in policies:
-        q, w = _window(policy.quota)
-        unit = f";qu={_string(policy.unit)}" if policy.unit else ""
-        burst = "" if policy.quota.limit == q else f";fastcore-burst={_integer(policy.quota.limit)}"
-        items.append(f"{_string(policy.name)};q={_integer(q)}{unit};w={_integer(w)}{burst}{_partition(partition_key)}")
+        units, seconds = _window(policy.quota)
+        item = f"{_string(policy.name)};q={_integer(units)}"
+        if policy.unit:
+            item += f";qu={_string(policy.unit)}"
+        item += f";w={_integer(seconds)}"
+        if policy.quota.limit != units:
+            item += f";fastcore-burst={_integer(policy.quota.limit)}"
+        items.append(item + _partition(partition_key))
     return _list(items)
 
 

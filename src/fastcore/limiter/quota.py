@@ -122,7 +122,8 @@ class Quota:
                 f"quota {text!r} has unknown unit {found['unit']!r}; use {', '.join(_SECONDS)}, their full names, "
                 "month or year"
             )
-        rate, count = (_number(found[name] or "1") for name in ("rate", "count"))
+        rate = _number(found["rate"] or "1")
+        count = _number(found["count"] or "1")
         burst = int(found["burst"]) if found["burst"] else 0
         if found["burst"] and burst == 0:
             raise ValueError(f"quota {text!r}: burst must be at least 1")
@@ -135,7 +136,8 @@ class Quota:
 
     def __str__(self) -> str:
         """Format the quota in the syntax that `parse` accepts."""
-        return f"{self.rate:.15g}/{self.period:.15g}s" + (f" burst {self.burst}" if self.burst else "")
+        text = f"{self.rate:.15g}/{self.period:.15g}s"
+        return f"{text} burst {self.burst}" if self.burst else text
 
 
 def _number(text: str) -> float:

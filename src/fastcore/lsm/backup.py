@@ -95,7 +95,8 @@ def _digest(table: Path) -> str:
     with table.open("rb") as reader:
         reader.seek(max(status.st_size - TAIL_BYTES, 0))
         tail = reader.read()
-    return hashlib.blake2b(b"%d %d " % (status.st_size, status.st_mtime_ns) + tail, digest_size=8).hexdigest()
+    identity = b"%d %d " % (status.st_size, status.st_mtime_ns) + tail
+    return hashlib.blake2b(identity, digest_size=8).hexdigest()
 
 
 class _ProgressCounter:
@@ -129,7 +130,8 @@ def _locked(path: Path) -> Iterator[File]:
 
 
 def _checksum(content: dict[str, Any]) -> str:
-    return hashlib.blake2b(json.dumps(content, sort_keys=True).encode(), digest_size=16).hexdigest()
+    text = json.dumps(content, sort_keys=True)
+    return hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 def _read_metadata(path: Path, number: int) -> dict[str, Any]:
@@ -384,7 +386,7 @@ def _copy_backup_files(
         for table in content["tables"]:
             _copy(root / TABLES / table["file"], staging / table["name"], counter)
         for name in content["files"]:
-            _copy(root / str(number) / name, staging / name, lambda n: None)
+            _copy(root / str(number) / name, staging / name, lambda _: None)
     except FileNotFoundError as error:
         text = f"a file of backup {number} is missing; restore another backup"
         raise CorruptionError(errno.EBADMSG, text, error.filename) from None

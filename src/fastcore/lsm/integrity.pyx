@@ -214,8 +214,11 @@ cdef class Check:
         cdef const fc_problem *p
         cdef size_t i, n = fc_store_check_problems(self.c, &p)
         fc_store_check_get_report(self.c, &r)
-        problems = tuple([Problem(PROBLEMS[p[i].kind], os.fsdecode(p[i].damage.name), p[i].damage.offset,
-                                  p[i].damage.what.decode()) for i in range(n)])
+        found = []
+        for i in range(n):
+            file = os.fsdecode(p[i].damage.name)
+            found.append(Problem(PROBLEMS[p[i].kind], file, p[i].damage.offset, p[i].damage.what.decode()))
+        problems = tuple(found)
         return CheckReport(r.bytes, r.keyspaces, r.tables, r.blocks, r.entries, r.log_records, r.log_torn_bytes,
                            bool(r.manifest), r.damages + r.missing, problems)
 

@@ -148,8 +148,8 @@ cdef class Reader:
         if self.lookup(self.full_key(key), True, &r, &v) == 0:
             return None
         try:
-            return Entry(PyBytes_FromStringAndSize(v.value.p, v.value.n), v.version,
-                         v.expires_ms / 1e3 if v.expires_ms else None)
+            expires = v.expires_ms / 1e3 if v.expires_ms else None
+            return Entry(PyBytes_FromStringAndSize(v.value.p, v.value.n), v.version, expires)
         finally:
             fc_value_release(&v)
             fc_read_end(&r)

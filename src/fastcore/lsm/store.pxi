@@ -410,7 +410,8 @@ cdef class Store(Writer):
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.lsm.Store {'closed' if self.closed else self.core.display_path}>"
+        state = "closed" if self.closed else self.core.display_path
+        return f"<fastcore.lsm.Store {state}>"
 
 
 # The following functions block on disk I/O, so they may be run in gevent's thread pool. They return errors for the

@@ -141,7 +141,8 @@ cdef class Writer(Reader):
             key = self.full_key(key)
         if type(value) is not bytes:
             value = bytes_of(value, "value")
-        self.write_one(FC_KEY_VALUE, <bytes>key, <bytes>value, 0 if ttl is None else self.core.expiry(ttl), level)
+        cdef uint64_t expires_ms = 0 if ttl is None else self.core.expiry(ttl)
+        self.write_one(FC_KEY_VALUE, <bytes>key, <bytes>value, expires_ms, level)
 
     def delete(self, key, *, durability="written", bint sync=False):
         """Delete `key` if it exists. See `put` for `durability` and `sync`."""

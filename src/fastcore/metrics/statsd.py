@@ -116,7 +116,8 @@ class Flusher:
                     if isinstance(sample.value, int) and family.type == "gauge":
                         lines.append(Line("g", name, sample.value, tags))
                         continue
-                    key = blake2b(repr((family.name, sample.labels)).encode(), digest_size=8).digest()
+                    identity = repr((family.name, sample.labels)).encode()
+                    key = blake2b(identity, digest_size=8).digest()
                     removed.discard(key)
                     for kind, suffix, value in self._advance(totals, key, sample.value):
                         lines.append(Line(kind, name + suffix, value, tags))
@@ -144,7 +145,11 @@ class Flusher:
 
     def _names(self, family: Family) -> list[tuple[str, str]]:
         """Return the name and the tags of each series. Series whose escaped labels are equal get a checksum."""
-        name = next((family.name.removeprefix(p) for p in self._strip if family.name.startswith(p)), family.name)
+        name = family.name
+        for prefix in self._strip:
+            if name.startswith(prefix):
+                name = name.removeprefix(prefix)
+                break
         name = _invalid_in_name.sub("_", name)
         names = [self._name(name, sample.labels, unique=False) for sample in family.samples]
         uses = collections.Counter(names)

@@ -163,7 +163,8 @@ cdef PyObject *make_error(Reader reader, const char *p, size_t n) noexcept:
 cdef int begin_blob(Reader reader, fc_resp_token *t) noexcept:
     reader.blob_type = t.type
     reader.blob_used = 0
-    reader.blob = PyBytes_FromStringAndSize(NULL, t.count - t.text.n if t.count else 64)
+    cdef size_t size = t.count - t.text.n if t.count else 64  # A streamed string does not announce its size.
+    reader.blob = PyBytes_FromStringAndSize(NULL, size)
     if reader.blob == NULL:
         Py_DECREF_raw(store_error(reader))
     return 0

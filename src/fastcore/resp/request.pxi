@@ -116,7 +116,8 @@ cdef class RequestReader:
         return used
 
     cdef object failure(self, list commands):
-        error = ProtocolError("Protocol error: " + fc_resp_error_text(<fc_resp_error>self.request.error).decode())
+        reason = fc_resp_error_text(<fc_resp_error>self.request.error).decode()
+        error = ProtocolError(f"Protocol error: {reason}")
         error.commands = commands
         input_free(&self.input)
         return error

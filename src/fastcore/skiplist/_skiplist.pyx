@@ -268,7 +268,8 @@ cdef class SkipList:
         return SkipList(self, key=self.codec.spec() if self.codec.declared else None, max_bytes=self.list.max)
 
     def __reduce__(self):
-        create = partial(SkipList, key=self.codec.spec() if self.codec.declared else None, max_bytes=self.list.max)
+        key = self.codec.spec() if self.codec.declared else None
+        create = partial(SkipList, key=key, max_bytes=self.list.max)
         return create, (), None, None, iter(list(self.items()))
 
     def keys(self):
@@ -394,8 +395,8 @@ cdef inline fc_skiplist_op seek_op(bint inclusive, bint reverse) noexcept:
 cdef inline bint is_past_end(fc_slice key, bytes stop, bint inclusive, bint reverse) noexcept:
     """Return whether `key` is past the end of the requested range."""
     cdef fc_slice end = fc_slice(<const char *>stop, len(stop))
-    cdef int c = fc_slice_compare(end, key) if reverse else fc_slice_compare(key, end)
-    return c > 0 or (c == 0 and not inclusive)
+    cdef int order = fc_slice_compare(end, key) if reverse else fc_slice_compare(key, end)
+    return order > 0 or (order == 0 and not inclusive)
 
 
 @cython.final
@@ -434,9 +435,9 @@ cdef class _Iterator:
             found = fc_skiplist_prev(&self.list.list, &self.c)
         else:
             found = fc_skiplist_next(&self.list.list, &self.c)
-        if not found or (
-            self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
-        ):
+        if found and self.stop is not None:
+            found = not is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
+        if not found:
             self.list = None
             self.last = None
             raise StopIteration

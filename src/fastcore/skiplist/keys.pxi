@@ -66,6 +66,7 @@ cdef uint64_t word_of_int(object key) except? 1:
 
 
 cdef uint64_t word_of_float(object key) except? 1:
+    """Return a number as a big-endian word whose bytes sort in the same order as the numbers."""
     cdef double number
     cdef uint64_t bits
     if PyFloat_Check(key):

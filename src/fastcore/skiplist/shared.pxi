@@ -353,9 +353,9 @@ cdef class _SharedIterator:
             if not fc_grow_reserve(&self.buffer, self.c.need):
                 raise MemoryError
             found = self.step()
-        if not found or (
-            self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
-        ):
+        if found and self.stop is not None:
+            found = not is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)
+        if not found:
             self.list = None
             raise StopIteration
         self.started = True

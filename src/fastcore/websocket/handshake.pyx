@@ -261,7 +261,8 @@ cdef bytes checked_key(object key):
 
 
 cdef bytes accept_value(bytes key):
-    return b2a_base64(sha1(key + GUID, usedforsecurity=False).digest(), newline=False)
+    digest = sha1(key + GUID, usedforsecurity=False).digest()
+    return b2a_base64(digest, newline=False)
 
 
 # --- permessage-deflate ---
@@ -305,11 +306,12 @@ cdef Deflate combine(fc_deflate_params own, dict peer):
 
 cdef bint satisfies(dict response, fc_deflate_params offer) except -1:
     """Return whether a server's parameters are at least as strict as the offer, and give a value for each window."""
-    return (
-        (b"server_no_context_takeover" in response or not offer.server_no_context_takeover)
-        and response.get(b"server_max_window_bits", 15) <= offer.server_max_window_bits
-        and 0 < response.get(b"client_max_window_bits", offer.client_max_window_bits) <= offer.client_max_window_bits
-    )
+    if offer.server_no_context_takeover and b"server_no_context_takeover" not in response:
+        return False
+    if response.get(b"server_max_window_bits", 15) > offer.server_max_window_bits:
+        return False
+    client_bits = response.get(b"client_max_window_bits", offer.client_max_window_bits)
+    return 0 < client_bits <= offer.client_max_window_bits
 
 
 # --- The handshake ---

@@ -127,9 +127,14 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         Args:
             existing: The shared memory region to use. None creates a new one.
         """
-        FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
-        processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
-        series = None if existing else int(os.environ.get(REGION_SERIES, SERIES_MAX))
+        if existing:
+            FastcoreWorker.region = existing
+            processes = None
+            series = None
+        else:
+            FastcoreWorker.region = Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
+            processes = int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
+            series = int(os.environ.get(REGION_SERIES, SERIES_MAX))
         FastcoreWorker.metrics = Metrics(FastcoreWorker.region, series_max=series, slots_max=processes)
         FastcoreWorker.handoff = Handoff(FastcoreWorker.region)
 

@@ -107,4 +107,6 @@ class ErrorStream(wsgi.WSGIErrorsWrapper):  # type: ignore[misc]
     def streams(self) -> list[Any]:
         handlers = logging.getLogger("gunicorn.error").handlers
         streams = [getattr(handler, "stream", None) for handler in handlers]
-        return list(filter(None, streams if self._has_file else [sys.stderr, *streams[1:]]))
+        if not self._has_file:
+            streams = [sys.stderr, *streams[1:]]
+        return [stream for stream in streams if stream]

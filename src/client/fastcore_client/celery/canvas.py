@@ -107,7 +107,8 @@ class Signature(dict[str, Any]):
 
     def freeze(self, _id: str | None = None) -> Any:
         """Choose the call's id now, and return its result."""
-        return self.app.AsyncResult(self.options.setdefault("task_id", _id or new_jid()))
+        task_id = self.options.setdefault("task_id", _id or new_jid())
+        return self.app.AsyncResult(task_id)
 
     def delay(self, /, *args: Any, **kwargs: Any) -> Any:
         return self.apply_async(args, kwargs)
@@ -209,7 +210,8 @@ class chain(_Composite):
         result = None
         for step in self.clone(args, kwargs, **options)._steps():
             parent = result
-            result = step.apply(() if result is None else (result.get(),))
+            previous_values = () if parent is None else (parent.get(),)
+            result = step.apply(previous_values)
             result.parent = parent
         return result
 
@@ -272,12 +274,16 @@ class chord(chain):
 
     def __init__(self, header: Any, body: Any = None, app: Any = None, **options: Any):
         super().__init__(app=app, **options)
-        self.tasks = [header if isinstance(header, group) else group(header, app=app)]
-        self.tasks += [] if body is None else [signature(body, app=app)]
+        if not isinstance(header, group):
+            header = group(header, app=app)
+        self.tasks = [header]
+        if body is not None:
+            self.tasks.append(signature(body, app=app))
         self._app = app or self.tasks[-1].app
 
     def __call__(self, body: Any = None, /, **options: Any) -> Any:
-        return (self if body is None else chord(self.tasks[0], body, **self.options)).apply_async(**options)
+        complete = self if body is None else chord(self.tasks[0], body, **self.options)
+        return complete.apply_async(**options)
 
 
 def signature(task: Any, *args: Any, app: Any = None, **kwargs: Any) -> Signature:
@@ -286,9 +292,11 @@ def signature(task: Any, *args: Any, app: Any = None, **kwargs: Any) -> Signatur
         return task.clone()
     if not isinstance(task, Mapping):
         return Signature(task, *args, app=app, **kwargs)  # type: ignore[misc]
-    if not (kind := task.get("subtask_type")):
+    kind = task.get("subtask_type")
+    if not kind:
         return Signature(**task, app=app)
-    composite = (group if kind == "group" else chain)(task["tasks"], app=app)
+    composite_class = group if kind == "group" else chain
+    composite = composite_class(task["tasks"], app=app)
     return composite.clone(task["args"], task["kwargs"], **task["options"])
 
 

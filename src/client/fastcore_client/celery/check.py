@@ -124,7 +124,8 @@ def _dotted(node: ast.AST) -> str:
 
 
 def _describe(path: str) -> str:
-    return f"{path} has no equivalent: {next(hint for pattern, hint in HINTS.items() if re.match(pattern, path))}"
+    hint = next(hint for pattern, hint in HINTS.items() if re.match(pattern, path))
+    return f"{path} has no equivalent: {hint}"
 
 
 def _check_name(line: int, path: str) -> Iterator[tuple[int, str]]:

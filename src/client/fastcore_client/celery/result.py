@@ -46,8 +46,10 @@ class Backend:
         }
 
     def _interpret(self, status: JobStatus, task_id: str) -> tuple[str, Any]:
+        """Translate the broker's status to Celery's state and the result, exception or metadata that goes with it."""
         if status.state == "success":
-            value = serialization.decode(self.app.sdk_task("result").signature.decode_result(status.result, False))
+            encoded = self.app.sdk_task("result").signature.decode_result(status.result, False)
+            value = serialization.decode(encoded)
             is_custom = type(value) is dict and value.keys() == {CUSTOM_STATE}
             return tuple(value[CUSTOM_STATE]) if is_custom else (states.SUCCESS, value)
         if status.state == "cancelled":
@@ -57,7 +59,9 @@ class Backend:
         if status.failure:
             error = serialization.restore_exception(status.failure, task_id)
             if status.state == "dead" or status.failure.get("errtype") in serialization.TIME_LIMITS:
-                return (states.PENDING, None) if isinstance(error, exceptions.Ignore) else (states.FAILURE, error)
+                if isinstance(error, exceptions.Ignore):
+                    return states.PENDING, None
+                return states.FAILURE, error
             if not isinstance(error, exceptions.WorkerLostError | exceptions.NotRegistered):
                 return states.RETRY, error
         return states.PENDING, None
@@ -256,7 +260,9 @@ class GroupResult(ResultSet):
         """Return the results of all tasks of the group with this id, or None if it is unknown."""
         app = app or get_current_app()
         steps = app.sdk.workflow(id).steps()
-        return cls(id, [AsyncResult(step.id, app=app) for step in steps]) if steps else None
+        if not steps:
+            return None
+        return cls(id, [AsyncResult(step.id, app=app) for step in steps])
 
 
 def result_from_tuple(r: Any, app: Any = None) -> AsyncResult | GroupResult:

@@ -146,8 +146,10 @@ def restore_exception(failure: Mapping[str, Any], task_id: str) -> BaseException
 def _find_class(name: str) -> type[Exception] | None:
     """Look up `module.Class` among the modules that are loaded. A name from the broker must not cause an import."""
     parts = name.split(".")
+    # Each place is a module and the path of attributes within it. The longest module name comes first.
     places = [(".".join(parts[:count]), parts[count:]) for count in range(len(parts) - 1, 0, -1)]
-    for module, path in [*places, *((module, parts) for module in ("builtins", exceptions.__name__, errors.__name__))]:
+    places += [(module, parts) for module in ("builtins", exceptions.__name__, errors.__name__)]
+    for module, path in places:
         found: Any = sys.modules.get(module)
         for part in path:
             found = getattr(found, "__dict__", {}).get(part)

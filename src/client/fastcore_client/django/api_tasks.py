@@ -68,11 +68,17 @@ class Api:
 @functools.cache
 def api_of(module: str) -> Api | None:
     """Return the implementation of the API to which the module called `module` belongs."""
-    return next((Api(package) for package in PACKAGES if f"{module}.".startswith(f"{package}.")), None)
+    for package in PACKAGES:
+        if module == package or module.startswith(f"{package}."):
+            return Api(package)
+    return None
 
 
 def _api_of_task(task: Any) -> Api | None:
-    return next(filter(None, (api_of(cls.__module__) for cls in type(task).__mro__)), None)
+    for cls in type(task).__mro__:
+        if api := api_of(cls.__module__):
+            return api
+    return None
 
 
 class Call(Struct, omit_defaults=True):
@@ -149,7 +155,9 @@ class Record(Struct):
 def _time(text: str | None) -> datetime | None:
     if not text:
         return None
-    return datetime.fromtimestamp(datetime.fromisoformat(text).timestamp(), UTC if settings.USE_TZ else None)
+    timestamp = datetime.fromisoformat(text).timestamp()
+    zone = UTC if settings.USE_TZ else None
+    return datetime.fromtimestamp(timestamp, zone)
 
 
 def _task_error(api: Api, failure: Failure) -> Any:
@@ -298,7 +306,8 @@ class _Attempt:
         recorded = error
         if isinstance(error, Retry):
             recorded = error.__cause__ or error
-        if (module := type(recorded).__module__) != "builtins":
+        module = type(recorded).__module__
+        if module != "builtins":
             path = f"{module}.{type(recorded).__qualname__}"
             recorded.add_note(_CLASS_NOTE + signing.Signer(salt=_CLASS_SALT).sign(path))
         recorded.add_note(_NOTE.format(record.last_attempted_at, record.worker_ids[-1], record.started_at))

@@ -116,8 +116,9 @@ class FastcoreBackend:
     def _enqueue_op(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Any]:
         self.validate_task(task)
         path = task.module_path
+        context_placeholder = [None] if task.takes_context else []
         try:
-            signature_of(task.func).bind(*[None] * task.takes_context, *args, **kwargs)
+            signature_of(task.func).bind(*context_placeholder, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{path}: {error}") from None
         run_after = task.run_after
@@ -164,7 +165,8 @@ class FastcoreBackend:
 
 def _find_op(jid: str) -> Operation[tuple[Record, str] | None]:
     """Return the record and the name of the status of a job, or None unless it is a known job of the API."""
-    if (uncommitted := app.uncommitted_job(jid)) is not None:
+    uncommitted = app.uncommitted_job(jid)
+    if uncommitted is not None:
         waiting = msgspec.json.decode(to_json(uncommitted), type=ReceivedJob)
         waiting.created_at = format_time(app.clock())
         return _describe(waiting, JobStatus("pending"))
@@ -175,7 +177,8 @@ def _find_op(jid: str) -> Operation[tuple[Record, str] | None]:
         status = yield from app.broker.track_op(jid)
         if status.state == "success":
             try:
-                record = msgspec.convert(Decoder(app.types, app.codec).decode(status.result)[0], Record)
+                decoded = Decoder(app.types, app.codec).decode(status.result)
+                record = msgspec.convert(decoded[0], Record)
             except (ValueError, TypeError):  # The result of another kind of job.
                 return None
             return (record, "SUCCESSFUL") if api_tasks.load(record.task_path, record.call) else None
@@ -189,7 +192,10 @@ def _find_op(jid: str) -> Operation[tuple[Record, str] | None]:
 
 
 def _attempt(status: JobStatus) -> int:
-    return 1 if status.failure is None else int(status.failure.get("retry_count", 0)) + 2
+    """Return the number of the current attempt, from 1. `retry_count` is 0 after the first failure."""
+    if status.failure is None:
+        return 1
+    return int(status.failure.get("retry_count", 0)) + 2
 
 
 def _describe(job: ReceivedJob, status: JobStatus) -> tuple[Record, str] | None:

@@ -138,5 +138,8 @@ class Uncommitted:
         raised.add_note(f"The transaction has committed, but {self._describe()} not enqueued.")
 
     def _describe(self) -> str:
-        others = f"and {len(self.jobs) - 1} more jobs were" if len(self.jobs) > 1 else "was"
-        return f"{self.jobs[0].jobtype} {self.jobs[0].jid} {others}"
+        first = self.jobs[0]
+        others = len(self.jobs) - 1
+        if others:
+            return f"{first.jobtype} {first.jid} and {others} more jobs were"
+        return f"{first.jobtype} {first.jid} was"

@@ -36,7 +36,9 @@ def time_limit(seconds: float | None, is_async: bool) -> Iterator[None]:
 def until_deadline(coroutine: Coroutine[Any, Any, R]) -> Coroutine[Any, Any, R]:
     """Wrap the coroutine of the running job, so that it is cancelled when the job times out."""
     deadline = _deadline.get()
-    return coroutine if deadline is None else _cancel_after(deadline - time.monotonic(), coroutine)
+    if deadline is None:
+        return coroutine
+    return _cancel_after(deadline - time.monotonic(), coroutine)
 
 
 async def _cancel_after(seconds: float, coroutine: Coroutine[Any, Any, R]) -> R:
@@ -90,4 +92,5 @@ def _interrupt_after(seconds: float) -> Iterator[None]:
 
 
 def _set_pending_exception(thread: int, error: type[BaseException] | None) -> None:
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(error) if error else None)
+    exception = ctypes.py_object(error) if error else None
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), exception)

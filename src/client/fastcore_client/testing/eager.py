@@ -219,13 +219,14 @@ class EagerMode(LocalBroker):
         ended = ("success", "cancelled") if steps else ("success", "cancelled", "dead")
         if target.status.state in ended:
             return "unknown"
-        for each in (target, *steps):
-            each.is_cancelled = True
-            if (context := active_contexts.get(each.job.jid)) is not None:
+        for eager_job in (target, *steps):
+            eager_job.is_cancelled = True
+            context = active_contexts.get(eager_job.job.jid)
+            if context is not None:
                 context.cancelled = True
                 outcome = "told"
-            elif each.status.state not in ended:
-                each.status.state = "cancelled"
+            elif eager_job.status.state not in ended:
+                eager_job.status.state = "cancelled"
         self._advance(workflow)
         return outcome
 
@@ -288,7 +289,8 @@ class EagerMode(LocalBroker):
             if priority is None:
                 priority = DEFAULT_PRIORITY
             entry = start, -priority, next(self._sequence), waiting
-            heapq.heappush((self._run() or self._held).queue, entry)
+            run = self._run() or self._held
+            heapq.heappush(run.queue, entry)
 
     # --- running jobs ---
 

@@ -230,9 +230,10 @@ cdef class Authenticator:
         self.refused = refused
         self.wake = wake
         self.owned = <owned_auth *>calloc(1, sizeof(owned_auth))
-        if self.owned is NULL or fc_auth_init(&self.owned.auth, reactor.loop, &verified.c, &refused.c,
-                                              <const fc_hash_key *>&verified.c.options.key,
-                                              _count(pending, "pending")) < 0:
+        if self.owned is NULL:
+            raise MemoryError
+        cdef const fc_hash_key *key = <const fc_hash_key *>&verified.c.options.key
+        if fc_auth_init(&self.owned.auth, reactor.loop, &verified.c, &refused.c, key, _count(pending, "pending")) < 0:
             raise MemoryError
         self.owned.owner = <PyObject *>self
         self.owned.auth.wake = _wake_authenticator

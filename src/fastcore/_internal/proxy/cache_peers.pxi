@@ -12,15 +12,18 @@ cdef int _report_miss(void *owner, uint64_t ticket, fc_slice key) noexcept with 
         return False
 
 
-cdef void _report_store(void *owner, const fc_peer_entry *e, const fc_peer_position *position) noexcept with gil:
+cdef void _report_store(void *owner, const fc_peer_entry *entry, const fc_peer_position *position) noexcept with gil:
     cdef CachePeers peers = <CachePeers>owner
     cdef uint32_t i
     try:
+        key = entry.key.p[:entry.key.n]
+        epoch = position.epoch[:sizeof(position.epoch)]
+        tags = tuple([(<const char *>&entry.tags[i])[:sizeof(fc_purge_tag)] for i in range(entry.tags_len)])
+        meta = entry.meta.p[:entry.meta.n]
+        body = entry.body.p[:entry.body.n]
         peers.on_store(
-            e.key.p[:e.key.n],
-            (position.epoch[:sizeof(position.epoch)], position.sequence),
-            tuple([(<const char *>&e.tags[i])[:sizeof(fc_purge_tag)] for i in range(e.tags_len)]),
-            e.age_ns / 1e9, e.ttl_ns / 1e9, e.keep_ns / 1e9, e.kind, e.meta.p[:e.meta.n], e.body.p[:e.body.n],
+            key, (epoch, position.sequence), tags,
+            entry.age_ns / 1e9, entry.ttl_ns / 1e9, entry.keep_ns / 1e9, entry.kind, meta, body,
         )
     except BaseException:
         peers.proxy.reactor.report(peers)

@@ -144,7 +144,9 @@ cdef class HookCall:
     def body(self):
         """The body of the request or response, or None if the proxy did not buffer it for the hook."""
         cdef fc_hook_call *call = self.waiting()
-        return _buffer_bytes(&call.body) if call.has_body and not call.truncated else None
+        if not call.has_body or call.truncated:
+            return None
+        return _buffer_bytes(&call.body)
 
     @property
     def body_start(self):

@@ -43,7 +43,9 @@ def compile_ip_filter(allow: Collection[str] = (), deny: Collection[str] = ()) -
     for key in sorted({0, *allow_edges, *deny_edges}):
         allowing += allow_edges[key]
         denying += deny_edges[key]
-        if (denying > 0 or allowing == 0) != (len(boundaries) % 2 == 1):
+        is_rejected = denying > 0 or allowing == 0
+        was_rejected = len(boundaries) % 2 == 1  # Each boundary switches between admitting and rejecting.
+        if is_rejected != was_rejected:
             boundaries.append(key.to_bytes(_KEY_BYTES))
     return b"".join(boundaries)
 

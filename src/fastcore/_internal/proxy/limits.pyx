@@ -473,6 +473,7 @@ cdef class Limits:
         return shared_name, key, limit.window.period_ns or limit.quota.span
 
     cdef list _values(self, const fc_limit *limit, spec, values):
+        """Return the parts of a limit's key as the engine would encode them, given their `values` by source."""
         cdef fc_addr address
         cdef bytes data
         cdef list found = []

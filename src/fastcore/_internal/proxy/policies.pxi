@@ -45,7 +45,8 @@ cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) 
 
 cdef int _rewrite(_Memory memory, fc_route *r, object rewrite) except -1:
     cdef fc_path_part *items
-    if parts := rewrite.path_parts():
+    parts = rewrite.path_parts()
+    if parts:
         items = <fc_path_part *>memory.allocate((len(parts) + 1) * sizeof(fc_path_part))
         for i, part in enumerate(parts):
             items[i].kind = <fc_part_kind><int>PATH_PARTS[part.kind]

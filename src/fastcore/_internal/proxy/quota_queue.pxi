@@ -269,7 +269,10 @@ cdef class Batch:
         while self.waits is not NULL:
             wait = self.waits
             self.waits = self.waits.next
-            for i in range(wait.n if wait.owner is not NULL else 0):
+            if wait.owner is NULL:  # The request is gone, so nothing is granted to it.
+                fc_quota_complete(wait)
+                continue
+            for i in range(wait.n):
                 call = <script_call *>wait.requests[i].call
                 if call is not NULL and call.admitted:
                     call.admitted -= 1

@@ -61,7 +61,7 @@ cdef int _fill_forwarding(_Memory memory, fc_route *r, object route, object upst
     r.total_ms = _timeout(source, route, "total", False)
     r.buffer_requests = route.buffering.requests
     r.buffer_responses = route.buffering.responses
-    r.attempts = 1 + (upstream.retries.attempts if route.retries else 0)
+    r.attempts = 1 + upstream.retries.attempts if route.retries else 1
     for word in upstream.retries.on:
         r.retry.on |= <uint32_t>RETRY_ON.get(word, 0)
     fill_statuses(&r.retry.statuses, upstream.retries.statuses())

@@ -409,7 +409,8 @@ cdef class Router:
         cdef fc_router_match out
         cdef _Request request
         cdef int i
-        prepared = [_Request(*(tuple(one) + (None, ()))[:5]) for one in requests]
+        defaults = (None, ())
+        prepared = [_Request(*(tuple(arguments) + defaults)[:5]) for arguments in requests]
         started = time.perf_counter_ns()
         for i in range(rounds):
             for request in prepared:

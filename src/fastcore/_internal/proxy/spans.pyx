@@ -165,7 +165,8 @@ cdef bytes encode_value(value):
     cdef char number[11]
     if isinstance(value, str):
         return encode_field(1, (<str>value).encode())
-    number[0] = (2 if isinstance(value, bool) else 3) << 3
+    cdef int field = 2 if isinstance(value, bool) else 3  # These are bool_value and int_value.
+    number[0] = field << 3
     return number[:1 + put_varint(number + 1, value)]
 
 

@@ -52,7 +52,11 @@ cdef class _Table:
         # One C array holds all routes: first those that the router matches, and then the branches of their traffic
         # splits and the routes for their mirrored requests.
         for route in routes:
-            capacity += 1 + bool(route.mirror) + (len(route.split.shares) if route.split else 0)
+            capacity += 1
+            if route.mirror:
+                capacity += 1
+            if route.split:
+                capacity += len(route.split.shares)
             maybe_yield()
         self.table.routes = <fc_route *>self.memory.allocate(capacity * sizeof(fc_route))
         self.table.routes_len = len(routes)

@@ -26,7 +26,9 @@ class Endpoint:
 
     def host_name(self):
         """Return the Host header value for this endpoint."""
-        return self.host or ("localhost" if isinstance(self.address, str) else self.name())
+        if self.host:
+            return self.host
+        return "localhost" if isinstance(self.address, str) else self.name()
 
 
 @dataclass(frozen=True)

@@ -41,13 +41,17 @@ cdef class NameTable:
 
     def __dealloc__(self):
         cdef uint32_t i
-        for i in range(NAME_SLOTS if self.slots is not NULL else 0):
+        if self.slots is NULL:
+            return
+        for i in range(NAME_SLOTS):
             free(self.slots[i].name)
             Py_XDECREF(self.slots[i].key)
         free(self.slots)
 
     cdef object key_of(self, const char *p, uint32_t n, uint8_t *kind):
-        cdef uint32_t h = 2166136261u, i
+        """Return the environ key of a header name, and store its kind. The first names that occur are cached."""
+        cdef uint32_t h = 2166136261u  # The hash function is FNV-1a.
+        cdef uint32_t i
         for i in range(n):
             h = (h ^ <uint8_t>p[i]) * 16777619u
         cdef NameEntry *e
@@ -158,7 +162,8 @@ cdef int merge_repeated_header(dict env, key, str value, int kind) except -1:
     if kind == NAME_CONTENT_TYPE or kind == NAME_HOST:
         name = "CONTENT-TYPE" if kind == NAME_CONTENT_TYPE else "HOST"
         raise InvalidRequestError(400, f"Invalid HTTP Header: {name!r}")
-    env[key] = f"{env[key]}{'; ' if kind == NAME_COOKIE else ','}{value}"
+    separator = "; " if kind == NAME_COOKIE else ","
+    env[key] = f"{env[key]}{separator}{value}"
     return 0
 
 

@@ -406,7 +406,7 @@ cdef class Request:
         cdef bint forbids_length = self.code == 204 or 100 <= self.code < 200
         self.no_body = self.is_head or forbids_length or self.code == 304
         if self.length >= 0 and forbids_length:
-            self.headers = [(k, v) for k, v in self.headers if k.lower() != "content-length"]
+            self.headers = [(name, value) for name, value in self.headers if name.lower() != "content-length"]
             self.length = -1
         self.chunked = self.length < 0 and self.minor > 0 and not self.no_body
         return self.write

@@ -216,7 +216,7 @@ class Reloader:
     ) -> dict[str, Any]:
         """Validate and activate the configuration `text`, and return the reply of the control plane.
 
-        With `save`, also write it to the config files. `expect` is the number of the configuration that it must replace.
+        With `save`, also write it to the config files. `expect` is the number of the configuration that it replaces.
         """
         # A configuration can read files and load code, so not every local user may change it.
         if self._plane.settings.control_token is None:

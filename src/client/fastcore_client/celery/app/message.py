@@ -60,7 +60,8 @@ def encode_call(task: Any, name: str, args: Iterable[Any], kwargs: Mapping[str, 
 def register_annotations(task: Any) -> None:
     """Let the SDK send the dataclasses, enums and models that a task's annotations name, in place of pickle."""
     with contextlib.suppress(NameError, TypeError):
-        task.app.sdk.types.add_annotations(typing.get_type_hints(inspect.unwrap(task.run)).values())
+        hints = typing.get_type_hints(inspect.unwrap(task.run))
+        task.app.sdk.types.add_annotations(hints.values())
 
 
 def enqueue_reusing_ids(app: "Celery", messages: "Iterable[Message]", enqueue: Callable[[], object]) -> None:
@@ -149,7 +150,7 @@ class Message:
         """Return the job's draft. `request` has attributes for `self.request`, and `job_options` are the SDK's."""
         options = self.options
         conf = self._app.conf
-        (args, kwargs, _) = self._body
+        args, kwargs, _ = self._body
         if not serialization.keeps_types(options.get("serializer", conf.task_serializer)):
             args, kwargs = encode_call(self._task, self._name, args, kwargs)
         elif self._task:
@@ -166,7 +167,8 @@ class Message:
         self.request = serialization.encode(present(request), f"{self._name}: a header or a callback")
         custom = {MEMBER: self.request}
         if hard:
-            custom["cleanup_for"] = max(1, math.ceil(hard - (soft or hard)))
+            cleanup_seconds = hard - soft if soft else 0
+            custom["cleanup_for"] = max(1, math.ceil(cleanup_seconds))
         task = self._app.sdk_task(self._name).options(
             queue=self.queue,
             priority=self._priority(),
@@ -191,10 +193,12 @@ class Message:
         return 128 - priority
 
     def _retention(self) -> float:
+        """Return the seconds for which the broker keeps the result, or False if it must not keep one."""
         if self.options.get("ignore_result") or not self._app.conf.result_backend:
             return False
         expires = self._app.conf.result_expires or YEAR
-        return min(expires.total_seconds() if isinstance(expires, timedelta) else float(expires), YEAR)
+        seconds = expires.total_seconds() if isinstance(expires, timedelta) else float(expires)
+        return min(seconds, YEAR)
 
 
 def _per_second(rate_limit: str | float | None) -> float | None:

@@ -112,7 +112,8 @@ class Task:
 
     def push_request(self, *args: Any, **kwargs: Any) -> None:
         """Replace attributes of `request` until `pop_request` is called."""
-        calls.set((*calls.get(), (self, Context(vars(self.request) | dict(*args, **kwargs)))))
+        request = Context(vars(self.request) | dict(*args, **kwargs))
+        calls.set((*calls.get(), (self, request)))
 
     def pop_request(self) -> None:
         calls.set(calls.get()[:-1])
@@ -281,7 +282,9 @@ class Task:
             throw: Raise the task's exception instead of returning it. The default is `task_eager_propagates`.
         """
         task_id = str(options.get("task_id") or new_jid())
-        parent = calls.get()[-1][1] if calls.get() else Context()
+        parent = Context()
+        if running_calls := calls.get():
+            _, parent = running_calls[-1]
         request = trace.new_request(
             {"id": task_id, "task": self.name, "root_id": parent.root_id or task_id, "parent_id": parent.id},
             args=args or (),

@@ -124,8 +124,10 @@ def _load_request(app: fastcore_client.App, job: fastcore_client.ReceivedJob) ->
 
 
 def _save_next_call(task: "Task", job: fastcore_client.ReceivedJob, call: dict[str, Any], delay: float) -> None:
+    """Store the call that the retry must make as a checkpoint of the job, unless only its count of retries differs."""
     sdk = task.app.sdk
-    if call | {"retries": call["retries"] - 1} != describe_call(task, _load_request(sdk, job)):
+    current_call = describe_call(task, _load_request(sdk, job))
+    if call | {"retries": call["retries"] - 1} != current_call:
         steps = Steps(sdk, job)
         steps.finish(NEXT_CALL, call | {"retries": call["retries"] - job.failures - 1})
         try:

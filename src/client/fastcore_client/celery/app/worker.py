@@ -61,9 +61,11 @@ def load(app: "Celery") -> App:
     if sdk.hooks.loaded:  # It has been loaded before.
         return sdk
     if app.tasks:  # The worker warns about an App without tasks.
-        sdk.task(name=canvas.CHORD_ERROR, retry_for=())(functools.partial(_report_chord_error, app))
+        register = sdk.task(name=canvas.CHORD_ERROR, retry_for=())
+        register(functools.partial(_report_chord_error, app))
     for name, task in app.tasks.items():
-        sdk.task(name=name, retry_for=(), queue=_default_queue(task))(functools.partial(trace.run_job, task))
+        register = sdk.task(name=name, retry_for=(), queue=_default_queue(task))
+        register(functools.partial(trace.run_job, task))
         if serialization.keeps_types(task.serializer):
             register_annotations(task)
     for name, entry in {**app.conf.beat_schedule, **app.periodic_tasks}.items():
@@ -89,7 +91,7 @@ def _declare_schedule(app: "Celery", name: str, entry: Mapping[str, Any]) -> Non
     request = {}
     timing: dict[str, Any]
     if isinstance(when, schedules.crontab) and not hasattr(when, "is_due"):
-        (cron, weekdays) = when.to_cron()
+        cron, weekdays = when.to_cron()
         zone = app.timezone.key
         timing = {"cron": cron, "tz": zone}
         request = {"weekdays": weekdays, "timezone": zone}
@@ -104,7 +106,8 @@ def _declare_schedule(app: "Celery", name: str, entry: Mapping[str, Any]) -> Non
     options = entry.get("options") or {}
     message = Message(app, entry["task"], entry.get("args") or (), entry.get("kwargs") or {}, options)
     request |= {"headers": options.get("headers"), "delay": options.get("countdown")}
-    app.sdk.declare_schedule(name, message.draft(request, expires=message.options.get("expires")), **timing)
+    draft = message.draft(request, expires=message.options.get("expires"))
+    app.sdk.declare_schedule(name, draft, **timing)
 
 
 def _announce_worker(app: "Celery") -> None:
