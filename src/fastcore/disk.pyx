@@ -108,7 +108,7 @@ cdef class Disk:
             fc_disk_close_descriptors(self.d)
 
     cdef File file(self, bytes name, int mode):
-        cdef fc_disk *d = self.handle()
+        cdef fc_disk *disk = self.handle()
         cdef const char *text = name
         cdef File file = File.__new__(File)
         cdef int error
@@ -116,7 +116,7 @@ cdef class Disk:
         file.name = os.fsdecode(name)
         self.pin()
         with nogil:
-            error = fc_disk_file(d, text, mode, &file.f) if mode >= 0 else fc_disk_lock(d, text, &file.f)
+            error = fc_disk_file(disk, text, mode, &file.f) if mode >= 0 else fc_disk_lock(disk, text, &file.f)
         if error < 0:
             self.unpin()
         check(error, file.name)
@@ -171,7 +171,7 @@ cdef class Disk:
 
     def list(self, directory=""):
         """Return the sorted names in a directory, by default the root."""
-        cdef fc_disk *d = self.handle()
+        cdef fc_disk *disk = self.handle()
         cdef bytes name = encode_name(directory, True)
         cdef const char *text = name
         cdef list found = []
@@ -179,18 +179,18 @@ cdef class Disk:
         cdef int error
         self.pin()
         with nogil:
-            error = fc_disk_list(d, text, collect, ctx)
+            error = fc_disk_list(disk, text, collect, ctx)
         self.unpin()
         check(error, directory)
         found.sort()
         return found
 
     cdef int name_call(self, NameCall call, bytes name) except -1:
-        cdef fc_disk *d = self.handle()
+        cdef fc_disk *disk = self.handle()
         cdef const char *text = name
         self.pin()
         with nogil:
-            error = call(d, text)
+            error = call(disk, text)
         self.unpin()
         return <int>check(error, os.fsdecode(name))
 
@@ -308,9 +308,9 @@ cdef class SimDisk(Disk):
 
     def stats(self):
         """Return the disk's operation and fault counters as SimStats."""
-        cdef fc_disk_sim_stats s
-        fc_disk_sim_get_stats(self.handle(), &s)
-        return SimStats(s.steps, s.writes, s.written_bytes, s.syncs, s.dir_syncs, s.faults)
+        cdef fc_disk_sim_stats stats
+        fc_disk_sim_get_stats(self.handle(), &stats)
+        return SimStats(stats.steps, stats.writes, stats.written_bytes, stats.syncs, stats.dir_syncs, stats.faults)
 
     def __repr__(self):
         return f"<fastcore.disk.SimDisk {'closed' if self.closed else f'seed {self.options.seed}'}>"

@@ -86,7 +86,8 @@ cdef class Rendezvous:
         """Replace all nodes. `nodes` maps each encoded name to (original name, weight)."""
         cdef uint32_t i = 0
         cdef uint32_t n = <uint32_t>len(nodes)
-        cdef double weight, total = 0
+        cdef double weight
+        cdef double total = 0
         cdef bint equal = True
         cdef bytes name
         if len(nodes) > NODES_MAX:
@@ -148,7 +149,8 @@ cdef class Rendezvous:
         cdef uint64_t key_hash = self.hash_of(key)
         if n < 0:
             raise ValueError(f"the number of nodes to look up must be non-negative, not {n}")
-        cdef uint32_t i, limit = <uint32_t>min(n, self.table.n)
+        cdef uint32_t i
+        cdef uint32_t limit = <uint32_t>min(n, self.table.n)
         cdef fc_rendezvous_pick *picks = <fc_rendezvous_pick *>malloc((limit + 1) * sizeof(fc_rendezvous_pick))
         if picks == NULL:
             raise MemoryError

@@ -230,7 +230,8 @@ cdef class Parser:
 
         Incomplete input is buffered in `self.pending`.
         """
-        cdef Py_ssize_t seen = PyByteArray_GET_SIZE(self.pending), total, capacity
+        cdef Py_ssize_t seen = PyByteArray_GET_SIZE(self.pending)
+        cdef Py_ssize_t total, capacity
         cdef int end
         if seen == 0 and not self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
             end = self.parse_section(p, n, 0)

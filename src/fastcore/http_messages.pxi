@@ -73,7 +73,8 @@ cdef class Headers:
 
     cdef Py_ssize_t find(self, bytes name, Py_ssize_t begin):
         cdef const char *wanted = PyBytes_AS_STRING(name)
-        cdef Py_ssize_t n = PyBytes_GET_SIZE(name), i
+        cdef Py_ssize_t n = PyBytes_GET_SIZE(name)
+        cdef Py_ssize_t i
         cdef uint32_t wanted_id = fc_http_field_id(wanted, n)
         cdef fc_http1_field *field
         for i in range(begin, self.count):
@@ -147,12 +148,12 @@ cdef class Message:
         raise TypeError("HTTP messages cannot be instantiated directly; use RequestParser or ResponseParser")
 
     def __reduce__(self):
-        cdef fc_http1_head *h = &self.head
+        cdef fc_http1_head *head = &self.head
         return _restore_message, (
-            type(self), self.headers, (h.method, h.target, h.path, h.query, h.authority, h.reason),
-            (h.content_length, h.status, h.method_id, h.target_form, h.minor, h.framing),
-            (h.has_query, h.has_length, h.keep_alive, h.expect_continue, h.te_trailers, h.has_upgrade,
-             h.connection_names),
+            type(self), self.headers, (head.method, head.target, head.path, head.query, head.authority, head.reason),
+            (head.content_length, head.status, head.method_id, head.target_form, head.minor, head.framing),
+            (head.has_query, head.has_length, head.keep_alive, head.expect_continue, head.te_trailers, head.has_upgrade,
+             head.connection_names),
         )
 
     # An object created directly with __new__ has `headers` set to None. Raise an exception for it instead of crashing.

@@ -104,7 +104,8 @@ cdef int read_id(object id, fc_job_id *out) except -1:
 
 cdef fc_job_id compact(fc_job_id id, char *packed) noexcept:
     """Return `id`, or its 16 bytes in the buffer `packed` if it is the canonical text of a UUID."""
-    cdef int i, high, low, invalid = 0
+    cdef int i, high, low
+    cdef int invalid = 0
     if id.tag != TEXT or id.n != UUID_CHARS or not id.p[8] == id.p[13] == id.p[18] == id.p[23] == c"-":
         return id
     for i in range(UUID_BYTES):
@@ -282,7 +283,10 @@ cdef class JobIndex:
         return name
 
     cdef object to_python(self, const fc_job *job):
-        cdef object id, queue = self.name_of(job.queue), priority = job.priority, run_at = job.run_at
+        cdef object id
+        cdef object queue = self.name_of(job.queue)
+        cdef object priority = job.priority
+        cdef object run_at = job.run_at
         if job.id.p == NULL:
             id = job.id.number
         elif job.id.tag == TEXT:
@@ -351,7 +355,8 @@ cdef class JobIndex:
         # Consume the iterable before adding any job, because a generator could modify this index while it runs.
         cdef list all_ids = list(ids)
         cdef uint32_t number = self.ensure_queue(queue)
-        cdef Py_ssize_t added = 0, i
+        cdef Py_ssize_t added = 0
+        cdef Py_ssize_t i
         cdef int error
         try:
             for i in range(len(all_ids)):
@@ -438,7 +443,8 @@ cdef class JobIndex:
             order: "fair" serves the queues in proportion to their weights. "strict" serves the first listed queue that
                 has a due job.
         """
-        cdef uint64_t c_now = time_of(now), before
+        cdef uint64_t c_now = time_of(now)
+        cdef uint64_t before
         cdef Py_ssize_t maximum = <Py_ssize_t>bounded_int(n, 1 << 32, "n")
         cdef fc_job_order c_order = order_of(order)
         cdef object names = as_sequence(queues)
@@ -498,7 +504,8 @@ cdef class JobIndex:
 
         Takes O(log n) for each priority level in use.
         """
-        cdef uint64_t c_now = time_of(now), all_jobs, ready
+        cdef uint64_t c_now = time_of(now)
+        cdef uint64_t all_jobs, ready
         cdef int64_t number = self.find_queue(queue)
         if number < 0:
             return Depth(0, 0)

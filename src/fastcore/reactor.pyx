@@ -113,17 +113,17 @@ cdef class Reactor:
 
     def call_later(self, double seconds, function, *args):
         """Call `function(*args)` once after `seconds`, with millisecond resolution. Returns a cancellable Timer."""
-        cdef Timer t = Timer.__new__(Timer)
+        cdef Timer timer = Timer.__new__(Timer)
         if not 0 <= seconds < 1e9:
             raise ValueError(f"the delay in seconds must be between 0 and 1e9, not {seconds!r}")
-        t.reactor = self
-        t.function = function
-        t.args = args
-        t.box.timer.fn = on_timer
-        t.box.owner = <void *>t
-        Py_INCREF(t)
-        fc_loop_timer(self.loop, &t.box.timer, self.ms_from_now(seconds))
-        return t
+        timer.reactor = self
+        timer.function = function
+        timer.args = args
+        timer.box.timer.fn = on_timer
+        timer.box.owner = <void *>timer
+        Py_INCREF(timer)
+        fc_loop_timer(self.loop, &timer.box.timer, self.ms_from_now(seconds))
+        return timer
 
     def stats(self):
         """Return a dict of the event loop's statistics.
@@ -371,21 +371,21 @@ cdef enum:
 
 
 cdef void on_read(fc_conn *conn) noexcept with gil:
-    cdef Connection c = connection_of(conn)
+    cdef Connection connection = connection_of(conn)
     cdef char buffer[READ_BYTES]
     cdef ssize_t n
     cdef int i
     try:
         for i in range(READS_PER_EVENT):
-            if conn.dead or conn.paused or not conn.readable or c.finished:
+            if conn.dead or conn.paused or not conn.readable or connection.finished:
                 return
             n = fc_conn_recv(conn, buffer, READ_BYTES)
             if n > 0:
-                c.protocol.data_received(PyBytes_FromStringAndSize(buffer, n))
+                connection.protocol.data_received(PyBytes_FromStringAndSize(buffer, n))
             elif n == 0:
-                c.finished = True
-                if not c.protocol.eof_received() and not conn.dead:
-                    c.close()
+                connection.finished = True
+                if not connection.protocol.eof_received() and not conn.dead:
+                    connection.close()
                 return
             elif n == -EAGAIN:
                 return
@@ -394,17 +394,17 @@ cdef void on_read(fc_conn *conn) noexcept with gil:
                 return
         fc_conn_schedule_read(conn)
     except BaseException:
-        c.fail()
+        connection.fail()
 
 
 cdef void on_conn_drain(fc_conn *conn) noexcept with gil:
-    cdef Connection c = connection_of(conn)
-    if c.closing:
+    cdef Connection connection = connection_of(conn)
+    if connection.closing:
         return
     try:
-        c.protocol.drained()
+        connection.protocol.drained()
     except BaseException:
-        c.fail()
+        connection.fail()
 
 
 cdef void on_sent(fc_conn *conn) noexcept with gil:
@@ -413,36 +413,36 @@ cdef void on_sent(fc_conn *conn) noexcept with gil:
 
 
 cdef void on_timeout(fc_conn *conn) noexcept with gil:
-    cdef Connection c = connection_of(conn)
+    cdef Connection connection = connection_of(conn)
     try:
-        if not c.protocol.deadline_passed() and not conn.dead:
-            c.lost = TimeoutError("the connection's deadline has passed")
-            c.abort()
+        if not connection.protocol.deadline_passed() and not conn.dead:
+            connection.lost = TimeoutError("the connection's deadline has passed")
+            connection.abort()
     except BaseException:
-        c.fail()
+        connection.fail()
 
 
 cdef void on_broken(fc_conn *conn, int err) noexcept with gil:
-    cdef Connection c = connection_of(conn)
-    if c.lost is None:
-        c.lost = OSError(-err, os.strerror(-err))
+    cdef Connection connection = connection_of(conn)
+    if connection.lost is None:
+        connection.lost = OSError(-err, os.strerror(-err))
     fc_conn_close(conn)
 
 
 cdef void on_closed(fc_conn *conn) noexcept with gil:
-    cdef Connection c = connection_of(conn)
-    Py_DECREF(c)
-    c.closing = True
+    cdef Connection connection = connection_of(conn)
+    Py_DECREF(connection)
+    connection.closing = True
     try:
-        c.protocol.connection_lost(c.lost)
+        connection.protocol.connection_lost(connection.lost)
     except BaseException:
-        c.reactor.report(c.protocol)
-    c.lost = None
-    if c.server is not None:
+        connection.reactor.report(connection.protocol)
+    connection.lost = None
+    if connection.server is not None:
         try:
-            c.server.remove_connection(c)
+            connection.server.remove_connection(connection)
         except BaseException:
-            c.reactor.report(c.server)
+            connection.reactor.report(connection.server)
 
 
 cdef fc_conn_ops OPS
@@ -534,9 +534,9 @@ cdef class Server:
     def close(self):
         """Stop accepting, and close each connection after its queued output is sent."""
         self.stop_accepting()
-        cdef Connection c
-        for c in list(self.connections):
-            c.close()
+        cdef Connection connection
+        for connection in list(self.connections):
+            connection.close()
 
     cdef int check_drained(self) except -1:
         if not self.connections:
@@ -566,7 +566,7 @@ cdef class Server:
 
 cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil:
     cdef Server server = <Server>(<OwnedIo *>io).owner
-    cdef Connection c
+    cdef Connection connection
     cdef int fd, i, error
     cdef fc_addr peer
     cdef char text[64]
@@ -592,21 +592,21 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
             fc_reject(loop, fd, rejection)
             continue
         peername = (text[:fc_addr_text(&peer, text)].decode("ascii"), <int>peer.port) if peer.port else ""
-        c = Connection.__new__(Connection)
+        connection = Connection.__new__(Connection)
         try:
-            open_connection(c, server.reactor, fd, server.factory(), server.high, server.low, peername)
+            open_connection(connection, server.reactor, fd, server.factory(), server.high, server.low, peername)
         except BaseException:
             close(fd)
             server.reactor.report(server)
             continue
-        c.server = server
-        server.connections.add(c)
+        connection.server = server
+        server.connections.add(connection)
         if server.tls is not None:
-            error = server.tls.slot.securer.secure(&server.tls.slot.securer, &c.box.conn, NULL, 0)
+            error = server.tls.slot.securer.secure(&server.tls.slot.securer, &connection.box.conn, NULL, 0)
             if error < 0:
-                on_broken(&c.box.conn, error)
+                on_broken(&connection.box.conn, error)
                 continue
-        c.begin()
+        connection.begin()
 
 
 def connection_limit(*, proxied=False):

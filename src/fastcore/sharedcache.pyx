@@ -204,8 +204,8 @@ def section_size(
     tag_slots: int | None = None,
 ) -> int:
     """Return the number of bytes that a SharedCache needs in a Region, about 1.12 times its capacity."""
-    cdef fc_cache_options o = options_of(capacity, item_max, shards, block, tag_slots)
-    cdef uint64_t size = fc_cache_size(&o)
+    cdef fc_cache_options options = options_of(capacity, item_max, shards, block, tag_slots)
+    cdef uint64_t size = fc_cache_size(&options)
     if size == 0:
         fail(FC_CACHE_ESIZE, "shared cache")
     return size
@@ -258,15 +258,15 @@ cdef class SharedCache:
         cdef double seconds = wait
         if not 0 <= seconds <= 60:
             raise ValueError(f"`wait`, the lock timeout for cache writes, must be between 0 and 60 seconds, not {wait}")
-        cdef fc_cache_options o = options_of(capacity, item_max, shards, block, tag_slots)
-        cdef uint64_t size = fc_cache_size(&o)
+        cdef fc_cache_options options = options_of(capacity, item_max, shards, block, tag_slots)
+        cdef uint64_t size = fc_cache_size(&options)
         if size == 0:
             fail(FC_CACHE_ESIZE, f"section {section!r}")
         self.region = Region(size=size + 2 * FC_CACHE_ALIGN) if region is None else region
         size = self.region.find(section) or size
         cdef char *base = self.region.address(section, size, FC_CACHE_ALIGN)
         self.pinned = True
-        cdef int error = fc_cache_open(&self.c, base, size, &o)
+        cdef int error = fc_cache_open(&self.c, base, size, &options)
         if error:
             fail(error, f"section {section!r}")
         for name, requested, found in (
@@ -573,7 +573,8 @@ cdef class SharedCache:
         Returns:
             The number of entries freed.
         """
-        cdef uint64_t ns = clock(now), freed
+        cdef uint64_t ns = clock(now)
+        cdef uint64_t freed
         with nogil:
             freed = fc_cache_expire(&self.c, ns)
         return freed
@@ -601,9 +602,9 @@ cdef class SharedCache:
 
     def __len__(self) -> int:
         """Return the number of entries, including expired and invalidated ones that have not been freed yet."""
-        cdef fc_cache_stats s
-        fc_cache_stats_get(&self.c, &s)
-        return s.entries
+        cdef fc_cache_stats stats
+        fc_cache_stats_get(&self.c, &stats)
+        return stats.entries
 
     def __repr__(self) -> str:
         return f"<fastcore.sharedcache.SharedCache {len(self)} entries, capacity {self.capacity}>"

@@ -173,13 +173,13 @@ cdef class Core:
         raise self.exception(error)
 
     cdef int open(self, fc_disk *d, fc_wal_options *options):
-        cdef fc_wal *w = NULL
+        cdef fc_wal *wal = NULL
         cdef int error
         self.disk.pin()
         with nogil:
-            error = fc_wal_open(d, options, &w)
-        self.w = w
-        if w == NULL:
+            error = fc_wal_open(d, options, &wal)
+        self.w = wal
+        if wal == NULL:
             self.disk.unpin()
         return error
 
@@ -299,8 +299,8 @@ cdef class Log:
             options.salt_seed = (<SimDisk>location).stream()
         core.generation = generation
         core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
-        cdef fc_disk *d = core.disk.handle()
-        cdef int error = run_blocking(core.threaded, lambda: core.open(d, &options))
+        cdef fc_disk *disk = core.disk.handle()
+        cdef int error = run_blocking(core.threaded, lambda: core.open(disk, &options))
         if self.owns_disk and error < 0:
             core.disk.close()
         if error == -EINVAL:
@@ -315,10 +315,10 @@ cdef class Log:
         self.record_bytes_max = options.record_bytes_max
 
     cdef int wait_for(self, fc_wal_pos pos, object timeout) except -1:
-        cdef fc_wal *w = self.core.use()
+        cdef fc_wal *wal = self.core.use()
         cdef int error = 0
         cdef uint64_t slice_ns
-        if fc_wal_durable(w) >= pos:
+        if fc_wal_durable(wal) >= pos:
             return 0
         hub = current_hub() if self.core.threaded else None
         if timeout is not None and not timeout >= 0:
@@ -336,8 +336,8 @@ cdef class Log:
             while True:
                 slice_ns = SIGNAL_CHECK_NS if remaining_ns is None else min(remaining_ns, SIGNAL_CHECK_NS)
                 with nogil:
-                    error = fc_wal_wait_for(w, pos, slice_ns)
-                if error != -ETIMEDOUT or fc_wal_error(w) != 0:
+                    error = fc_wal_wait_for(wal, pos, slice_ns)
+                if error != -ETIMEDOUT or fc_wal_error(wal) != 0:
                     break
                 PyErr_CheckSignals()
                 if remaining_ns is not None:
@@ -369,18 +369,18 @@ cdef class Log:
         return notifier
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
-        cdef fc_wal *w
+        cdef fc_wal *wal
         cdef fc_wal_pos durable
         cdef int error
         while True:
-            w = self.core.use()
+            wal = self.core.use()
             # Read this before the append. Afterwards, the whole log may be durable, with no sync left to wait for.
-            durable = fc_wal_durable(w)
+            durable = fc_wal_durable(wal)
             if data.n <= GIL_COPY_MAX:
-                error = fc_wal_append(w, type, &data, 1, urgent, pos)
+                error = fc_wal_append(wal, type, &data, 1, urgent, pos)
             else:
                 with nogil:
-                    error = fc_wal_append(w, type, &data, 1, urgent, pos)
+                    error = fc_wal_append(wal, type, &data, 1, urgent, pos)
             if error == 0:
                 return 0
             if error != FC_WAL_EFULL:
@@ -471,12 +471,12 @@ cdef class Log:
         Raises:
             DiskFullError: There is no space for the new segment.
         """
-        cdef fc_wal *w = self.core.use()
+        cdef fc_wal *wal = self.core.use()
         cdef fc_wal_pos pos = 0
         cdef int result
         self.sync()
         with nogil:
-            result = fc_wal_shrink(w, &pos)
+            result = fc_wal_shrink(wal, &pos)
         if result < 0:
             self.core.fail(result)
         self.wait_for(pos, None)
@@ -486,11 +486,11 @@ cdef class Log:
 
         Only whole segments are freed, in the background, so some earlier records may remain readable.
         """
-        cdef fc_wal *w = self.core.use()
+        cdef fc_wal *wal = self.core.use()
         cdef fc_wal_pos pos = position_of(position)
-        if pos > fc_wal_end(w):
+        if pos > fc_wal_end(wal):
             raise ValueError(f"position {pos} is beyond the log's end")
-        fc_wal_truncate_before(w, pos)
+        fc_wal_truncate_before(wal, pos)
 
     def read_from(self, position=0):
         """Return an iterator of the durable records after `position`. Pass 0 to start at the oldest record.
@@ -506,12 +506,12 @@ cdef class Log:
 
         This is only for logs opened with `threaded=False`, which have no background thread to do their I/O.
         """
-        cdef fc_wal *w = self.core.use()
+        cdef fc_wal *wal = self.core.use()
         cdef int error
         if self.core.threaded:
             raise RuntimeError("step() requires a log opened with threaded=False")
         with nogil:
-            error = fc_wal_step(w)
+            error = fc_wal_step(wal)
         if error < 0:
             self.core.fail(error)
         return error > 0

@@ -17,14 +17,14 @@ cdef class HubNotifier:
 
     def __cinit__(self, Core core not None, object hub):
         self.watch.event_fd = -1
-        cdef fc_wal *w = core.use()
+        cdef fc_wal *wal = core.use()
         cdef int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)
         if fd < 0:
             raise OSError(errno.EMFILE, "cannot create an eventfd to wait for the log")
         self.core = core
         self.hub = weakref.ref(hub)
         self.watch.event_fd = fd
-        fc_wal_watch_add(w, &self.watch)
+        fc_wal_watch_add(wal, &self.watch)
         self.io = hub.loop.io(fd, 1)
 
     def __dealloc__(self):

@@ -37,11 +37,11 @@ cdef class Records:
             fc_wal_reader_close(self.reader)
 
     cdef int open(self, fc_wal_pos pos):
-        cdef fc_wal *w = self.log.core.w
+        cdef fc_wal *wal = self.log.core.w
         cdef fc_wal_reader *reader = NULL
         cdef int error
         with nogil:
-            error = fc_wal_reader_open(w, pos, &reader)
+            error = fc_wal_reader_open(wal, pos, &reader)
         self.reader = reader
         return error
 

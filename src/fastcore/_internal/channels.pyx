@@ -106,8 +106,8 @@ def section_size(*, ring=None, channels=None) -> int:
         ring: Size of the message ring buffer in bytes.
         channels: Maximum number of channels.
     """
-    cdef fc_channels_options o = options_of(ring, channels)
-    return fc_channels_size(&o)
+    cdef fc_channels_options options = options_of(ring, channels)
+    return fc_channels_size(&options)
 
 
 @cython.final
@@ -125,8 +125,8 @@ cdef class Channels:
     """
 
     def __cinit__(self, Region region=None, *, ring=None, channels=None, SharedCache history=None, section="channels"):
-        cdef fc_channels_options o = options_of(ring, channels)
-        cdef uint64_t size = fc_channels_size(&o)
+        cdef fc_channels_options options = options_of(ring, channels)
+        cdef uint64_t size = fc_channels_size(&options)
         self.c.reader = -1
         self.c.fd = -1
         if region is None:
@@ -135,7 +135,7 @@ cdef class Channels:
         self.region = region
         self.history = history
         self.pinned = True
-        cdef int rc = fc_channels_open(&self.c, base, size, &o, &history.c if history is not None else NULL)
+        cdef int rc = fc_channels_open(&self.c, base, size, &options, &history.c if history is not None else NULL)
         if rc < 0:
             fail(rc, f"section {section!r}")
 

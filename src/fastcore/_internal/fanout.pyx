@@ -329,7 +329,7 @@ cdef class Client:
     def __init__(self, Fanout fanout not None, sock, session, ConnectionOptions options not None, *,
                  uint32_t message_max=65536,
                  Deflate deflate=None, bytes rest=b"", bytes response not None=b"", Transport tls=None, account=0):
-        cdef fc_client_options o
+        cdef fc_client_options settings
         if tls is not None and tls.state is NULL:
             raise ValueError("the Transport passed as `tls` cannot be reused: it already belongs to another connection")
         if self.fanout is not None:
@@ -342,19 +342,19 @@ cdef class Client:
         self.session = session
         session.client = self
         self.options = options
-        o.message_max = message_max
-        o.account = number_of(account)
-        o.policy = &options.m
-        o.deflate = &deflate.params if deflate is not None else NULL
-        o.transport = tls.state if tls is not None else NULL
-        o.response = slice_of(response)
+        settings.message_max = message_max
+        settings.account = number_of(account)
+        settings.policy = &options.m
+        settings.deflate = &deflate.params if deflate is not None else NULL
+        settings.transport = tls.state if tls is not None else NULL
+        settings.response = slice_of(response)
         if sock.getblocking():
             sock.setblocking(False)
         fanout.reactor.sync_clock()
         # Keep this object alive while the C event loop points to it. on_closed releases the reference.
         Py_INCREF(self)
         self.box.owner = <void *>self
-        cdef int rc = fc_client_open(&self.box.client, fanout.f, sock.fileno(), &o, PyBytes_AS_STRING(rest),
+        cdef int rc = fc_client_open(&self.box.client, fanout.f, sock.fileno(), &settings, PyBytes_AS_STRING(rest),
                                      PyBytes_GET_SIZE(rest))
         if rc < 0:
             self.box.owner = NULL

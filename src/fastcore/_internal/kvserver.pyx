@@ -601,7 +601,7 @@ cdef class Node:
         cdef list texts = [text.encode() if isinstance(text, str) else bytes(text) for text in args]
         cdef fc_slice *slices = <fc_slice *>malloc((len(texts) + 1) * sizeof(fc_slice))
         cdef Call *call = <Call *>malloc(sizeof(Call))
-        cdef fc_kvserver *s = self.started()
+        cdef fc_kvserver *server = self.started()
         if slices == NULL or call == NULL or not texts:
             free(slices)
             free(call)
@@ -613,7 +613,7 @@ cdef class Node:
         call.call.on_reply = on_reply
         call.callback = <PyObject *>callback
         Py_INCREF(callback)
-        fc_kvserver_call(s, number, slices, len(texts), &call.call)
+        fc_kvserver_call(server, number, slices, len(texts), &call.call)
         free(slices)
 
     @property
@@ -649,10 +649,10 @@ cdef class Node:
         Blocks until the data is on disk, and raises OSError if it cannot be written. A further call only retries a
         snapshot that has failed.
         """
-        cdef fc_kvserver *s = self.use()
+        cdef fc_kvserver *server = self.use()
         cdef int error
         self.stopped = True
-        error = fc_kvserver_stop(s)
+        error = fc_kvserver_stop(server)
         if error < 0:
             raise OSError(
                 errno_of(error),
@@ -677,9 +677,9 @@ cdef class Node:
 
     def durations(self):
         """Return histograms of all log fsyncs and of all requests, as mappings from approximate seconds to a count."""
-        cdef fc_wal_report r
-        fc_kvserver_log_report(self.use(), &r)
-        return read_histogram(r.sync_us), read_histogram(fc_kvserver_request_times(self.s))
+        cdef fc_wal_report report
+        fc_kvserver_log_report(self.use(), &report)
+        return read_histogram(report.sync_us), read_histogram(fc_kvserver_request_times(self.s))
 
     cdef fc_kvserver *use(self) except NULL:
         if self.s == NULL:

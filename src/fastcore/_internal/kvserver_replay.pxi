@@ -177,11 +177,11 @@ cdef class LogScan:
         while more:
             more = fc_wal_scan_step(self.scan, collect_damage, <void *>self.damage)
             check_log(more)
-        cdef const fc_wal_scan_report *r = fc_wal_scan_get_report(self.scan)
-        self.first = r.first
-        self.end = r.end
-        self.beyond = r.beyond
-        self.torn_bytes = r.torn_bytes
+        cdef const fc_wal_scan_report *report = fc_wal_scan_get_report(self.scan)
+        self.first = report.first
+        self.end = report.end
+        self.beyond = report.beyond
+        self.torn_bytes = report.torn_bytes
 
     def records(self, uint64_t after=0):
         """Yield the position, type and payload of each intact record whose position is above `after`."""
@@ -226,14 +226,15 @@ cdef class RaftJournal:
             A tuple (has_gap, entries). `has_gap` is true if entries are missing after the snapshot. `entries` lists
             (index, term, payload, part) for each entry that contains commands; `part` has the flags of fc/base/parts.h.
         """
-        cdef uint64_t i, number = group + 1
-        cdef fc_raft_entry e
+        cdef uint64_t i
+        cdef uint64_t number = group + 1
+        cdef fc_raft_entry entry
         cdef fc_raft_span span = fc_raft_journal_reconcile(self.journal, number, index, term)
         found = []
         for i in range(span.first, span.first + span.count):
-            e = fc_raft_journal_entry(self.journal, number, i)
-            if i > index and e.kind in (FC_RAFT_DATA, FC_RAFT_DATA_UNSYNCED):
-                found.append((i, e.term, e.p[:e.n], e.part))
+            entry = fc_raft_journal_entry(self.journal, number, i)
+            if i > index and entry.kind in (FC_RAFT_DATA, FC_RAFT_DATA_UNSYNCED):
+                found.append((i, entry.term, entry.p[:entry.n], entry.part))
         return span.has_gap, found
 
     def __dealloc__(self):

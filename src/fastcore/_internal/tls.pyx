@@ -64,7 +64,8 @@ cdef class Context:
                  bytes secret) except -1:
         cdef char why[FC_TLS_ERROR_MAX]
         cdef bytes cipher_text = ciphers.encode("ascii") if ciphers is not None else b""
-        cdef bytes protocols = _alpn(alpn), chain, key
+        cdef bytes protocols = _alpn(alpn)
+        cdef bytes chain, key
         cdef fc_tls *tls
         if ciphers is not None:
             options.ciphers = PyBytes_AS_STRING(cipher_text)

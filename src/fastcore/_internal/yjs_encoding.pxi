@@ -132,7 +132,8 @@ def number(uint64_t value):
 
 # Return how many of `count` increasing values are at most `clock`. The values are `stride` elements apart.
 cdef size_t rank(const uint32_t *values, size_t count, size_t stride, uint64_t clock) noexcept:
-    cdef size_t low = 0, middle
+    cdef size_t low = 0
+    cdef size_t middle
     while low < count:
         middle = (low + count) // 2
         if values[middle * stride] <= clock:

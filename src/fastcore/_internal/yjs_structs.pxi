@@ -84,7 +84,8 @@ cdef int skip_elements(Reader reader, int kind, uint64_t count) except -1:
 
 
 cdef uint64_t utf16_length(fc_slice text) noexcept:
-    cdef size_t at, length = fc_utf8_ascii(text.p, text.n)
+    cdef size_t at
+    cdef size_t length = fc_utf8_ascii(text.p, text.n)
     for at in range(length, text.n):
         length += (text.p[at] & 0xC0 != 0x80) + (<uint8_t>text.p[at] >= 0xF0)
     return length

@@ -186,16 +186,16 @@ cdef inquiry clear_members = (<PyTypeObject *>Cache).tp_clear
 
 
 cdef int traverse(PyObject *cache, visitproc visit, void *arg) noexcept:
-    cdef Table *t = &(<Cache>cache).t
+    cdef Table *table = &(<Cache>cache).t
     cdef int stopped = traverse_members(cache, visit, arg)
     cdef uint32_t i
     if stopped != 0:
         return stopped
-    for i in range(FIRST, t.filled):
-        if t.entries[i].key != NULL:
-            stopped = visit(t.entries[i].key, arg)
+    for i in range(FIRST, table.filled):
+        if table.entries[i].key != NULL:
+            stopped = visit(table.entries[i].key, arg)
             if stopped == 0:
-                stopped = visit(t.entries[i].value, arg)
+                stopped = visit(table.entries[i].value, arg)
             if stopped != 0:
                 return stopped
     return 0

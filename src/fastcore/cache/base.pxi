@@ -162,20 +162,20 @@ cdef class Cache:
 
     cdef int evict_via_overrides(self, object key, Py_hash_t hash, double size) except -1:
         """Evict items until a value of `size` fits, by calling the subclass's overridden methods."""
-        cdef Table *t = &self.t
-        cdef uint64_t rounds = t.used + RETRIES_MAX
+        cdef Table *table = &self.t
+        cdef uint64_t rounds = table.used + RETRIES_MAX
         cdef int64_t i
         cdef double growth
-        if t.timed and not self.overrides & EXPIRE:
+        if table.timed and not self.overrides & EXPIRE:
             self.expire_now(self.clock.read())
         while True:
-            i = find(t, <PyObject *>key, hash)
-            if not t.sized:
-                if i != 0 or t.used < t.limit:
+            i = find(table, <PyObject *>key, hash)
+            if not table.sized:
+                if i != 0 or table.used < table.limit:
                     return 0
             else:
-                growth = size - t.sizes[i] if i != 0 else size
-                if t.used == 0 or t.current + growth <= self.maximum:
+                growth = size - table.sizes[i] if i != 0 else size
+                if table.used == 0 or table.current + growth <= self.maximum:
                     return 0
             if rounds == 0:
                 raise RuntimeError("eviction failed: the overridden popitem() must remove an item")
@@ -339,21 +339,21 @@ cdef class Cache:
         If `into` is given, the (key, value) pairs are appended to it. The first exception from `on_evict` is raised
         after all calls have run. Later ones go to `sys.unraisablehook`.
         """
-        cdef Table *t = &self.t
+        cdef Table *table = &self.t
         cdef uint32_t i
         cdef PyObject *held_key
         cdef PyObject *held_value
         failure = None
         if self.on_evict is None and into is None:
-            discard(t, chain)
+            discard(table, chain)
             return 0
-        t.held_chains += 1
+        table.held_chains += 1
         while chain.head != 0:
             i = chain.head
-            held_key = t.entries[i].key
-            held_value = t.entries[i].value
-            chain.head = t.entries[i].newer
-            free_entry(t, i)
+            held_key = table.entries[i].key
+            held_value = table.entries[i].value
+            chain.head = table.entries[i].newer
+            free_entry(table, i)
             key = <object>held_key
             value = <object>held_value
             Py_DECREF(key)
@@ -369,7 +369,7 @@ cdef class Cache:
                 else:
                     PyErr_SetObject(type(error), error)
                     PyErr_WriteUnraisable(self.on_evict)
-        t.held_chains -= 1
+        table.held_chains -= 1
         if failure is not None:
             raise failure
         return 0
@@ -448,7 +448,7 @@ cdef class Cache:
 
     cdef list flat(self):
         """Return `[key1, value1, key2, value2, ...]` in iteration order."""
-        cdef Table *t = &self.t
+        cdef Table *table = &self.t
         cdef uint64_t version
         cdef uint32_t i
         cdef Py_ssize_t n = 0
@@ -456,16 +456,16 @@ cdef class Cache:
         # Retry if the cache changed while the list was allocated. An allocation can trigger garbage collection, and a
         # finalizer may modify the cache.
         while True:
-            version = t.version
-            flat = PyList_New(2 * <Py_ssize_t>t.used)
-            if version == t.version:
+            version = table.version
+            flat = PyList_New(2 * <Py_ssize_t>table.used)
+            if version == table.version:
                 break
-        i = t.entries[END].after if t.used > 0 else END
+        i = table.entries[END].after if table.used > 0 else END
         while i != END:
-            put_item(flat, n, <object>t.entries[i].key)
-            put_item(flat, n + 1, <object>t.entries[i].value)
+            put_item(flat, n, <object>table.entries[i].key)
+            put_item(flat, n + 1, <object>table.entries[i].value)
             n += 2
-            i = t.entries[i].after
+            i = table.entries[i].after
         return flat
 
     def __copy__(self):

@@ -19,20 +19,20 @@ cdef class _Iterator:
     cdef int yield_kind
 
     def __cinit__(self, Cache cache not None, int yield_kind):
-        cdef Table *t = &cache.t
+        cdef Table *table = &cache.t
         self.cache = cache
         self.yield_kind = yield_kind
-        self.used = t.used
+        self.used = table.used
         self.cursor.thread = thread_id()
-        if t.used == 0:
+        if table.used == 0:
             return
-        self.cursor.at = t.entries[END].after
-        self.cursor.last = t.entries[END].before
-        self.cursor.next = t.cursors
-        self.cursor.link = &t.cursors
-        if t.cursors != NULL:
-            t.cursors.link = &self.cursor.next
-        t.cursors = &self.cursor
+        self.cursor.at = table.entries[END].after
+        self.cursor.last = table.entries[END].before
+        self.cursor.next = table.cursors
+        self.cursor.link = &table.cursors
+        if table.cursors != NULL:
+            table.cursors.link = &self.cursor.next
+        table.cursors = &self.cursor
 
     def __dealloc__(self):
         self.unregister()
@@ -48,12 +48,12 @@ cdef class _Iterator:
         return self
 
     def __next__(self):
-        cdef Table *t = &self.cache.t
+        cdef Table *table = &self.cache.t
         cdef double now = 0
         cdef uint32_t i
         if self.cursor.link == NULL:
             raise StopIteration
-        if t.timed:
+        if table.timed:
             now = self.cache.clock.read()
         elif self.cursor.growth != 0:
             self.unregister()
@@ -63,17 +63,17 @@ cdef class _Iterator:
             if i == 0:
                 self.unregister()
                 raise StopIteration
-            self.cursor.at = 0 if i == self.cursor.last else t.entries[i].after
-            if not t.timed or not has_expired(t, i, now):
+            self.cursor.at = 0 if i == self.cursor.last else table.entries[i].after
+            if not table.timed or not has_expired(table, i, now):
                 break
         self.cursor.current = i
         self.cursor.thread = thread_id()
-        key = <object>t.entries[i].key
+        key = <object>table.entries[i].key
         if self.yield_kind == KEYS:
             return key
-        value = <object>t.entries[i].value
+        value = <object>table.entries[i].value
         self.cache.hits += 1
-        touch(t, i)
+        touch(table, i)
         return value if self.yield_kind == VALUES else (key, value)
 
     def __length_hint__(self):
@@ -123,8 +123,8 @@ class _ItemsView(ItemsView):
         return iterate_values(self._mapping, ITEMS)
 
 
-cdef void cursors_detach(Table *t) noexcept:
+cdef void cursors_detach(Table *table) noexcept:
     """Detach all iterators. The garbage collector may free a table before its iterators."""
-    while t.cursors != NULL:
-        t.cursors.link = NULL
-        t.cursors = t.cursors.next
+    while table.cursors != NULL:
+        table.cursors.link = NULL
+        table.cursors = table.cursors.next

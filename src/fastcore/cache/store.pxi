@@ -42,7 +42,7 @@ cdef inline PyObject *lookup(Cache self, object key) except? NULL:
 
 cdef int store(Cache self, object key, object value, object ttl, int flags, PyObject **kept) except -1:
     """Store an item. If `kept` is not NULL, it receives a new reference to the value now cached for `key`."""
-    cdef Table *t = &self.t
+    cdef Table *table = &self.t
     cdef Chain expired = Chain(0, 0)
     cdef Chain evicted = Chain(0, 0)
     cdef double size = 1
@@ -53,13 +53,13 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     cdef uint32_t i, other
     cdef PyObject *old_key = NULL
     cdef PyObject *old_value = NULL
-    cdef bint fits = self.measure(value, &size) if t.sized else t.limit >= 1
+    cdef bint fits = self.measure(value, &size) if table.sized else table.limit >= 1
     if not fits:
         self.purge_expired()   # cachetools calls `expire` before it checks the size.
         if flags & LENIENT:
             return 0
         raise ValueError("value too large")
-    if t.timed:
+    if table.timed:
         now = self.clock.read()
         at = now + self.ttl_units(ttl)
         if isnan(at):   # The expiry time is NaN if the current time and the TTL are infinities of opposite sign.
@@ -69,75 +69,75 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     hash = hash_of(<PyObject *>key)
     if self.overrides & (POPITEM | DELITEM):
         self.evict_via_overrides(key, hash, size)
-    i = <uint32_t>find(t, <PyObject *>key, hash)
-    reserve(t)
+    i = <uint32_t>find(table, <PyObject *>key, hash)
+    reserve(table)
     if self.computing and not admit_write(self, key, hash):
         return 0
     # The code below modifies the table in several steps. It must not run Python code, such as finalizers or callbacks,
     # which could see a half-updated table.
-    if t.timed:
-        if i != 0 and has_expired(t, i, now):
+    if table.timed:
+        if i != 0 and has_expired(table, i, now):
             self.expirations += 1
-            remove(t, i, &expired)
+            remove(table, i, &expired)
             i = 0
         if not self.overrides & EXPIRE:
-            self.expirations += drop_expired(t, now, EXPIRE_STEP, &expired)
+            self.expirations += drop_expired(table, now, EXPIRE_STEP, &expired)
     if i != 0 and flags & KEEP:
-        touch(t, i)
-    elif i == 0 and not t.sized and t.used >= t.limit and self.on_evict is None:
+        touch(table, i)
+    elif i == 0 and not table.sized and table.used >= table.limit and self.on_evict is None:
         # A full cache without sizes or a callback gives its least recently used entry directly to the new item.
         self.evictions += 1
         self.insertions += 1
-        i = t.entries[END].newer
-        old_key = t.entries[i].key
-        old_value = t.entries[i].value
-        reuse(t, i, <PyObject *>key, hash, <PyObject *>value)
-        if t.timed:
-            schedule(t, i, at, ttl is not None and at != now + self.default_ttl)
+        i = table.entries[END].newer
+        old_key = table.entries[i].key
+        old_value = table.entries[i].value
+        reuse(table, i, <PyObject *>key, hash, <PyObject *>value)
+        if table.timed:
+            schedule(table, i, at, ttl is not None and at != now + self.default_ttl)
     else:
         while True:  # Remove items until the new one fits: first expired ones, then the least recently used.
-            if not t.sized:
-                if i != 0 or t.used < t.limit:
+            if not table.sized:
+                if i != 0 or table.used < table.limit:
                     break
             else:
-                growth = size - t.sizes[i] if i != 0 else size
-                if t.current + growth <= self.maximum or t.used == 0:
+                growth = size - table.sizes[i] if i != 0 else size
+                if table.current + growth <= self.maximum or table.used == 0:
                     break
-            other = first_expired(t, now) if t.timed else 0
+            other = first_expired(table, now) if table.timed else 0
             if other != 0:
                 self.expirations += 1
-                remove(t, other, &expired)
+                remove(table, other, &expired)
             else:
-                other = t.entries[END].newer
+                other = table.entries[END].newer
                 self.evictions += 1
-                remove(t, other, &evicted)
+                remove(table, other, &evicted)
             if other == i:
                 i = 0
         if i == 0:
             self.insertions += 1
-            i = add(t, <PyObject *>key, hash, <PyObject *>value, size)
+            i = add(table, <PyObject *>key, hash, <PyObject *>value, size)
         else:
-            old_value = t.entries[i].value
+            old_value = table.entries[i].value
             Py_INCREF(value)
-            t.entries[i].value = <PyObject *>value
-            touch(t, i)
-            if t.sized:
-                t.current += size - t.sizes[i]
-                t.sizes[i] = size
-            if t.timed:
-                unschedule(t, i)
-        if t.timed:
-            schedule(t, i, at, ttl is not None and at != now + self.default_ttl)
+            table.entries[i].value = <PyObject *>value
+            touch(table, i)
+            if table.sized:
+                table.current += size - table.sizes[i]
+                table.sizes[i] = size
+            if table.timed:
+                unschedule(table, i)
+        if table.timed:
+            schedule(table, i, at, ttl is not None and at != now + self.default_ttl)
     if kept != NULL:
-        kept[0] = t.entries[i].value
+        kept[0] = table.entries[i].value
         Py_INCREF(<object>kept[0])
     if old_value != NULL:
         # Releasing the old value may run a finalizer that calls clear(). Incrementing `held_chains` stops clear() from
         # freeing the entry array, which is still needed below to release the expired and evicted items.
-        t.held_chains += 1
+        table.held_chains += 1
         Py_XDECREF(old_key)
         Py_DECREF(<object>old_value)
-        t.held_chains -= 1
+        table.held_chains -= 1
     if expired.head != 0 or evicted.head != 0:
         self.release_removed(&expired, &evicted)
     return 0

@@ -105,10 +105,12 @@ cdef inline uint32_t tag_of(Py_hash_t hash) noexcept:
 
 cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
     """Return the entry index for `key`, or 0. Raises RuntimeError if `==` keeps modifying the table."""
-    cdef uint32_t tag = tag_of(hash), slot, i
+    cdef uint32_t tag = tag_of(hash)
+    cdef uint32_t slot, i
     cdef uint64_t version
     cdef PyObject *stored
-    cdef int equal, tries = 0
+    cdef int equal
+    cdef int tries = 0
     if t.used == 0:
         return 0
     slot = tag >> t.shift
@@ -139,31 +141,31 @@ cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
         slot = (slot + 1) & t.mask
 
 
-cdef inline void index_add(Table *t, uint32_t i) noexcept:
-    cdef uint32_t tag = tag_of(t.entries[i].hash)
-    cdef uint32_t slot = tag >> t.shift
-    while t.slots[slot].entry != 0:
-        slot = (slot + 1) & t.mask
-    t.slots[slot].tag = tag
-    t.slots[slot].entry = i
+cdef inline void index_add(Table *table, uint32_t i) noexcept:
+    cdef uint32_t tag = tag_of(table.entries[i].hash)
+    cdef uint32_t slot = tag >> table.shift
+    while table.slots[slot].entry != 0:
+        slot = (slot + 1) & table.mask
+    table.slots[slot].tag = tag
+    table.slots[slot].entry = i
 
 
-cdef inline void index_remove(Table *t, uint32_t i) noexcept:
+cdef inline void index_remove(Table *table, uint32_t i) noexcept:
     """Remove entry `i` from the hash index, and move later slots back so that no probe sequence has a gap."""
-    cdef uint32_t hole = tag_of(t.entries[i].hash) >> t.shift
+    cdef uint32_t hole = tag_of(table.entries[i].hash) >> table.shift
     cdef uint32_t slot, home
-    while t.slots[hole].entry != i:
-        hole = (hole + 1) & t.mask
+    while table.slots[hole].entry != i:
+        hole = (hole + 1) & table.mask
     slot = hole
     while True:
-        slot = (slot + 1) & t.mask
-        if t.slots[slot].entry == 0:
+        slot = (slot + 1) & table.mask
+        if table.slots[slot].entry == 0:
             break
-        home = t.slots[slot].tag >> t.shift
-        if ((slot - home) & t.mask) >= ((slot - hole) & t.mask):  # The hole lies between the home and the slot.
-            t.slots[hole] = t.slots[slot]
+        home = table.slots[slot].tag >> table.shift
+        if ((slot - home) & table.mask) >= ((slot - hole) & table.mask):  # The hole lies between the home and the slot.
+            table.slots[hole] = table.slots[slot]
             hole = slot
-    t.slots[hole].entry = 0
+    table.slots[hole].entry = 0
 
 
 cdef inline void lru_unlink(Entry *entries, uint32_t i) noexcept:
@@ -181,28 +183,28 @@ cdef inline void lru_append(Entry *entries, uint32_t i) noexcept:
     entries[END].older = i
 
 
-cdef inline void touch(Table *t, uint32_t i) noexcept:
+cdef inline void touch(Table *table, uint32_t i) noexcept:
     """Mark entry `i` as the most recently used."""
-    if t.entries[END].older != i:
-        lru_unlink(t.entries, i)
-        lru_append(t.entries, i)
+    if table.entries[END].older != i:
+        lru_unlink(table.entries, i)
+        lru_append(table.entries, i)
 
 
-cdef void cursors_count(Table *t, int64_t growth) noexcept:
+cdef void cursors_count(Table *table, int64_t growth) noexcept:
     """Record a change in the number of items in the calling thread's iterators."""
-    cdef Cursor *cursor = t.cursors
+    cdef Cursor *cursor = table.cursors
     while cursor != NULL:
         if cursor.thread == thread_id():
             cursor.growth += growth
         cursor = cursor.next
 
 
-cdef bint is_current(Table *t, uint32_t i) noexcept:
+cdef bint is_current(Table *table, uint32_t i) noexcept:
     """Return whether an iterator of the calling thread is positioned on entry `i`.
 
     Such an entry does not expire for that thread, so that the body of a loop can use the key that it has just received.
     """
-    cdef Cursor *cursor = t.cursors
+    cdef Cursor *cursor = table.cursors
     while cursor != NULL:
         if cursor.current == i and cursor.thread == thread_id():
             return True
@@ -210,71 +212,72 @@ cdef bint is_current(Table *t, uint32_t i) noexcept:
     return False
 
 
-cdef inline bint has_expired(Table *t, uint32_t i, double now) noexcept:
-    return not now < t.entries[i].at and not is_current(t, i)
+cdef inline bint has_expired(Table *table, uint32_t i, double now) noexcept:
+    return not now < table.entries[i].at and not is_current(table, i)
 
 
-cdef void cursors_skip(Table *t, uint32_t i) noexcept:
+cdef void cursors_skip(Table *table, uint32_t i) noexcept:
     """Move all iterator cursors off entry `i`, which is being removed."""
-    cdef Cursor *cursor = t.cursors
-    cursors_count(t, -1)
+    cdef Cursor *cursor = table.cursors
+    cursors_count(table, -1)
     while cursor != NULL:
         if cursor.current == i:
             cursor.current = 0
         if cursor.at == i:
-            cursor.at = 0 if cursor.last == i else t.entries[i].after
+            cursor.at = 0 if cursor.last == i else table.entries[i].after
         elif cursor.last == i:
-            cursor.last = t.entries[i].before
+            cursor.last = table.entries[i].before
         cursor = cursor.next
 
 
-cdef void cursors_finish(Table *t) noexcept:
-    cdef Cursor *cursor = t.cursors
-    cursors_count(t, -<int64_t>t.used)
+cdef void cursors_finish(Table *table) noexcept:
+    cdef Cursor *cursor = table.cursors
+    cursors_count(table, -<int64_t>table.used)
     while cursor != NULL:
         cursor.at = 0
         cursor.current = 0
         cursor = cursor.next
 
 
-cdef inline void order_unlink(Table *t, uint32_t i) noexcept:
-    cdef uint32_t before = t.entries[i].before
-    cdef uint32_t after = t.entries[i].after
-    if t.cursors != NULL:
-        cursors_skip(t, i)
-    t.entries[before].after = after
-    t.entries[after].before = before
+cdef inline void order_unlink(Table *table, uint32_t i) noexcept:
+    cdef uint32_t before = table.entries[i].before
+    cdef uint32_t after = table.entries[i].after
+    if table.cursors != NULL:
+        cursors_skip(table, i)
+    table.entries[before].after = after
+    table.entries[after].before = before
 
 
-cdef inline void order_append(Table *t, uint32_t i) noexcept:
-    cdef Entry *entries = t.entries
+cdef inline void order_append(Table *table, uint32_t i) noexcept:
+    cdef Entry *entries = table.entries
     cdef uint32_t last = entries[END].before
-    if t.cursors != NULL:
-        cursors_count(t, 1)
+    if table.cursors != NULL:
+        cursors_count(table, 1)
     entries[i].before = last
     entries[i].after = END
     entries[last].after = i
     entries[END].before = i
 
 
-cdef inline void heap_put(Table *t, uint32_t heap_index, uint32_t i) noexcept:
-    t.heap[heap_index] = i
-    t.entries[i].heap_index = heap_index + 1
+cdef inline void heap_put(Table *table, uint32_t heap_index, uint32_t i) noexcept:
+    table.heap[heap_index] = i
+    table.entries[i].heap_index = heap_index + 1
 
 
-cdef void heap_up(Table *t, uint32_t heap_index, uint32_t i) noexcept:
+cdef void heap_up(Table *table, uint32_t heap_index, uint32_t i) noexcept:
     cdef uint32_t parent
     while heap_index > 0:
         parent = (heap_index - 1) >> 1
-        if t.entries[t.heap[parent]].at <= t.entries[i].at:
+        if table.entries[table.heap[parent]].at <= table.entries[i].at:
             break
-        heap_put(t, heap_index, t.heap[parent])
+        heap_put(table, heap_index, table.heap[parent])
         heap_index = parent
-    heap_put(t, heap_index, i)
+    heap_put(table, heap_index, i)
 
 
 cdef void heap_remove(Table *t, uint32_t i) noexcept:
-    cdef uint32_t heap_index = t.entries[i].heap_index - 1, child, moved
+    cdef uint32_t heap_index = t.entries[i].heap_index - 1
+    cdef uint32_t child, moved
     t.entries[i].heap_index = 0
     t.heap_used -= 1
     moved = t.heap[t.heap_used]
@@ -293,17 +296,17 @@ cdef void heap_remove(Table *t, uint32_t i) noexcept:
     heap_up(t, heap_index, moved)
 
 
-cdef void schedule(Table *t, uint32_t i, double at, bint custom_ttl) noexcept:
+cdef void schedule(Table *table, uint32_t i, double at, bint custom_ttl) noexcept:
     """Set entry `i` to expire at time `at`. The entry must not already be in the expiry list or heap.
 
     `custom_ttl` is true if the item's TTL differs from the cache's default.
     """
-    cdef Entry *entries = t.entries
+    cdef Entry *entries = table.entries
     cdef uint32_t last = entries[END].sooner
     entries[i].at = at
     if custom_ttl or (last != END and at < entries[last].at):
-        t.heap_used += 1
-        heap_up(t, t.heap_used - 1, i)
+        table.heap_used += 1
+        heap_up(table, table.heap_used - 1, i)
         return
     entries[i].heap_index = 0
     entries[i].sooner = last
@@ -312,25 +315,26 @@ cdef void schedule(Table *t, uint32_t i, double at, bint custom_ttl) noexcept:
     entries[END].sooner = i
 
 
-cdef inline void unschedule(Table *t, uint32_t i) noexcept:
+cdef inline void unschedule(Table *table, uint32_t i) noexcept:
     cdef uint32_t sooner, later
-    if t.entries[i].heap_index != 0:
-        heap_remove(t, i)
+    if table.entries[i].heap_index != 0:
+        heap_remove(table, i)
         return
-    sooner = t.entries[i].sooner
-    later = t.entries[i].later
-    t.entries[sooner].later = later
-    t.entries[later].sooner = sooner
+    sooner = table.entries[i].sooner
+    later = table.entries[i].later
+    table.entries[sooner].later = later
+    table.entries[later].sooner = sooner
 
 
-cdef inline uint32_t first_expired(Table *t, double now) noexcept:
+cdef inline uint32_t first_expired(Table *table, double now) noexcept:
     """Return the expired entry with the earliest deadline, or 0 if none has expired."""
-    cdef uint32_t i = t.entries[END].later, other
-    if i != END and now < t.entries[i].at:
+    cdef uint32_t i = table.entries[END].later
+    cdef uint32_t other
+    if i != END and now < table.entries[i].at:
         i = 0
-    if t.heap_used > 0:
-        other = t.heap[0]
-        if not now < t.entries[other].at and (i == 0 or t.entries[other].at < t.entries[i].at):
+    if table.heap_used > 0:
+        other = table.heap[0]
+        if not now < table.entries[other].at and (i == 0 or table.entries[other].at < table.entries[i].at):
             i = other
     return i
 
@@ -356,43 +360,44 @@ cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
     chain.tail = i
 
 
-cdef void discard_all(Table *t) noexcept:
+cdef void discard_all(Table *table) noexcept:
     """Remove all entries from the table and release their keys and values, least recently used first."""
-    if t.used == 0:
+    if table.used == 0:
         return
-    cdef Chain removed = Chain(t.entries[END].newer, t.entries[END].older)
-    cursors_finish(t)
-    reset_lists(t)
-    memset(t.slots, 0, (<size_t>t.mask + 1) * sizeof(Slot))
-    t.used = 0
-    t.heap_used = 0
-    t.current = 0
-    t.version += 1
-    discard(t, &removed)
+    cdef Chain removed = Chain(table.entries[END].newer, table.entries[END].older)
+    cursors_finish(table)
+    reset_lists(table)
+    memset(table.slots, 0, (<size_t>table.mask + 1) * sizeof(Slot))
+    table.used = 0
+    table.heap_used = 0
+    table.current = 0
+    table.version += 1
+    discard(table, &removed)
 
 
-cdef uint64_t drop_expired(Table *t, double now, uint64_t max_count, Chain *chain) noexcept:
+cdef uint64_t drop_expired(Table *table, double now, uint64_t max_count, Chain *chain) noexcept:
     """Move up to `max_count` expired entries from the table to the list `chain`, earliest first. Return how many."""
     cdef uint64_t n = 0
-    cdef uint32_t i, skipped = 0
+    cdef uint32_t i
+    cdef uint32_t skipped = 0
     while n < max_count:
-        i = first_expired(t, now)
+        i = first_expired(table, now)
         if i == 0:
             break
-        if is_current(t, i):
-            unschedule(t, i)
-            t.entries[i].later = skipped
+        if is_current(table, i):
+            unschedule(table, i)
+            table.entries[i].later = skipped
             skipped = i
         else:
-            remove(t, i, chain)
+            remove(table, i, chain)
             n += 1
     while skipped != 0:   # These entries have the earliest deadlines, so they go to the front of the expiry list.
         i = skipped
-        skipped = t.entries[i].later
-        t.entries[i].sooner = END
-        t.entries[i].later = t.entries[END].later
-        t.entries[t.entries[i].later].sooner = i
-        t.entries[END].later = i
+        skipped = table.entries[i].later
+        table.entries[i].sooner = END
+        table.entries[i].later = table.entries[END].later
+        table.entries[table.entries[i].later].sooner = i
+        table.entries[END].later = i
     return n
 
 
@@ -424,144 +429,144 @@ cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, doub
     return i
 
 
-cdef inline void reuse(Table *t, uint32_t i, PyObject *key, Py_hash_t hash, PyObject *value) noexcept:
+cdef inline void reuse(Table *table, uint32_t i, PyObject *key, Py_hash_t hash, PyObject *value) noexcept:
     """Replace the item in entry `i` with a new key and value. This takes a third less time than `remove` plus `add`.
 
     The cache must not use `getsizeof`. The caller must release the old key and value and, in a TTLCache, set the new
     expiry time with `schedule`.
     """
-    index_remove(t, i)
-    touch(t, i)
-    order_unlink(t, i)
-    order_append(t, i)
-    if t.timed:
-        unschedule(t, i)
+    index_remove(table, i)
+    touch(table, i)
+    order_unlink(table, i)
+    order_append(table, i)
+    if table.timed:
+        unschedule(table, i)
     Py_INCREF(<object>key)
     Py_INCREF(<object>value)
-    t.entries[i].hash = hash
-    t.entries[i].key = key
-    t.entries[i].value = value
-    index_add(t, i)
-    t.version += 1
+    table.entries[i].hash = hash
+    table.entries[i].key = key
+    table.entries[i].value = value
+    index_add(table, i)
+    table.version += 1
 
 
-cdef inline void free_entry(Table *t, uint32_t i) noexcept:
+cdef inline void free_entry(Table *table, uint32_t i) noexcept:
     """Put entry `i` on the free list. The caller must release the key and value that the entry held."""
-    t.entries[i].key = NULL
-    t.entries[i].value = NULL
-    t.entries[i].newer = t.free
-    t.free = i
+    table.entries[i].key = NULL
+    table.entries[i].value = NULL
+    table.entries[i].newer = table.free
+    table.free = i
 
 
-cdef void reset_lists(Table *t) noexcept:
-    t.entries[END].older = END
-    t.entries[END].newer = END
-    t.entries[END].before = END
-    t.entries[END].after = END
-    if t.timed:
-        t.entries[END].sooner = END
-        t.entries[END].later = END
+cdef void reset_lists(Table *table) noexcept:
+    table.entries[END].older = END
+    table.entries[END].newer = END
+    table.entries[END].before = END
+    table.entries[END].after = END
+    if table.timed:
+        table.entries[END].sooner = END
+        table.entries[END].later = END
 
 
-cdef int grow_index(Table *t, uint64_t entries) except -1:
+cdef int grow_index(Table *table, uint64_t entries) except -1:
     """Resize the index for `entries` entries. On MemoryError the table is unchanged."""
     cdef uint32_t bits = SLOTS_MIN_BITS
     cdef uint32_t i
     cdef uint64_t slots_per_entry = 4 if entries <= SPARSE_MAX else 2
     while (<uint64_t>1 << bits) < slots_per_entry * entries:
         bits += 1
-    if t.slots != NULL and t.mask == (<uint64_t>1 << bits) - 1:
+    if table.slots != NULL and table.mask == (<uint64_t>1 << bits) - 1:
         return 0
     cdef Slot *slots = <Slot *>PyMem_RawCalloc(<size_t>1 << bits, sizeof(Slot))
     if slots == NULL:
         raise MemoryError
-    PyMem_RawFree(t.slots)
-    t.slots = slots
-    t.mask = <uint32_t>((<uint64_t>1 << bits) - 1)
-    t.shift = 32 - bits
-    t.version += 1
-    if t.used > 0:
-        i = t.entries[END].newer
+    PyMem_RawFree(table.slots)
+    table.slots = slots
+    table.mask = <uint32_t>((<uint64_t>1 << bits) - 1)
+    table.shift = 32 - bits
+    table.version += 1
+    if table.used > 0:
+        i = table.entries[END].newer
         while i != END:
-            index_add(t, i)
-            i = t.entries[i].newer
+            index_add(table, i)
+            i = table.entries[i].newer
     return 0
 
 
-cdef int grow(Table *t) except -1:
+cdef int grow(Table *table) except -1:
     """Double the entry array, or grow it only as far as `maxsize` requires. On MemoryError the items are unchanged."""
-    cdef uint64_t capacity = max(2 * <uint64_t>t.capacity, <uint64_t>CAPACITY_MIN)
+    cdef uint64_t capacity = max(2 * <uint64_t>table.capacity, <uint64_t>CAPACITY_MIN)
     cdef void *moved
     cdef Entry *entries
     # A full cache normally needs `maxsize` + 2 entries: one extra for the list sentinel, and one to hold a new item
     # until the evicted item is released. Stop at that size to save memory. Skip this cap if the array has already
     # reached it and still needs to grow, for example because `getsizeof` returns sizes below 1.
-    if t.limit + FIRST + 1 > t.capacity:
-        capacity = min(capacity, t.limit + FIRST + 1)
+    if table.limit + FIRST + 1 > table.capacity:
+        capacity = min(capacity, table.limit + FIRST + 1)
     if capacity > ENTRIES_MAX:
         raise MemoryError(f"a cache cannot hold more than {ENTRIES_MAX} items")
-    grow_index(t, capacity)
+    grow_index(table, capacity)
     moved = PyMem_RawMalloc((capacity + 1) * sizeof(Entry))
     if moved == NULL:
         raise MemoryError
     entries = <Entry *>((<uintptr_t>moved + sizeof(Entry) - 1) & ~<uintptr_t>(sizeof(Entry) - 1))
-    if t.filled > 0:
-        memcpy(entries, t.entries, t.filled * sizeof(Entry))
-    PyMem_RawFree(t.block)
-    t.block = moved
-    t.entries = entries
-    if t.sized:
-        moved = PyMem_RawRealloc(t.sizes, capacity * sizeof(double))
+    if table.filled > 0:
+        memcpy(entries, table.entries, table.filled * sizeof(Entry))
+    PyMem_RawFree(table.block)
+    table.block = moved
+    table.entries = entries
+    if table.sized:
+        moved = PyMem_RawRealloc(table.sizes, capacity * sizeof(double))
         if moved == NULL:
             raise MemoryError
-        t.sizes = <double *>moved
-    if t.capacity == 0:
-        t.filled = FIRST
-        reset_lists(t)
-    t.capacity = <uint32_t>capacity
+        table.sizes = <double *>moved
+    if table.capacity == 0:
+        table.filled = FIRST
+        reset_lists(table)
+    table.capacity = <uint32_t>capacity
     return 0
 
 
-cdef int grow_heap(Table *t) except -1:
-    cdef size_t capacity = max(2 * <size_t>t.heap_capacity, <size_t>CAPACITY_MIN)
-    cdef void *moved = PyMem_RawRealloc(t.heap, capacity * sizeof(uint32_t))
+cdef int grow_heap(Table *table) except -1:
+    cdef size_t capacity = max(2 * <size_t>table.heap_capacity, <size_t>CAPACITY_MIN)
+    cdef void *moved = PyMem_RawRealloc(table.heap, capacity * sizeof(uint32_t))
     if moved == NULL:
         raise MemoryError
-    t.heap = <uint32_t *>moved
-    t.heap_capacity = <uint32_t>capacity
+    table.heap = <uint32_t *>moved
+    table.heap_capacity = <uint32_t>capacity
     return 0
 
 
-cdef inline int reserve(Table *t) except -1:
+cdef inline int reserve(Table *table) except -1:
     """Allocate space for one more item, so that the next insertion cannot run out of memory halfway."""
-    if t.free == 0 and t.filled >= t.capacity:
-        grow(t)
-    if t.timed and t.heap_used >= t.heap_capacity:
-        grow_heap(t)
+    if table.free == 0 and table.filled >= table.capacity:
+        grow(table)
+    if table.timed and table.heap_used >= table.heap_capacity:
+        grow_heap(table)
     return 0
 
 
-cdef void free_arrays(Table *t) noexcept:
+cdef void free_arrays(Table *table) noexcept:
     """Free the table's arrays. The table must be empty, and all removed entries must have been released."""
-    PyMem_RawFree(t.slots)
-    PyMem_RawFree(t.block)
-    PyMem_RawFree(t.sizes)
-    PyMem_RawFree(t.heap)
-    t.slots = NULL
-    t.entries = NULL
-    t.block = NULL
-    t.sizes = NULL
-    t.heap = NULL
-    t.mask = 0
-    t.shift = 0
-    t.capacity = 0
-    t.filled = 0
-    t.free = 0
-    t.heap_used = 0
-    t.heap_capacity = 0
+    PyMem_RawFree(table.slots)
+    PyMem_RawFree(table.block)
+    PyMem_RawFree(table.sizes)
+    PyMem_RawFree(table.heap)
+    table.slots = NULL
+    table.entries = NULL
+    table.block = NULL
+    table.sizes = NULL
+    table.heap = NULL
+    table.mask = 0
+    table.shift = 0
+    table.capacity = 0
+    table.filled = 0
+    table.free = 0
+    table.heap_used = 0
+    table.heap_capacity = 0
 
 
-cdef void discard(Table *t, Chain *chain) noexcept:
+cdef void discard(Table *table, Chain *chain) noexcept:
     """Release the keys and values of the removed entries in `chain`.
 
     Each entry is put on the free list before its objects are released, because their finalizers may use the cache.
@@ -571,23 +576,24 @@ cdef void discard(Table *t, Chain *chain) noexcept:
     cdef PyObject *value
     if i == 0:
         return
-    t.held_chains += 1
+    table.held_chains += 1
     while i != 0:
-        key = t.entries[i].key
-        value = t.entries[i].value
-        chain.head = t.entries[i].newer
-        free_entry(t, i)
+        key = table.entries[i].key
+        value = table.entries[i].value
+        chain.head = table.entries[i].newer
+        free_entry(table, i)
         Py_DECREF(<object>key)
         Py_DECREF(<object>value)
         i = chain.head
-    t.held_chains -= 1
+    table.held_chains -= 1
 
 
 cdef int copy_deadlines(Table *to, const Table *source, const uint32_t *moved) except -1:
     """Copy the expiry times from table `source` to table `to`. `moved` maps each entry index in `source` to its index
     in `to`.
     """
-    cdef uint32_t i = source.entries[END].later, heap_index
+    cdef uint32_t i = source.entries[END].later
+    cdef uint32_t heap_index
     while to.heap_capacity < source.heap_used:
         grow_heap(to)
     while i != END:

@@ -147,8 +147,8 @@ cdef inline RateLimitResult make_result(const fc_gcra_result *a, bint enforced):
 def result_from_ns(bint allowed, uint64_t limit, uint64_t remaining, uint64_t retry_ns, uint64_t reset_ns,
                    bint enforced=True):
     """Create a RateLimitResult from durations in nanoseconds. A `retry_ns` of 2**64 - 1 means never."""
-    cdef fc_gcra_result a = fc_gcra_result(limit, remaining, retry_ns, reset_ns, allowed, False)
-    return make_result(&a, enforced)
+    cdef fc_gcra_result result = fc_gcra_result(limit, remaining, retry_ns, reset_ns, allowed, False)
+    return make_result(&result, enforced)
 
 
 cdef inline uint64_t cost_of(object cost) except? 0:

@@ -27,7 +27,8 @@ cdef class RateLimitResults:
     @property
     def worst(self):
         """The most restrictive result: the rejection with the longest wait, or else the lowest `remaining`."""
-        cdef RateLimitResult result, worst = self.results[0]
+        cdef RateLimitResult result
+        cdef RateLimitResult worst = self.results[0]
         for result in self.results:
             if result.a.allowed != worst.a.allowed:
                 if not result.a.allowed:
@@ -113,7 +114,8 @@ cdef class RateLimits:
         cdef fc_limiter_limit[LIMITS_MAX] limits
         cdef uint64_t[LIMITS_MAX] full
         cdef uint64_t units = cost_of(cost)
-        cdef uint32_t i, n = len(self.limiters)
+        cdef uint32_t i
+        cdef uint32_t n = len(self.limiters)
         for i in range(n):
             describe_request(self.limiters[i], &limits[i], key, units, now is not None)
             full[i] = (<RateLimiter>self.limiters[i]).windows.full

@@ -188,12 +188,12 @@ cdef class Check:
             fc_store_check_close(self.c)
 
     cpdef int open(self):
-        cdef fc_disk *d
+        cdef fc_disk *disk
         if self.core is not None:
             return fc_store_check_live(self.core.use(), &self.c)
-        d = self.disk.handle()
+        disk = self.disk.handle()
         with nogil:
-            return fc_store_check_open(d, &self.c)
+            return fc_store_check_open(disk, &self.c)
 
     cpdef int run_slice(self):
         cdef int result = 1
@@ -205,14 +205,15 @@ cdef class Check:
         return result
 
     def progress(self):
-        cdef fc_store_check_report r
-        fc_store_check_get_report(self.c, &r)
-        return r.bytes_done, r.bytes
+        cdef fc_store_check_report report
+        fc_store_check_get_report(self.c, &report)
+        return report.bytes_done, report.bytes
 
     cdef object report(self):
         cdef fc_store_check_report r
         cdef const fc_problem *p
-        cdef size_t i, n = fc_store_check_problems(self.c, &p)
+        cdef size_t i
+        cdef size_t n = fc_store_check_problems(self.c, &p)
         fc_store_check_get_report(self.c, &r)
         found = []
         for i in range(n):
@@ -278,9 +279,9 @@ cdef class Repair:
             fc_store_repair_close(self.r)
 
     cpdef int open(self):
-        cdef fc_disk *d = self.disk.handle()
+        cdef fc_disk *disk = self.disk.handle()
         with nogil:
-            return fc_store_repair_open(d, &self.r)
+            return fc_store_repair_open(disk, &self.r)
 
     cpdef int run_slice(self):
         cdef int result = 1
@@ -292,9 +293,9 @@ cdef class Repair:
         return result
 
     def progress(self):
-        cdef fc_store_repair_report r
-        fc_store_repair_get_report(self.r, &r)
-        return r.bytes_done, r.bytes
+        cdef fc_store_repair_report report
+        fc_store_repair_get_report(self.r, &report)
+        return report.bytes_done, report.bytes
 
     cdef object name_of(self, const fc_store_loss *l):
         cdef fc_slice name
@@ -306,7 +307,8 @@ cdef class Repair:
         cdef fc_store_repair_report r
         cdef const fc_store_loss *l
         cdef const char *const *moved
-        cdef size_t i, n = fc_store_repair_losses(self.r, &l)
+        cdef size_t i
+        cdef size_t n = fc_store_repair_losses(self.r, &l)
         fc_store_repair_get_report(self.r, &r)
         losses = tuple([Loss(os.fsdecode(l[i].damage.name), l[i].damage.offset, l[i].bytes, l[i].damage.what.decode(),
                              self.name_of(&l[i]), key_of(l[i].first, l[i].from_known), key_of(l[i].last, l[i].to_known))

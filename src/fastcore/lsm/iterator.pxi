@@ -67,7 +67,7 @@ cdef class Iterator(Exclusive):
 
     cdef int open(self, bint fill_cache) except -1:
         cdef Core core = self.reader.core
-        cdef fc_store *s = core.use()
+        cdef fc_store *store = core.use()
         cdef fc_scan_options options
         memset(&options, 0, sizeof(options))
         if self.reader.snapshot_handle is not None:
@@ -80,7 +80,7 @@ cdef class Iterator(Exclusive):
             options.upper = slice_of(self.upper)
         options.fill_cache = fill_cache
         options.skip_max = SKIP_MAX
-        core.check(fc_scan_open(s, self.reader.id, &options, &self.scan))
+        core.check(fc_scan_open(store, self.reader.id, &options, &self.scan))
         fc_scan_memory_only(self.scan, True)
         self.view = fc_scan_view(self.scan)
         return 0
@@ -94,14 +94,14 @@ cdef class Iterator(Exclusive):
         return 0
 
     cdef object item(self):
-        cdef fc_view *v = self.view
+        cdef fc_view *view = self.view
         cdef size_t strip = self.strip
         if not self.include_value:
-            return PyBytes_FromStringAndSize(v.key.p + strip, v.key.n - strip) if self.include_key else None
+            return PyBytes_FromStringAndSize(view.key.p + strip, view.key.n - strip) if self.include_key else None
         if not self.include_key:
-            return PyBytes_FromStringAndSize(v.value.p, v.value.n)
-        return (PyBytes_FromStringAndSize(v.key.p + strip, v.key.n - strip),
-                PyBytes_FromStringAndSize(v.value.p, v.value.n))
+            return PyBytes_FromStringAndSize(view.value.p, view.value.n)
+        return (PyBytes_FromStringAndSize(view.key.p + strip, view.key.n - strip),
+                PyBytes_FromStringAndSize(view.value.p, view.value.n))
 
     cdef bytes key_of(self, object item):
         return (<tuple>item)[0] if self.include_value else item
@@ -112,29 +112,29 @@ cdef class Iterator(Exclusive):
         Returns a key that the caller must skip, or None. Skipping is needed because a seek is inclusive, and can land
         on the last key of the previous chunk.
         """
-        cdef fc_view *v = self.view
+        cdef fc_view *view = self.view
         cdef bytes skip = None
         if self.items:
             if self.view_at == (VIEW_LAST if forward else VIEW_FIRST):
                 # Step to the adjacent entry. If the previous step stopped early because it needed a disk read, this
                 # resumes that step.
-                advance_view(v, forward)
+                advance_view(view, forward)
             elif forward:
                 skip = self.last
-                fc_view_seek(v, slice_of(self.last))
+                fc_view_seek(view, slice_of(self.last))
             else:
                 skip = self.first
-                fc_view_seek_back(v, slice_of(self.first))
+                fc_view_seek_back(view, slice_of(self.first))
         elif self.anchor == AT_START:
-            fc_view_first(v)
+            fc_view_first(view)
         elif self.anchor == AT_END:
-            fc_view_last(v)
+            fc_view_last(view)
         elif forward:
-            fc_view_seek(v, slice_of(self.target))
+            fc_view_seek(view, slice_of(self.target))
         else:
             skip = self.target
-            fc_view_seek_back(v, slice_of(self.target))
-        if v.error == FC_EWOULDREAD or v.error == FC_VIEW_ESKIPPED:
+            fc_view_seek_back(view, slice_of(self.target))
+        if view.error == FC_EWOULDREAD or view.error == FC_VIEW_ESKIPPED:
             self.step(forward)
         return skip
 

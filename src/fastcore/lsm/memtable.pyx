@@ -147,11 +147,11 @@ cdef class Memtable:
 
     def get(self, key, default=None, *, at=None):
         """Return the value of `key`, or `default`. If `at` is given, read as of that sequence number."""
-        cdef fc_memtable *m = self.use()
+        cdef fc_memtable *memtable = self.use()
         cdef bytes key_bytes = bytes_of(key, "key")
         cdef fc_lookup lookup = fc_lookup_of(slice_of(key_bytes), snapshot_of(self, at), 0, &self.hash_key)
         cdef fc_found found
-        if fc_memtable_get(m, &lookup, &found) != FC_FOUND:
+        if fc_memtable_get(memtable, &lookup, &found) != FC_FOUND:
             return default
         return PyBytes_FromStringAndSize(found.value.p, found.value.n)
 
@@ -174,9 +174,9 @@ cdef class Memtable:
 
     def __len__(self):
         """Return the number of distinct keys ever written, including deleted ones."""
-        cdef fc_memtable_stats s
-        fc_memtable_get_stats(self.use(), &s)
-        return s.keys
+        cdef fc_memtable_stats stats
+        fc_memtable_get_stats(self.use(), &stats)
+        return stats.keys
 
     @property
     def bytes(self):

@@ -76,12 +76,12 @@ cdef class Reader:
 
         After a result of 1, the caller must call fc_value_release(v) and fc_read_end(r).
         """
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef fc_snapshot *snapshot = NULL
         cdef int found
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
-        self.core.check(fc_read_begin(s, self.id, snapshot, r))
+        self.core.check(fc_read_begin(store, self.id, snapshot, r))
         r.no_fill_cache = not fill_cache
         found = fc_read_get(r, slice_of(key), True, v)
         if found == FC_EWOULDREAD:
@@ -98,10 +98,10 @@ cdef class Reader:
         """
         cdef Job job
         cdef int found
-        cdef fc_slice k = slice_of(key)
+        cdef fc_slice key_slice = slice_of(key)
         if not self.core.threaded or current_hub() is None:
             with nogil:
-                found = fc_read_get(r, k, False, v)
+                found = fc_read_get(r, key_slice, False, v)
             return found
         job = Job.__new__(Job)
         job.keepalive = key
@@ -112,7 +112,7 @@ cdef class Reader:
         if job.work.lookups == NULL:
             raise MemoryError
         job.work.n = 1
-        job.work.lookups.key = k
+        job.work.lookups.key = key_slice
         job.work.lookups.found = FC_EWOULDREAD
         self.scheduler.run(job)
         r[0] = job.work.read
@@ -129,38 +129,38 @@ cdef class Reader:
             verify_checksums: Require checksum verification, as in plyvel. The store verifies every block regardless.
             fill_cache: Allow a block that is read from disk to be added to the block cache.
         """
-        cdef fc_read r
-        cdef fc_value v
+        cdef fc_read read
+        cdef fc_value found
         if type(key) is not bytes or self.prefix is not None:
             key = self.full_key(key)
-        if self.lookup(<bytes>key, fill_cache, &r, &v) == 0:
+        if self.lookup(<bytes>key, fill_cache, &read, &found) == 0:
             return default
         try:
-            return PyBytes_FromStringAndSize(v.value.p, v.value.n)
+            return PyBytes_FromStringAndSize(found.value.p, found.value.n)
         finally:
-            fc_value_release(&v)
-            fc_read_end(&r)
+            fc_value_release(&found)
+            fc_read_end(&read)
 
     def get_entry(self, key):
         """Return Entry(value, version, expires) for `key`, or None if the key does not exist."""
-        cdef fc_read r
-        cdef fc_value v
-        if self.lookup(self.full_key(key), True, &r, &v) == 0:
+        cdef fc_read read
+        cdef fc_value found
+        if self.lookup(self.full_key(key), True, &read, &found) == 0:
             return None
         try:
-            expires = v.expires_ms / 1e3 if v.expires_ms else None
-            return Entry(PyBytes_FromStringAndSize(v.value.p, v.value.n), v.version, expires)
+            expires = found.expires_ms / 1e3 if found.expires_ms else None
+            return Entry(PyBytes_FromStringAndSize(found.value.p, found.value.n), found.version, expires)
         finally:
-            fc_value_release(&v)
-            fc_read_end(&r)
+            fc_value_release(&found)
+            fc_read_end(&read)
 
     def __contains__(self, key):
-        cdef fc_read r
-        cdef fc_value v
-        if self.lookup(self.full_key(key), True, &r, &v) == 0:
+        cdef fc_read read
+        cdef fc_value found
+        if self.lookup(self.full_key(key), True, &read, &found) == 0:
             return False
-        fc_value_release(&v)
-        fc_read_end(&r)
+        fc_value_release(&found)
+        fc_read_end(&read)
         return True
 
     def multi_get(self, keys, default=None):
@@ -168,7 +168,7 @@ cdef class Reader:
         cdef fc_store *store = self.core.use()
         cdef fc_snapshot *snapshot = NULL
         cdef Job job = Job.__new__(Job)
-        cdef Work *w = &job.work
+        cdef Work *work = &job.work
         cdef list full = [self.full_key(key) for key in keys]
         cdef size_t i
         cdef Lookup *lookup
@@ -176,23 +176,23 @@ cdef class Reader:
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
         job.keepalive = full
-        w.kind = LOOK_UP
-        w.lookups = <Lookup *>calloc(len(full) + 1, sizeof(Lookup))
-        if w.lookups == NULL:
+        work.kind = LOOK_UP
+        work.lookups = <Lookup *>calloc(len(full) + 1, sizeof(Lookup))
+        if work.lookups == NULL:
             raise MemoryError
-        w.n = len(full)
-        self.core.check(fc_read_begin(store, self.id, snapshot, &w.read))
-        w.reading = True
-        for i in range(w.n):
-            lookup = &w.lookups[i]
+        work.n = len(full)
+        self.core.check(fc_read_begin(store, self.id, snapshot, &work.read))
+        work.reading = True
+        for i in range(work.n):
+            lookup = &work.lookups[i]
             lookup.key = slice_of(<bytes>full[i])
-            lookup.found = fc_read_get(&w.read, lookup.key, True, &lookup.value)
+            lookup.found = fc_read_get(&work.read, lookup.key, True, &lookup.value)
             on_disk |= lookup.found == FC_EWOULDREAD
         if on_disk:
             self.scheduler.run(job)
         values = []
-        for i in range(w.n):
-            lookup = &w.lookups[i]
+        for i in range(work.n):
+            lookup = &work.lookups[i]
             self.core.check(lookup.found)
             if lookup.found:
                 values.append(PyBytes_FromStringAndSize(lookup.value.value.p, lookup.value.value.n))
@@ -239,12 +239,12 @@ cdef class Reader:
 
     def approximate_size(self, start=None, stop=None):
         """Estimate the disk space in bytes used by the keys in [start, stop), excluding unflushed memtables."""
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef bytes lower, upper
         lower, upper = self.full_bounds(start, stop, None, True, False)
         if is_empty(lower, upper):
             return 0
-        return fc_store_bytes_between(s, self.id, slice_of(lower or b""), slice_of(upper or b""))
+        return fc_store_bytes_between(store, self.id, slice_of(lower or b""), slice_of(upper or b""))
 
     def approximate_sizes(self, *ranges):
         """Return a list with the `approximate_size` in bytes of each (start, stop) range."""

@@ -44,34 +44,34 @@ cdef int require_codec(object name) except -1:
     return 0
 
 
-cdef int keyspace_options(fc_store_keyspace_options *o, dict given) except -1:
-    """Validate the keyspace options in `given` and copy them into `o`."""
+cdef int keyspace_options(fc_store_keyspace_options *settings, dict given) except -1:
+    """Validate the keyspace options in `given` and copy them into `settings`."""
     for name, value in given.items():
         if name == "memtable_bytes":
-            o.memtable_bytes = checked_uint(value, name, 1 << 40)
+            settings.memtable_bytes = checked_uint(value, name, 1 << 40)
         elif name == "memtables_max":
-            o.memtables_max = checked_uint(value, name, 1 << 16)
+            settings.memtables_max = checked_uint(value, name, 1 << 16)
         elif name == "table_bytes":
-            o.table_bytes = checked_uint(value, name, 1 << 40)
+            settings.table_bytes = checked_uint(value, name, 1 << 40)
         elif name == "level0_tables":
-            o.level0_tables = checked_uint(value, name, 1 << 16)
+            settings.level0_tables = checked_uint(value, name, 1 << 16)
         elif name == "level_bytes":
-            o.level_bytes = checked_uint(value, name, 1 << 50)
+            settings.level_bytes = checked_uint(value, name, 1 << 50)
         elif name == "level_factor":
-            o.level_factor = checked_uint(value, name, 1 << 16)
+            settings.level_factor = checked_uint(value, name, 1 << 16)
         elif name == "block_bytes":
-            o.block_bytes = checked_uint(value, name, 1 << 30)
+            settings.block_bytes = checked_uint(value, name, 1 << 30)
         elif name == "restart_interval":
-            o.restart_interval = checked_uint(value, name, 1 << 16)
+            settings.restart_interval = checked_uint(value, name, 1 << 16)
         elif name == "filter_bits":
-            o.filter_bits = checked_uint(value, name, 1 << 16)
+            settings.filter_bits = checked_uint(value, name, 1 << 16)
         elif name == "compression":
             require_codec(value)
-            o.codec = CODECS[value]
+            settings.codec = CODECS[value]
         else:
             raise TypeError(f"unknown keyspace option {name!r}; valid options are {', '.join(KEYSPACE_OPTIONS)}")
-    if "block_bytes" not in given and o.codec == FC_CODEC_NONE:
-        o.block_bytes = UNCOMPRESSED_BLOCK_BYTES
+    if "block_bytes" not in given and settings.codec == FC_CODEC_NONE:
+        settings.block_bytes = UNCOMPRESSED_BLOCK_BYTES
     return 0
 
 
@@ -167,8 +167,8 @@ cdef class Store(Writer):
         core.generation = generation
         core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
         memset(&damage, 0, sizeof(damage))
-        cdef fc_disk *d = core.disk.handle()
-        error = run_blocking(core.threaded, lambda: open_and_clean_up(core, d, &o, &damage))
+        cdef fc_disk *disk = core.disk.handle()
+        error = run_blocking(core.threaded, lambda: open_and_clean_up(core, disk, &o, &damage))
         if error < 0:
             if self.owns_disk:
                 core.disk.close()
@@ -272,8 +272,8 @@ cdef class Store(Writer):
 
     def sync(self, timeout=None):
         """Block until all previous writes are durable. Raises TimeoutError after `timeout` seconds, if given."""
-        cdef fc_store *s = self.core.use()
-        self.scheduler.wait_durable(fc_wal_end(fc_store_log(s)), timeout)
+        cdef fc_store *store = self.core.use()
+        self.scheduler.wait_durable(fc_wal_end(fc_store_log(store)), timeout)
 
     def try_sync(self, double timeout):
         """Wait up to `timeout` seconds for all previous writes to be durable, and return whether they are.
@@ -337,12 +337,12 @@ cdef class Store(Writer):
 
         Requires a store that was opened with `threaded=False`.
         """
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef int error
         if self.core.threaded:
             raise RuntimeError("step() requires a store opened with threaded=False")
         with nogil:
-            error = fc_store_step(s)
+            error = fc_store_step(store)
         return self.core.check(error) > 0
 
     def stats(self):
@@ -417,8 +417,8 @@ cdef class Store(Writer):
 # The following functions block on disk I/O, so they may be run in gevent's thread pool. They return errors for the
 # calling thread to raise.
 
-cdef int open_and_clean_up(Core core, fc_disk *d, fc_store_options *options, fc_damage *damage):
-    cdef int error = core.open(d, options, damage)
+cdef int open_and_clean_up(Core core, fc_disk *disk, fc_store_options *options, fc_damage *damage):
+    cdef int error = core.open(disk, options, damage)
     if error == 0 and core.disk.path is not None:
         for name in os.listdir(core.display_path):
             if name.startswith(STAGING_PREFIX):

@@ -89,15 +89,15 @@ cdef class Core:
         return result
 
     cdef int open(self, fc_disk *d, fc_store_options *options, fc_damage *damage):
-        cdef fc_store *s = NULL
+        cdef fc_store *store = NULL
         cdef int error
         self.disk.pin()
         with nogil:
-            error = fc_store_open(d, options, damage, &s)
+            error = fc_store_open(d, options, damage, &store)
         if error < 0:
             self.disk.unpin()
         else:
-            self.s = s
+            self.s = store
         return error
 
     cdef uint64_t expiry(self, object ttl) except? 0:
@@ -142,25 +142,25 @@ cdef inline void advance_view(fc_view *view, bint forward) noexcept nogil:
 
 
 cdef void run_work(fc_pool_job *job) noexcept nogil:
-    cdef Work *w = <Work *>job
+    cdef Work *work = <Work *>job
     cdef fc_view *view
     cdef size_t i
-    if w.kind == LOOK_UP:
-        for i in range(w.n):
-            if w.lookups[i].found == FC_EWOULDREAD:
-                w.lookups[i].found = fc_read_get(&w.read, w.lookups[i].key, False, &w.lookups[i].value)
-    elif w.kind == STEP:
-        view = fc_scan_view(w.scan)
-        fc_scan_memory_only(w.scan, False)
+    if work.kind == LOOK_UP:
+        for i in range(work.n):
+            if work.lookups[i].found == FC_EWOULDREAD:
+                work.lookups[i].found = fc_read_get(&work.read, work.lookups[i].key, False, &work.lookups[i].value)
+    elif work.kind == STEP:
+        view = fc_scan_view(work.scan)
+        fc_scan_memory_only(work.scan, False)
         while True:
-            advance_view(view, w.forward)
+            advance_view(view, work.forward)
             if view.error != FC_VIEW_ESKIPPED:
                 break
-        fc_scan_memory_only(w.scan, True)
-    elif w.kind == WRITE:
-        w.error = fc_store_write(w.store, w.batch, w.flags, &w.result)
+        fc_scan_memory_only(work.scan, True)
+    elif work.kind == WRITE:
+        work.error = fc_store_write(work.store, work.batch, work.flags, &work.result)
     else:
-        w.error = fc_store_wait_writable(w.store, SIGNAL_CHECK_NS)
+        work.error = fc_store_wait_writable(work.store, SIGNAL_CHECK_NS)
 
 
 cdef class Exclusive:
@@ -360,7 +360,7 @@ cdef class Scheduler:
 
     cdef int wait_writable(self) except -1:
         """Wait until a write stall ends or a short timeout expires. The caller must then retry the write."""
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef HubNotifier notifier
         cdef Job job
         cdef int error
@@ -376,14 +376,14 @@ cdef class Scheduler:
             if job is None:
                 job = Job.__new__(Job)
                 job.work.kind = WAIT_WRITABLE
-                job.work.store = s
+                job.work.store = store
                 notifier.submit(job)
                 notifier.stall_job = job
             notifier.wait(hub, job)
             error = job.work.error
         else:
             with nogil:
-                error = fc_store_wait_writable(s, SIGNAL_CHECK_NS)
+                error = fc_store_wait_writable(store, SIGNAL_CHECK_NS)
             PyErr_CheckSignals()
         if error < 0 and error != -ETIMEDOUT:
             self.core.fail(error)
@@ -395,7 +395,8 @@ cdef class Scheduler:
         All writers add their delays to one shared resume time, which limits their combined write rate.
         """
         cdef Core core = self.core
-        cdef uint64_t now = fc_monotonic_ns(), delay_ns
+        cdef uint64_t now = fc_monotonic_ns()
+        cdef uint64_t delay_ns
         if core.resume_ns + CREDIT_NS < now:
             core.resume_ns = now - CREDIT_NS
         core.resume_ns += core.pending_delay_ns

@@ -60,27 +60,27 @@ cdef class Writer(Reader):
     cdef int write_one(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1:
         cdef unsigned int flags = flags_of(level, type != FC_KEY_VALUE)
         cdef Core core = self.core
-        cdef fc_batch *b = &core.scratch
+        cdef fc_batch *batch = &core.scratch
         cdef fc_write_result result
-        cdef fc_store *s
+        cdef fc_store *store
         cdef WriteBatch large
         cdef int error
         if PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value) > GIL_COPY_MAX:
             large = new_batch(self, True, MEMORY)
-            b = &large.c
+            batch = &large.c
         while True:
-            s = core.use()
-            fc_batch_clear(b)
+            store = core.use()
+            fc_batch_clear(batch)
             if type == FC_KEY_DELETE:
-                fc_batch_delete(b, self.id, slice_of(key))
+                fc_batch_delete(batch, self.id, slice_of(key))
             elif type == FC_KEY_RANGE_DELETE:
-                fc_batch_delete_range(b, self.id, slice_of(key), slice_of(value))
+                fc_batch_delete_range(batch, self.id, slice_of(key), slice_of(value))
             else:
-                fc_batch_put(b, self.id, slice_of(key), slice_of(value), expires_ms)
-            if b != &core.scratch:
+                fc_batch_put(batch, self.id, slice_of(key), slice_of(value), expires_ms)
+            if batch != &core.scratch:
                 error = self.commit(large, flags, &result)
             else:
-                error = fc_store_write(s, b, flags, &result)
+                error = fc_store_write(store, batch, flags, &result)
             if error == 0:
                 break
             if error != FC_STORE_EBUSY:
@@ -92,7 +92,7 @@ cdef class Writer(Reader):
         """Write the batch, retrying after write stalls, and return fc_store_write's result. Other threads and greenlets
         cannot use the batch meanwhile.
         """
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef fc_batch *b = &batch.c
         cdef Job job
         cdef int error
@@ -100,17 +100,17 @@ cdef class Writer(Reader):
         try:
             while True:
                 if b.expectations == 0 and b.data_bytes <= GIL_COPY_MAX:
-                    error = fc_store_write(s, b, flags, result)
+                    error = fc_store_write(store, b, flags, result)
                 else:
                     with nogil:
-                        error = fc_store_write(s, b, flags | FC_WRITE_MEMORY_ONLY, result)
+                        error = fc_store_write(store, b, flags | FC_WRITE_MEMORY_ONLY, result)
                 # The batch is conditional on a key's version (`WriteBatch.expect`), and that version is not in memory.
                 # Retry the write as an I/O job, which is allowed to read from disk.
                 if error == FC_EWOULDREAD:
                     job = Job.__new__(Job)
                     job.keepalive = batch
                     job.work.kind = WRITE
-                    job.work.store = s
+                    job.work.store = store
                     job.work.batch = b
                     job.work.flags = flags
                     self.scheduler.run_for(job, batch)
@@ -220,11 +220,11 @@ cdef class Writer(Reader):
 
     def snapshot(self):
         """Return a read-only Snapshot of the current state. Close it so that old versions can be reclaimed."""
-        cdef fc_store *s = self.core.use()
+        cdef fc_store *store = self.core.use()
         cdef Snapshot snapshot = Snapshot.__new__(Snapshot)
         cdef SnapshotHandle snapshot_handle = SnapshotHandle.__new__(SnapshotHandle)
         snapshot_handle.core = self.core
-        snapshot_handle.p = fc_store_snapshot(s)
+        snapshot_handle.p = fc_store_snapshot(store)
         if snapshot_handle.p == NULL:
             raise MemoryError
         self.copy_to(snapshot)

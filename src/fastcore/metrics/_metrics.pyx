@@ -194,14 +194,14 @@ cdef class Metrics:
         cdef bytes name_text = name.encode()
         cdef bytes help_text = help.encode()
         cdef bytes unit_text = unit.encode()
-        cdef fc_metrics_family_def d
-        d.type = kind
-        d.name = fc_slice(name_text, len(name_text))
-        d.help = fc_slice(help_text, len(help_text))
-        d.unit = fc_slice(unit_text, len(unit_text))
-        d.scale = scale
-        d.layout = layout
-        cdef int i = fc_metrics_family(&self.m, &d)
+        cdef fc_metrics_family_def definition
+        definition.type = kind
+        definition.name = fc_slice(name_text, len(name_text))
+        definition.help = fc_slice(help_text, len(help_text))
+        definition.unit = fc_slice(unit_text, len(unit_text))
+        definition.scale = scale
+        definition.layout = layout
+        cdef int i = fc_metrics_family(&self.m, &definition)
         if i < 0:
             fail(i, f"metric {name!r}")
         return i
@@ -312,13 +312,13 @@ cdef class Metrics:
         Raises:
             TimeoutError: Another process has held the registry's lock for too long.
         """
-        cdef fc_metrics_series_info s
+        cdef fc_metrics_series_info series
         found = array("Q")
         for family in range(fc_metrics_family_count(&self.m)):
-            s.id = 0
-            while fc_metrics_series_next(&self.m, family, &s):
-                if is_obsolete(parse_labels(s.labels)):
-                    found.append(s.id)
+            series.id = 0
+            while fc_metrics_series_next(&self.m, family, &series):
+                if is_obsolete(parse_labels(series.labels)):
+                    found.append(series.id)
         cdef bytes ids = found.tobytes()
         cdef int64_t held = fc_metrics_remove(&self.m, <const uint64_t *><const char *>ids, len(found)) if found else 0
         if held < 0:
@@ -362,24 +362,24 @@ cdef class Metrics:
         A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
         once it has a value.
         """
-        cdef fc_metrics_family_info f
-        cdef fc_metrics_series_info s
+        cdef fc_metrics_family_info info
+        cdef fc_metrics_series_info series
         cdef uint32_t i
         families = []
         for i in range(fc_metrics_family_count(&self.m)):
-            fc_metrics_family_get(&self.m, i, &f)
-            name = f.name.p[:f.name.n].decode()
+            fc_metrics_family_get(&self.m, i, &info)
+            name = info.name.p[:info.name.n].decode()
             if names is not None and name not in names:
                 continue
             samples = []
-            s.id = 0
-            while fc_metrics_series_next(&self.m, i, &s):
-                samples.append(Sample(parse_labels(s.labels), read(&self.m, &f, s.cell)))
-            if fc_metrics_sum(&self.m, f.overflow) != 0:
-                samples.append(Sample({"overflow": "true"}, read(&self.m, &f, f.overflow)))
-            unit = f.unit.p[:f.unit.n].decode()
-            help = f.help.p[:f.help.n].decode()
-            families.append(Family(name, TYPES[f.type], unit, help, samples))
+            series.id = 0
+            while fc_metrics_series_next(&self.m, i, &series):
+                samples.append(Sample(parse_labels(series.labels), read(&self.m, &info, series.cell)))
+            if fc_metrics_sum(&self.m, info.overflow) != 0:
+                samples.append(Sample({"overflow": "true"}, read(&self.m, &info, info.overflow)))
+            unit = info.unit.p[:info.unit.n].decode()
+            help = info.help.p[:info.help.n].decode()
+            families.append(Family(name, TYPES[info.type], unit, help, samples))
         return families
 
     def openmetrics(self) -> bytes:
@@ -492,12 +492,12 @@ cdef class Histogram(Instrument):
     @property
     def value(self) -> HistogramValue:
         """A snapshot of the observations of all processes, including those that have exited."""
-        cdef fc_metrics_family_info f
-        f.type = FC_METRICS_HISTOGRAM
-        f.layout = self.layout
-        f.scale = self.scale
-        f.cells = fc_hist_cells(self.layout)
-        return read(&self.metrics.m, &f, self.cell)
+        cdef fc_metrics_family_info info
+        info.type = FC_METRICS_HISTOGRAM
+        info.layout = self.layout
+        info.scale = self.scale
+        info.cells = fc_hist_cells(self.layout)
+        return read(&self.metrics.m, &info, self.cell)
 
 
 @cython.final

@@ -75,10 +75,10 @@ cdef inline void put_value(Reader reader, PyObject *value) noexcept:
         Py_DECREF_raw(store_error(reader))
 
 
-cdef inline size_t take_strings(Reader reader, fc_resp_token *t, size_t n) noexcept:
+cdef inline size_t take_strings(Reader reader, fc_resp_token *tokens, size_t n) noexcept:
     """Convert a run of bulk string tokens and append them to the current list. Return how many were converted.
 
-    The run starts at `t[0]` and has at most `n` tokens. This is a fast path for arrays of strings.
+    The run starts at `tokens[0]` and has at most `n` tokens. This is a fast path for arrays of strings.
     """
     cdef PyObject *values
     cdef PyObject *value
@@ -88,18 +88,18 @@ cdef inline size_t take_strings(Reader reader, fc_resp_token *t, size_t n) noexc
     values = reader.frames[reader.depth - 1].container
     if values == NULL:
         return 0
-    while i < n and t[i].type == FC_RESP_BLOB and not t[i].streamed and t[i].closes == 0:
-        value = make_text(reader, t[i].text.p, t[i].text.n)
+    while i < n and tokens[i].type == FC_RESP_BLOB and not tokens[i].streamed and tokens[i].closes == 0:
+        value = make_text(reader, tokens[i].text.p, tokens[i].text.n)
         if list_append(values, value if value != NULL else store_error(reader)) < 0:
             Py_DECREF_raw(store_error(reader))
         i += 1
     return i
 
 
-cdef int open_aggregate(Reader reader, fc_resp_token *t) noexcept:
+cdef int open_aggregate(Reader reader, fc_resp_token *token) noexcept:
     cdef PyObject *container
     cdef Frame *frames
-    cdef uint8_t type = t.type
+    cdef uint8_t type = token.type
     # Preallocate only as many elements as the received input could contain (each takes at least 3 bytes), because the
     # count that the peer announced cannot be trusted.
     cdef size_t max_buffered = (reader.input.end - reader.input.pos) // 3 + 1
@@ -112,7 +112,7 @@ cdef int open_aggregate(Reader reader, fc_resp_token *t) noexcept:
         container = PySet_New(NULL)
     else:
         type = FC_RESP_ARRAY
-        container = list_new(min(t.count, max_buffered, <size_t>LIST_PREALLOC_MAX))
+        container = list_new(min(token.count, max_buffered, <size_t>LIST_PREALLOC_MAX))
     if container == NULL:
         Py_DECREF_raw(store_error(reader))
     if reader.depth == reader.capacity:

@@ -29,7 +29,8 @@ cdef int input_append(Input *input, const char *p, size_t n, size_t spare) excep
     `spare` is the capacity in bytes that an empty buffer may keep, or 0 for no limit. A larger empty buffer is shrunk
     first.
     """
-    cdef size_t live = input.end - input.pos, capacity
+    cdef size_t live = input.end - input.pos
+    cdef size_t capacity
     cdef char *fresh
     if live == 0:
         input_clear(input)

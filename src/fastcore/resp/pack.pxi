@@ -71,7 +71,8 @@ cdef int describe(fc_resp_arg *arg, value, list keepalive) except -1:
 cdef bytes pack_args(tuple args):
     cdef fc_resp_arg[ARGS_INLINE] stack_args
     cdef fc_resp_arg *described = stack_args
-    cdef Py_ssize_t n = len(args), i
+    cdef Py_ssize_t n = len(args)
+    cdef Py_ssize_t i
     cdef list keepalive = []
     cdef bytes out
     if n > ARGS_INLINE:

@@ -53,13 +53,13 @@ cdef inline tuple as_tuple(const fc_skiplist_item *item):
 
 cdef void release_list(fc_skiplist *old) noexcept:
     """Release all keys and values and free the list, which must no longer be reachable from Python."""
-    cdef fc_skiplist_cursor c
+    cdef fc_skiplist_cursor cursor
     cdef fc_slice none = fc_slice(NULL, 0)
-    cdef bint more = fc_skiplist_seek(old, none, FC_SKIPLIST_FIRST, &c)
+    cdef bint more = fc_skiplist_seek(old, none, FC_SKIPLIST_FIRST, &cursor)
     while more:
-        Py_XDECREF(pair_of(&c.item).key)
-        Py_XDECREF(pair_of(&c.item).value)
-        more = fc_skiplist_next(old, &c)
+        Py_XDECREF(pair_of(&cursor.item).key)
+        Py_XDECREF(pair_of(&cursor.item).value)
+        more = fc_skiplist_next(old, &cursor)
     fc_skiplist_close(old)
 
 
@@ -105,10 +105,10 @@ cdef class SkipList:
             release_list(&self.list)
 
     cdef PyObject *find(self, object key) except? NULL:
-        cdef fc_slice k
-        cdef fc_skiplist_cursor c
-        self.codec.encode(key, False, &k)
-        return pair_of(&c.item).value if fc_skiplist_seek(&self.list, k, FC_SKIPLIST_EQ, &c) else NULL
+        cdef fc_slice key_slice
+        cdef fc_skiplist_cursor cursor
+        self.codec.encode(key, False, &key_slice)
+        return pair_of(&cursor.item).value if fc_skiplist_seek(&self.list, key_slice, FC_SKIPLIST_EQ, &cursor) else NULL
 
     cdef int store(self, object key, object value) except -1:
         cdef fc_slice k
@@ -131,10 +131,10 @@ cdef class SkipList:
 
     cdef object take(self, object key):
         """Remove `key` and return its value, or the `missing` sentinel."""
-        cdef fc_slice k
+        cdef fc_slice key_slice
         cdef fc_skiplist_item removed
-        self.codec.encode(key, False, &k)
-        if not fc_skiplist_remove(&self.list, k, &removed):
+        self.codec.encode(key, False, &key_slice)
+        if not fc_skiplist_remove(&self.list, key_slice, &removed):
             return missing
         self.changes += 1
         cdef Pair pair = pair_of(&removed)[0]
@@ -155,10 +155,10 @@ cdef class SkipList:
         return item
 
     cdef object near(self, object key, fc_skiplist_op op):
-        cdef fc_slice k
-        cdef fc_skiplist_cursor c
-        self.codec.encode(key, False, &k)
-        return as_tuple(&c.item) if fc_skiplist_seek(&self.list, k, op, &c) else None
+        cdef fc_slice key_slice
+        cdef fc_skiplist_cursor cursor
+        self.codec.encode(key, False, &key_slice)
+        return as_tuple(&cursor.item) if fc_skiplist_seek(&self.list, key_slice, op, &cursor) else None
 
     def __len__(self):
         return fc_skiplist_count(&self.list)
@@ -239,10 +239,10 @@ cdef class SkipList:
         return self.peek(FC_SKIPLIST_LAST)
 
     cdef tuple peek(self, fc_skiplist_op op):
-        cdef fc_skiplist_cursor c
-        if not fc_skiplist_seek(&self.list, fc_slice(NULL, 0), op, &c):
+        cdef fc_skiplist_cursor cursor
+        if not fc_skiplist_seek(&self.list, fc_slice(NULL, 0), op, &cursor):
             raise KeyError("cannot get the first or last item: the list is empty")
-        return as_tuple(&c.item)
+        return as_tuple(&cursor.item)
 
     def update(self, items=(), /):
         """Store all items of a mapping or an iterable of pairs. Ascending input is several times faster."""
@@ -317,9 +317,9 @@ cdef class SkipList:
 
     def rank(self, key):
         """Return the number of keys less than `key`, which is its index if it is present. O(log n)."""
-        cdef fc_slice k
-        self.codec.encode(key, False, &k)
-        return fc_skiplist_rank(&self.list, k)
+        cdef fc_slice key_slice
+        self.codec.encode(key, False, &key_slice)
+        return fc_skiplist_rank(&self.list, key_slice)
 
     def bisect_left(self, key):
         """Return the number of keys less than `key`. Equivalent to `rank`."""
@@ -331,15 +331,15 @@ cdef class SkipList:
 
     def at(self, index):
         """Return the (key, value) at `index` in O(log n), or raise IndexError. Negative indexes count from the end."""
-        cdef fc_skiplist_cursor c
+        cdef fc_skiplist_cursor cursor
         cdef Py_ssize_t position = index
         cdef Py_ssize_t length = fc_skiplist_count(&self.list)
         if position < 0:
             position += length
         if not 0 <= position < length:
             raise IndexError(f"index {index} is out of range for a list of {length} items")
-        fc_skiplist_at(&self.list, position, &c)
-        return as_tuple(&c.item)
+        fc_skiplist_at(&self.list, position, &cursor)
+        return as_tuple(&cursor.item)
 
     @property
     def key(self):
@@ -417,13 +417,13 @@ cdef class _Iterator:
         return self
 
     cdef bint seek(self) except -1:
-        cdef fc_slice k = fc_slice(NULL, 0)
+        cdef fc_slice key_slice = fc_slice(NULL, 0)
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         if self.last is not missing:
-            self.list.codec.encode(self.last, False, &k)
+            self.list.codec.encode(self.last, False, &key_slice)
             op = seek_op(self.begin_inclusive and not self.started, self.reverse)
         self.changes = self.list.changes
-        return fc_skiplist_seek(&self.list.list, k, op, &self.c)
+        return fc_skiplist_seek(&self.list.list, key_slice, op, &self.c)
 
     def __next__(self):
         cdef bint found = False
@@ -453,7 +453,7 @@ cdef class _Iterator:
 
 cdef _Iterator make_iterator(SkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse):
     cdef _Iterator self = _Iterator.__new__(_Iterator)
-    cdef fc_slice k
+    cdef fc_slice key_slice
     begin, end = (hi, lo) if reverse else (lo, hi)
     self.list = list
     self.yield_kind = yield_kind
@@ -461,11 +461,11 @@ cdef _Iterator make_iterator(SkipList list, int yield_kind, object lo, object hi
     self.begin_inclusive, self.inclusive = (high, low) if reverse else (low, high)
     self.last = missing
     if begin is not None:
-        list.codec.encode(begin, False, &k)
+        list.codec.encode(begin, False, &key_slice)
         self.last = begin
     if end is not None:
-        list.codec.encode(end, False, &k)
-        self.stop = k.p[:k.n]
+        list.codec.encode(end, False, &key_slice)
+        self.stop = key_slice.p[:key_slice.n]
     return self
 
 
@@ -478,16 +478,16 @@ cdef Traverse traverse_attributes = <Traverse><void *>(<PyTypeObject *>SkipList)
 
 cdef int traverse(PyObject *object_, Visit visit, void *arg) noexcept:
     cdef SkipList self = <SkipList>object_
-    cdef fc_skiplist_cursor c
+    cdef fc_skiplist_cursor cursor
     cdef int stopped = traverse_attributes(object_, visit, arg)
     if stopped or self.list.size == 0:
         return stopped
-    cdef bint more = fc_skiplist_seek(&self.list, fc_slice(NULL, 0), FC_SKIPLIST_FIRST, &c)
+    cdef bint more = fc_skiplist_seek(&self.list, fc_slice(NULL, 0), FC_SKIPLIST_FIRST, &cursor)
     while more:
-        stopped = visit(pair_of(&c.item).key, arg) or visit(pair_of(&c.item).value, arg)
+        stopped = visit(pair_of(&cursor.item).key, arg) or visit(pair_of(&cursor.item).value, arg)
         if stopped:
             return stopped
-        more = fc_skiplist_next(&self.list, &c)
+        more = fc_skiplist_next(&self.list, &cursor)
     return 0
 
 

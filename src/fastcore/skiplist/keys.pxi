@@ -154,7 +154,8 @@ cdef class KeyCodec:
     cdef int encode_tuple(self, tuple key, bint infer_type, fc_slice *out) except -1:
         cdef fc_slice part
         cdef int kind
-        cdef Py_ssize_t i, known = len(self.shape)
+        cdef Py_ssize_t i
+        cdef Py_ssize_t known = len(self.shape)
         if self.shape_declared and len(key) > known:
             raise TypeError(f"the declared key type allows tuples of at most {known} elements, not {len(key)}")
         more = []

@@ -147,31 +147,32 @@ cdef class SharedSkipList:
         self.check_writer()
         if value is None:
             raise TypeError("value must be a bytes-like object, not None")
-        cdef fc_slice k, v = fc_slice(NULL, len(value))
+        cdef fc_slice key_slice
+        cdef fc_slice v = fc_slice(NULL, len(value))
         if v.n > FC_SKIPLIST_VALUE_MAX:
             raise ValueError(f"a value of {v.n} bytes exceeds the maximum of {FC_SKIPLIST_VALUE_MAX}")
         if v.n:
             v.p = <const char *>&value[0]
-        self.codec.encode(key, False, &k)
-        cdef int inserted = fc_skiplist_put(&self.list, k, v)
+        self.codec.encode(key, False, &key_slice)
+        cdef int inserted = fc_skiplist_put(&self.list, key_slice, v)
         if inserted < 0:
             fail(inserted, self.list.size)
         return inserted
 
     cdef object near(self, object key, fc_skiplist_op op):
-        cdef fc_slice k
-        cdef fc_skiplist_cursor c
-        self.codec.encode(key, False, &k)
-        return self.item(&c) if self.read(k, op, &c) else None
+        cdef fc_slice key_slice
+        cdef fc_skiplist_cursor cursor
+        self.codec.encode(key, False, &key_slice)
+        return self.item(&cursor) if self.read(key_slice, op, &cursor) else None
 
     cdef tuple item(self, fc_skiplist_cursor *c):
         return self.codec.decode(c.item.key), c.item.value.p[:c.item.value.n]
 
     cdef object end(self, bint last):
-        cdef fc_skiplist_cursor c
-        if not self.read(fc_slice(NULL, 0), FC_SKIPLIST_LAST if last else FC_SKIPLIST_FIRST, &c):
+        cdef fc_skiplist_cursor cursor
+        if not self.read(fc_slice(NULL, 0), FC_SKIPLIST_LAST if last else FC_SKIPLIST_FIRST, &cursor):
             raise KeyError("cannot get the first or last item: the list is empty")
-        return self.item(&c)
+        return self.item(&cursor)
 
     cdef tuple take_end(self, bint last):
         cdef fc_skiplist_item removed
@@ -207,19 +208,19 @@ cdef class SharedSkipList:
             self.put(key, value)
 
     def __delitem__(self, key):
-        cdef fc_slice k
+        cdef fc_slice key_slice
         self.check_writer()
-        self.codec.encode(key, False, &k)
-        if not fc_skiplist_remove(&self.list, k, NULL):
+        self.codec.encode(key, False, &key_slice)
+        if not fc_skiplist_remove(&self.list, key_slice, NULL):
             raise KeyError(key)
 
     def pop(self, key, default=missing):
         """Remove `key` and return its value. If it is missing, return `default` if given, or raise KeyError."""
-        cdef fc_slice k
+        cdef fc_slice key_slice
         cdef fc_skiplist_item removed
         self.check_writer()
-        self.codec.encode(key, False, &k)
-        if fc_skiplist_remove(&self.list, k, &removed):
+        self.codec.encode(key, False, &key_slice)
+        if fc_skiplist_remove(&self.list, key_slice, &removed):
             return removed.value.p[:removed.value.n]
         if default is missing:
             raise KeyError(key)
@@ -337,11 +338,11 @@ cdef class _SharedIterator:
         if self.started:
             return fc_skiplist_read_next(&self.list.list, &self.c, self.reverse, self.buffer.p, self.buffer.cap)
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
-        cdef fc_slice k = fc_slice(NULL, 0)
+        cdef fc_slice key_slice = fc_slice(NULL, 0)
         if self.begin is not None:
-            k = slice_of(self.begin)
+            key_slice = slice_of(self.begin)
             op = seek_op(self.begin_inclusive, self.reverse)
-        return fc_skiplist_read(&self.list.list, k, op, &self.c, self.buffer.p, self.buffer.cap)
+        return fc_skiplist_read(&self.list.list, key_slice, op, &self.c, self.buffer.p, self.buffer.cap)
 
     def __next__(self):
         cdef int found
@@ -371,7 +372,7 @@ cdef _SharedIterator make_shared_iterator(
     SharedSkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse
 ):
     cdef _SharedIterator self = _SharedIterator.__new__(_SharedIterator)
-    cdef fc_slice k
+    cdef fc_slice key_slice
     list.check_open()
     begin, end = (hi, lo) if reverse else (lo, hi)
     fc_grow_init(&self.buffer, <size_t>-1)
@@ -380,9 +381,9 @@ cdef _SharedIterator make_shared_iterator(
     self.reverse = reverse
     self.begin_inclusive, self.inclusive = (high, low) if reverse else (low, high)
     if begin is not None:
-        list.codec.encode(begin, False, &k)
-        self.begin = k.p[:k.n]
+        list.codec.encode(begin, False, &key_slice)
+        self.begin = key_slice.p[:key_slice.n]
     if end is not None:
-        list.codec.encode(end, False, &k)
-        self.stop = k.p[:k.n]
+        list.codec.encode(end, False, &key_slice)
+        self.stop = key_slice.p[:key_slice.n]
     return self

@@ -93,25 +93,25 @@ cdef class FrameParser:
         cdef list events = []
         cdef fc_ws_parser *parser = &self.reader.parser
         cdef fc_ws_result result
-        cdef fc_ws_event ev
+        cdef fc_ws_event event
         cdef size_t used
         cdef object payload
         while True:
-            result = fc_ws_next(parser, p, n, &used, &ev)
+            result = fc_ws_next(parser, p, n, &used, &event)
             p += used
             n -= used
             if result == FC_WS_DATA:
                 try:
-                    payload = self.payload_of(&ev)
+                    payload = self.payload_of(&event)
                 except MemoryError:
-                    fc_ws_fail(parser, FC_WS_NO_MEMORY, ev.at)
+                    fc_ws_fail(parser, FC_WS_NO_MEMORY, event.at)
                     raise
                 # Skip an empty payload in the middle of a frame, which occurs when the decompressor needs more input.
-                if payload is not None and (payload or ev.first or ev.frame_last):
-                    ev.first |= self.assemble
-                    events.append(message_event(&ev, payload))
+                if payload is not None and (payload or event.first or event.frame_last):
+                    event.first |= self.assemble
+                    events.append(message_event(&event, payload))
             elif result == FC_WS_CONTROL:
-                events.append(control_event(&ev))
+                events.append(control_event(&event))
             elif result == FC_WS_MORE:
                 return events
             if parser.error:
@@ -205,21 +205,21 @@ cdef class FrameParser:
     cdef int feed_in_place(self, char *p, size_t n) except -1:
         cdef fc_ws_parser *parser = &self.reader.parser
         cdef fc_ws_result result
-        cdef fc_ws_event ev
+        cdef fc_ws_event event
         cdef size_t used
         self.check_idle()
         self.busy = True
         try:
             while True:
                 if self.assemble:
-                    result = fc_ws_read(&self.reader, p, n, &used, &ev)
+                    result = fc_ws_read(&self.reader, p, n, &used, &event)
                 else:
-                    result = fc_ws_next(parser, p, n, &used, &ev)
-                    if result == FC_WS_DATA and not ev.compressed:
-                        fc_ws_unmask(parser, &ev, <char *>ev.p)
-                    elif result == FC_WS_DATA and fc_ws_gather(&self.reader, &ev):
-                        ev.p = self.reader.text.p
-                        ev.n = self.reader.text.len
+                    result = fc_ws_next(parser, p, n, &used, &event)
+                    if result == FC_WS_DATA and not event.compressed:
+                        fc_ws_unmask(parser, &event, <char *>event.p)
+                    elif result == FC_WS_DATA and fc_ws_gather(&self.reader, &event):
+                        event.p = self.reader.text.p
+                        event.n = self.reader.text.len
                 if result == FC_WS_ERROR or parser.error:
                     raise self.failure([])
                 p += used
@@ -227,10 +227,10 @@ cdef class FrameParser:
                 if result == FC_WS_MORE:
                     return 0
                 if result == FC_WS_CONTROL:
-                    self.on_control(ev.opcode, ev.code, ev.p, ev.n)
+                    self.on_control(event.opcode, event.code, event.p, event.n)
                 else:
-                    self.on_message(ev.opcode, ev.first or self.assemble, ev.last, ev.p, ev.n)
-                    if not self.assemble and ev.compressed:
+                    self.on_message(event.opcode, event.first or self.assemble, event.last, event.p, event.n)
+                    if not self.assemble and event.compressed:
                         fc_ws_reader_clear(&self.reader)
         finally:
             self.busy = False

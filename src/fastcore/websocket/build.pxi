@@ -279,11 +279,11 @@ cdef class Encoder:
         return data if payload is None else payload
 
     cdef bytes make_frame(self, int opcode, object data, bint first, bint last, bint compress):
-        cdef Outgoing o
+        cdef Outgoing outgoing
         cdef bytes result
-        keepalive = self.prepare(&o, opcode, data, first, last, compress)
+        keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)
         try:
-            result = frame(o.byte0, o.p, o.n, &o.key if self.client else NULL)
+            result = frame(outgoing.byte0, outgoing.p, outgoing.n, &outgoing.key if self.client else NULL)
         except MemoryError:
             self.closed = True
             raise

@@ -178,11 +178,11 @@ cdef object control_event(const fc_ws_event *ev):
     return event
 
 
-cdef inline Message message_event(const fc_ws_event *ev, object payload):
+cdef inline Message message_event(const fc_ws_event *event, object payload):
     cdef Message message
-    message = <Message>Text.__new__(Text) if ev.opcode == FC_WS_TEXT else <Message>Binary.__new__(Binary)
+    message = <Message>Text.__new__(Text) if event.opcode == FC_WS_TEXT else <Message>Binary.__new__(Binary)
     message.payload = payload
-    message.first = ev.first
-    message.last = ev.last
-    message.frame_last = ev.frame_last
+    message.first = event.first
+    message.last = event.last
+    message.frame_last = event.frame_last
     return message

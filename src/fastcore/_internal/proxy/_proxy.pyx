@@ -349,9 +349,9 @@ cdef class Proxy:
         self.handle.metrics.owner = <void *>self.route_metrics
         self.handle.metrics.row = metrics.row()
 
-    cdef int register_route_metrics(self, _Table table, fc_route *r, str route, Upstream upstream) except -1:
+    cdef int register_route_metrics(self, _Table table, fc_route *out, str route, Upstream upstream) except -1:
         if len(table.series) < EAGER_ROUTES_MAX or route in self.route_metrics.routes:
-            self.route_metrics.register(table, r)
+            self.route_metrics.register(table, out)
         if upstream is not None:
             self.route_metrics.register_upstream(upstream)
         return 0
@@ -587,9 +587,9 @@ cdef class Proxy:
 
     def spool_stats(self):
         """Return the memory, disk space and files that clients hold, and the counts of failures and refusals."""
-        cdef fc_spool_storage *s = &self.handle.spool
-        return {"memory_bytes": fc_bufpool_budget(self.reactor.loop.bufs).used, "disk_bytes": s.disk.used,
-                "files": s.files.used, "failures": s.failures, "last_errno": s.last_errno,
+        cdef fc_spool_storage *storage = &self.handle.spool
+        return {"memory_bytes": fc_bufpool_budget(self.reactor.loop.bufs).used, "disk_bytes": storage.disk.used,
+                "files": storage.files.used, "failures": storage.failures, "last_errno": storage.last_errno,
                 "over_share": self.handle.server.stats.over_share,
                 "over_share_client": self.handle.server.over_share_client.decode()}
 

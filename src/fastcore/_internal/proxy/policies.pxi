@@ -43,7 +43,7 @@ cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) 
     return edits
 
 
-cdef int _rewrite(_Memory memory, fc_route *r, object rewrite) except -1:
+cdef int _rewrite(_Memory memory, fc_route *out, object rewrite) except -1:
     cdef fc_path_part *items
     parts = rewrite.path_parts()
     if parts:
@@ -51,15 +51,15 @@ cdef int _rewrite(_Memory memory, fc_route *r, object rewrite) except -1:
         for i, part in enumerate(parts):
             items[i].kind = <fc_part_kind><int>PATH_PARTS[part.kind]
             items[i].text = memory.slice(part.text)
-        r.parts = items
-        r.parts_len = len(parts)
+        out.parts = items
+        out.parts_len = len(parts)
     if rewrite.host == "preserve":
-        r.host_mode = FC_HOST_PRESERVE
+        out.host_mode = FC_HOST_PRESERVE
     elif rewrite.host == "upstream":
-        r.host_mode = FC_HOST_UPSTREAM
+        out.host_mode = FC_HOST_UPSTREAM
     else:
-        r.host_mode = FC_HOST_LITERAL
-        r.host = memory.slice(rewrite.host)
+        out.host_mode = FC_HOST_LITERAL
+        out.host = memory.slice(rewrite.host)
     return 0
 
 
@@ -149,10 +149,10 @@ cdef fc_status_range _status_range(str status):
     return fc_status_range(int(status.replace("x", "0")), int(status.replace("x", "9")))
 
 
-cdef int _cookie_edits(_Memory memory, fc_route *r, dict spec) except -1:
+cdef int _cookie_edits(_Memory memory, fc_route *out, dict spec) except -1:
     cdef size_t count = sum(map(len, spec.values()))
     cdef fc_cookie_edit *edits = <fc_cookie_edit *>memory.allocate(count * sizeof(fc_cookie_edit))
-    r.cookie_edits = edits
+    out.cookie_edits = edits
     for cookie in sorted(spec, key=lambda name: (not name.endswith("*"), len(name))):  # The most specific is last.
         for attribute, value in spec[cookie].items():
             if value is True:
@@ -161,8 +161,8 @@ cdef int _cookie_edits(_Memory memory, fc_route *r, dict spec) except -1:
                 text = ""
             else:
                 text = f"{attribute}={value}"
-            edits[r.cookie_edits_len] = fc_cookie_edit(memory.slice(cookie), memory.slice(attribute), memory.slice(text))
-            r.cookie_edits_len += 1
+            edits[out.cookie_edits_len] = fc_cookie_edit(memory.slice(cookie), memory.slice(attribute), memory.slice(text))
+            out.cookie_edits_len += 1
     return 0
 
 

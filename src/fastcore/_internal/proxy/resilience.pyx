@@ -76,14 +76,14 @@ cdef uint32_t _number(object value, str name, uint32_t minimum, uint32_t maximum
     return <uint32_t>value
 
 
-cdef int _fill_breaker(fc_breaker_settings *s, object breaker) except -1:
-    s.failures = _number(breaker.failures, "failures", 0, 1023)
-    s.percent = _number(breaker.percent, "percent", 0, 100)
-    s.volume = _number(breaker.volume, "volume", 1, 1 << 19)
-    s.window_ms = _ms(breaker.window, "window")
-    s.open_ms = _ms(breaker.open, "open")
-    s.trial_ms = 10_000
-    if s.percent and s.window_ms < 100:
+cdef int _fill_breaker(fc_breaker_settings *settings, object breaker) except -1:
+    settings.failures = _number(breaker.failures, "failures", 0, 1023)
+    settings.percent = _number(breaker.percent, "percent", 0, 100)
+    settings.volume = _number(breaker.volume, "volume", 1, 1 << 19)
+    settings.window_ms = _ms(breaker.window, "window")
+    settings.open_ms = _ms(breaker.open, "open")
+    settings.trial_ms = 10_000
+    if settings.percent and settings.window_ms < 100:
         raise ValueError(f"the circuit breaker's window must be at least 0.1 seconds, not {breaker.window!r}")
     return 0
 

@@ -11,69 +11,69 @@ cdef uint32_t TUNNEL_IDLE_MS = 3_600_000
 IMPORTANCE_PERCENT = {"high": 100, "normal": 85, "low": 60}
 
 
-cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) except -1:
+cdef int _fill_route(_Memory memory, fc_route *out, object route, object source) except -1:
     """Fill in the settings that apply to every route."""
-    r.log = route.access_log
-    r.internal = route.internal
-    r.intercepts_errors = route.intercept_errors
+    out.log = route.access_log
+    out.internal = route.internal
+    out.intercepts_errors = route.intercept_errors
     if route.error_pages:
-        r.error_pages = _error_pages(memory, route.error_pages)
-        r.error_pages_len = len(route.error_pages)
-    r.allows_http = route.scheme == "http"
-    r.ignore_client_abort = route.ignore_client_abort
-    r.body_bytes_max = route.limits.body_bytes
-    r.ip_filter = memory.bytes_of(route.ip_filter.table if route.ip_filter else b"")
-    r.reply_edits = _edits(memory, source.reply_edits(route), FC_EDIT_RESPONSE_HEADERS)
+        out.error_pages = _error_pages(memory, route.error_pages)
+        out.error_pages_len = len(route.error_pages)
+    out.allows_http = route.scheme == "http"
+    out.ignore_client_abort = route.ignore_client_abort
+    out.body_bytes_max = route.limits.body_bytes
+    out.ip_filter = memory.bytes_of(route.ip_filter.table if route.ip_filter else b"")
+    out.reply_edits = _edits(memory, source.reply_edits(route), FC_EDIT_RESPONSE_HEADERS)
     if route.response_cookies:
-        _cookie_edits(memory, r, route.response_cookies)
+        _cookie_edits(memory, out, route.response_cookies)
     if route.auth:
-        r.auth = _auth(memory, source.auth(route.auth), source)
+        out.auth = _auth(memory, source.auth(route.auth), source)
     if route.cors:
-        r.cors = _cors(memory, route.cors)
+        out.cors = _cors(memory, route.cors)
     if route.compress:
-        r.coding = _coding(memory, route.compress)
+        out.coding = _coding(memory, route.compress)
     if route.static:
-        r.files = _static_files(memory, route.static, route.path)
+        out.files = _static_files(memory, route.static, route.path)
     if route.redirect or route.respond:
-        r.fixed = _direct_response(memory, route)
+        out.fixed = _direct_response(memory, route)
     # A request hook sees the edited request, even on a route without an upstream.
-    _rewrite(memory, r, route.rewrite)
-    r.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
-    r.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
-    r.hooks = _hooks(memory, source.hooks(route))
-    r.first_byte_ms = 60_000
-    r.between_bytes_ms = 60_000
-    r.tunnel_idle_ms = TUNNEL_IDLE_MS
-    r.share_percent = IMPORTANCE_PERCENT[route.importance]
-    r.attempts = 1
+    _rewrite(memory, out, route.rewrite)
+    out.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
+    out.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
+    out.hooks = _hooks(memory, source.hooks(route))
+    out.first_byte_ms = 60_000
+    out.between_bytes_ms = 60_000
+    out.tunnel_idle_ms = TUNNEL_IDLE_MS
+    out.share_percent = IMPORTANCE_PERCENT[route.importance]
+    out.attempts = 1
     return 0
 
 
-cdef int _fill_forwarding(_Memory memory, fc_route *r, object route, object upstream, object source) except -1:
+cdef int _fill_forwarding(_Memory memory, fc_route *out, object route, object upstream, object source) except -1:
     """Fill in the settings of a route that forwards requests. `upstream` is the model of its upstream."""
     if route.rewrite.location is not False:
-        _location(memory, &r.location, route.rewrite, upstream.tls is not None)
+        _location(memory, &out.location, route.rewrite, upstream.tls is not None)
     kind, _, name = (upstream.hash_on or "client_ip").partition(":")
-    r.hash_on = <fc_hash_on><int>HASH_ON[kind]
-    r.hash_name = memory.slice(name)
-    r.first_byte_ms = _timeout(source, route, "first_byte", False)
-    r.between_bytes_ms = _timeout(source, route, "between_bytes", False)
-    r.total_ms = _timeout(source, route, "total", False)
-    r.buffer_requests = route.buffering.requests
-    r.buffer_responses = route.buffering.responses
-    r.attempts = 1 + upstream.retries.attempts if route.retries else 1
+    out.hash_on = <fc_hash_on><int>HASH_ON[kind]
+    out.hash_name = memory.slice(name)
+    out.first_byte_ms = _timeout(source, route, "first_byte", False)
+    out.between_bytes_ms = _timeout(source, route, "between_bytes", False)
+    out.total_ms = _timeout(source, route, "total", False)
+    out.buffer_requests = route.buffering.requests
+    out.buffer_responses = route.buffering.responses
+    out.attempts = 1 + upstream.retries.attempts if route.retries else 1
     for word in upstream.retries.on:
-        r.retry.on |= <uint32_t>RETRY_ON.get(word, 0)
-    fill_statuses(&r.retry.statuses, upstream.retries.statuses())
-    r.retry.any_method = route.retry_any_method
+        out.retry.on |= <uint32_t>RETRY_ON.get(word, 0)
+    fill_statuses(&out.retry.statuses, upstream.retries.statuses())
+    out.retry.any_method = route.retry_any_method
     if upstream.grpc:
-        r.grpc.enabled = True
-        r.grpc.unlimited_body = "body_bytes" not in route.limits.model_fields_set
-        r.grpc.first_byte_ms = _timeout(source, route, "first_byte", True)
-        r.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", True)
-        r.grpc.failures = upstream.grpc.failure_mask()
+        out.grpc.enabled = True
+        out.grpc.unlimited_body = "body_bytes" not in route.limits.model_fields_set
+        out.grpc.first_byte_ms = _timeout(source, route, "first_byte", True)
+        out.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", True)
+        out.grpc.failures = upstream.grpc.failure_mask()
     if route.cache and source.has_cache:
-        r.cache = _cache(memory, route.cache, source.cache_id(route))
+        out.cache = _cache(memory, route.cache, source.cache_id(route))
     return 0
 
 

@@ -90,12 +90,12 @@ cdef class _RouteMetrics:
             cells.limited = series.keep(counter(f"{name}_limited_requests", text), other.limited)
         return 0
 
-    cdef int register(self, _Table table, fc_route *r) except -1:
-        cdef _RouteSeries series = self.series(r.name.p[:r.name.n].decode(), 200)
+    cdef int register(self, _Table table, fc_route *out) except -1:
+        cdef _RouteSeries series = self.series(out.name.p[:out.name.n].decode(), 200)
         if series is not self.other:
-            self.add_counters(series, r.cache is not NULL, r.limits is not NULL)
+            self.add_counters(series, out.cache is not NULL, out.limits is not NULL)
             table.series.add(series)
-        r.metrics = &series.owned.cells
+        out.metrics = &series.owned.cells
         return 0
 
     cdef int register_upstream(self, Upstream upstream) except -1:
@@ -121,12 +121,12 @@ cdef class _RouteMetrics:
         return 0
 
 
-cdef void _register_route(void *owner, fc_route_table *table, fc_route *r) noexcept with gil:
+cdef void _register_route(void *owner, fc_route_table *table, fc_route *out) noexcept with gil:
     cdef _RouteMetrics metrics = <_RouteMetrics>owner
     try:
-        metrics.register(<_Table>(<owned_table *>table).owner, r)
+        metrics.register(<_Table>(<owned_table *>table).owner, out)
     except (TimeoutError, MemoryError):  # A stopped process may hold the registry's lock.
-        r.metrics = &metrics.other.owned.cells
+        out.metrics = &metrics.other.owned.cells
 
 
 cdef uint32_t _register_status(void *owner, const fc_route_metrics *cells, uint32_t status) noexcept with gil:

@@ -15,7 +15,8 @@ cdef bytes export_usage(tables *held):
     cdef fc_usage_record batch[FC_USAGE_BATCH]
     cdef uint64_t after_ns = fc_monotonic_ns() + 60_000_000_000ULL
     cdef uint32_t cursor = 0
-    cdef int n, table = 0
+    cdef int n
+    cdef int table = 0
     cdef list parts = []
     while table < 2:
         with nogil:

@@ -74,31 +74,31 @@ cdef str text(const char *p):
     return (<bytes>p).decode("utf-8", "replace")
 
 
-cdef object span_of(const fc_trace_span *s):
+cdef object span_of(const fc_trace_span *span):
     return tuple.__new__(Span, (
-        int.from_bytes((<const char *>s.trace)[:16], "big"),
-        s.span,
-        s.parent,
-        s.client,
-        s.start_ns,
-        s.end_ns,
-        s.upstream_start_ns,
-        s.upstream_response_ns,
-        s.sent_bytes,
-        s.status,
-        s.tries,
-        s.version[:3].decode("ascii"),
-        "https" if s.secure else "http",
-        bool(s.cached),
-        text(s.method),
-        text(s.error),
-        text(s.route),
-        text(s.upstream),
-        text(s.endpoint),
-        text(s.host),
-        text(s.client_address),
-        text(s.path),
-        s.grpc_status - 1 if s.grpc_status else None,  # C adds 1, so that 0 can mean that there is none.
+        int.from_bytes((<const char *>span.trace)[:16], "big"),
+        span.span,
+        span.parent,
+        span.client,
+        span.start_ns,
+        span.end_ns,
+        span.upstream_start_ns,
+        span.upstream_response_ns,
+        span.sent_bytes,
+        span.status,
+        span.tries,
+        span.version[:3].decode("ascii"),
+        "https" if span.secure else "http",
+        bool(span.cached),
+        text(span.method),
+        text(span.error),
+        text(span.route),
+        text(span.upstream),
+        text(span.endpoint),
+        text(span.host),
+        text(span.client_address),
+        text(span.path),
+        span.grpc_status - 1 if span.grpc_status else None,  # C adds 1, so that 0 can mean that there is none.
     ))
 
 

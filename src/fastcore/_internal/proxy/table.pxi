@@ -45,7 +45,7 @@ cdef class _Table:
             fc_router_unref(self.table.router)
 
     cdef int fill(self, object source, Proxy proxy, Limits limits, object maybe_yield) except -1:
-        cdef fc_route *r
+        cdef fc_route *out
         cdef size_t capacity = 1
         routes = source.settings.routes
         self.memory.references.append(limits)
@@ -61,22 +61,22 @@ cdef class _Table:
         self.table.routes = <fc_route *>self.memory.allocate(capacity * sizeof(fc_route))
         self.table.routes_len = len(routes)
         for i, route in enumerate(routes):
-            r = &self.table.routes[<size_t>i]
+            out = &self.table.routes[<size_t>i]
             name = source.name(i)
             if route.mirror:
-                r.mirror = self.mirror(route.mirror, self.append(name, source.mirrored(route), source, proxy, limits))
+                out.mirror = self.mirror(route.mirror, self.append(name, source.mirrored(route), source, proxy, limits))
             if route.split:
-                self.split(r, name, route, source, proxy, limits)
+                self.split(out, name, route, source, proxy, limits)
             else:
-                self.route(r, name, route, source, proxy, limits)
+                self.route(out, name, route, source, proxy, limits)
             maybe_yield()
         return 0
 
     cdef fc_route *append(self, str name, object route, object source, Proxy proxy, Limits limits) except NULL:
-        cdef fc_route *r = &self.table.routes[self.table.routes_len]
+        cdef fc_route *out = &self.table.routes[self.table.routes_len]
         self.table.routes_len += 1
-        self.route(r, name, route, source, proxy, limits)
-        return r
+        self.route(out, name, route, source, proxy, limits)
+        return out
 
     cdef fc_mirror *mirror(self, object spec, fc_route *target) except NULL:
         cdef fc_mirror *mirror = <fc_mirror *>self.memory.allocate(sizeof(fc_mirror))
@@ -108,26 +108,26 @@ cdef class _Table:
         r.split = split
         return 0
 
-    cdef int route(self, fc_route *r, str name, object route, object source, Proxy proxy, Limits limits) except -1:
+    cdef int route(self, fc_route *out, str name, object route, object source, Proxy proxy, Limits limits) except -1:
         cdef Upstream upstream = None
-        r.name = self.memory.slice(name)
-        _fill_route(self.memory, r, route, source)
+        out.name = self.memory.slice(name)
+        _fill_route(self.memory, out, route, source)
         if route.upstream:
             upstream = source.upstream(route.upstream)
             self.memory.references.append(upstream)
-            r.upstream = upstream.handle
-            _fill_forwarding(self.memory, r, route, source.settings.upstreams[route.upstream], source)
+            out.upstream = upstream.handle
+            _fill_forwarding(self.memory, out, route, source.settings.upstreams[route.upstream], source)
         if limits is not None:
-            r.limits = limits.for_route(route.rate_limits, route.auth is not None)
-        r.limit_key = self.memory.slice(source.limit_key(route)) if r.limits else r.name
-        self.table.has_cors |= r.cors is not NULL
-        cdef bint lacks_auth = r.auth is not NULL and proxy.authenticator is None
-        cdef bint lacks_hooks = r.hooks is not NULL and proxy.hooks is None
-        cdef bint lacks_cache = r.cache is not NULL and proxy.cache is None
+            out.limits = limits.for_route(route.rate_limits, route.auth is not None)
+        out.limit_key = self.memory.slice(source.limit_key(route)) if out.limits else out.name
+        self.table.has_cors |= out.cors is not NULL
+        cdef bint lacks_auth = out.auth is not NULL and proxy.authenticator is None
+        cdef bint lacks_hooks = out.hooks is not NULL and proxy.hooks is None
+        cdef bint lacks_cache = out.cache is not NULL and proxy.cache is None
         if lacks_auth or lacks_hooks or lacks_cache:
             raise ValueError(f"route {name} requires a call of use_auth, use_hooks or use_cache before set_routes")
         if proxy.metrics is not None:
-            proxy.register_route_metrics(self, r, name, upstream)
+            proxy.register_route_metrics(self, out, name, upstream)
         return 0
 
 

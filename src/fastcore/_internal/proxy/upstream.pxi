@@ -69,7 +69,8 @@ cdef class Upstream:
             ValueError: An address is invalid or duplicated, or there are too many endpoints.
         """
         endpoints = list(endpoints)
-        cdef size_t n = len(endpoints), i
+        cdef size_t n = len(endpoints)
+        cdef size_t i
         cdef fc_endpoint_spec *specs = <fc_endpoint_spec *>PyMem_Calloc(n + 1, sizeof(fc_endpoint_spec))
         cdef bytes text
         if specs is NULL:
@@ -109,25 +110,25 @@ cdef class Upstream:
 
     def endpoints(self):
         """Return one dict per endpoint with its address, weight and health, and this worker's connection counters."""
-        cdef fc_endpoint *e
+        cdef fc_endpoint *endpoint
         found = []
         now_ms = self.now_ms()
         for i in range(self.handle.endpoints_len):
-            e = self.handle.endpoints[i]
+            endpoint = self.handle.endpoints[i]
             view = {
-                "address": e.spec.label.decode(errors="replace"),
-                "weight": e.spec.weight,
-                "open": e.open,
-                "in_use": e.in_use,
-                "idle": e.idle_count,
-                "requests": e.requests,
-                "connects": e.connects,
-                "reuses": e.reuses,
-                "connect_failures": e.connect_failures,
-                "ping_timeouts": e.ping_timeouts,
-                "ejections": e.ejections,
+                "address": endpoint.spec.label.decode(errors="replace"),
+                "weight": endpoint.spec.weight,
+                "open": endpoint.open,
+                "in_use": endpoint.in_use,
+                "idle": endpoint.idle_count,
+                "requests": endpoint.requests,
+                "connects": endpoint.connects,
+                "reuses": endpoint.reuses,
+                "connect_failures": endpoint.connect_failures,
+                "ping_timeouts": endpoint.ping_timeouts,
+                "ejections": endpoint.ejections,
             }
-            found.append(view | target_view(&self.handle.health.settings, e.cell, now_ms))
+            found.append(view | target_view(&self.handle.health.settings, endpoint.cell, now_ms))
         return found
 
     def take_events(self):
@@ -174,12 +175,12 @@ cdef class Upstream:
         Returns:
             The resulting state, "healthy" or "unhealthy", or None if there is no such endpoint.
         """
-        cdef fc_endpoint *e
+        cdef fc_endpoint *endpoint
         cdef bytes label = address.encode()
         for i in range(self.handle.endpoints_len):
-            e = self.handle.endpoints[i]
-            if <bytes>e.spec.label == label:
-                state = fc_health_record_probe(&self.handle.health.settings.probe, e.cell, self.now_ms(), passed)
+            endpoint = self.handle.endpoints[i]
+            if <bytes>endpoint.spec.label == label:
+                state = fc_health_record_probe(&self.handle.health.settings.probe, endpoint.cell, self.now_ms(), passed)
                 return probe_name(state)
         return None
 

@@ -197,23 +197,23 @@ cdef class WSGIServer:
             "wsgi.file_wrapper": FileWrapper, "wsgi.input_terminated": True, "wsgi.url_scheme": "http",
             "SCRIPT_NAME": script_name, **environ, **dict.fromkeys(REQUEST_KEYS),
         }
-        cdef fc_http_settings s = fc_http_settings_default()
-        s.app_bytes = sizeof(void *)
-        s.fields_max = min(limit_request_fields, FIELDS_MAX) if limit_request_fields > 0 else FIELDS_MAX
-        s.parse.target_bytes_max = limit_request_line if limit_request_line > 0 else HEAD_MAX
-        line_bytes = s.parse.target_bytes_max + 32  # The method, the version and the separators need the rest.
+        cdef fc_http_settings settings = fc_http_settings_default()
+        settings.app_bytes = sizeof(void *)
+        settings.fields_max = min(limit_request_fields, FIELDS_MAX) if limit_request_fields > 0 else FIELDS_MAX
+        settings.parse.target_bytes_max = limit_request_line if limit_request_line > 0 else HEAD_MAX
+        line_bytes = settings.parse.target_bytes_max + 32  # The method, the version and the separators need the rest.
         field_bytes = (limit_request_field_size or 8190) + len(b"\r\n")
-        s.parse.head_bytes_max = min(HEAD_MAX, line_bytes + s.fields_max * field_bytes + len(b"\r\n\r\n"))
-        s.connections_max = connections_max
-        s.idle_timeout_ms = milliseconds(keepalive)
-        s.header_timeout_ms = milliseconds(header_timeout)
-        s.body_timeout_ms = milliseconds(body_timeout)
-        s.write_timeout_ms = milliseconds(write_timeout)
-        s.drain_idle_ms = milliseconds(drain_idle)
-        s.body_bytes_max = body_bytes_max
-        s.out_high = out_high
-        s.out_low = out_low
-        self.settings = s
+        settings.parse.head_bytes_max = min(HEAD_MAX, line_bytes + settings.fields_max * field_bytes + len(b"\r\n\r\n"))
+        settings.connections_max = connections_max
+        settings.idle_timeout_ms = milliseconds(keepalive)
+        settings.header_timeout_ms = milliseconds(header_timeout)
+        settings.body_timeout_ms = milliseconds(body_timeout)
+        settings.write_timeout_ms = milliseconds(write_timeout)
+        settings.drain_idle_ms = milliseconds(drain_idle)
+        settings.body_bytes_max = body_bytes_max
+        settings.out_high = out_high
+        settings.out_low = out_low
+        self.settings = settings
 
     def listen(self, sock, Context tls=None, *, bint admin=False, parse_proxy_header=None):
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
@@ -228,40 +228,40 @@ cdef class WSGIServer:
         """
         if tls is not None and parse_proxy_header is not None:
             raise ValueError("parse_proxy_header must not be combined with tls")
-        cdef Listener l = Listener.__new__(Listener)
+        cdef Listener listener = Listener.__new__(Listener)
         sock.setblocking(False)
         name = sock.getsockname()
-        l.server = self
-        l.socket = sock
-        l.tls = tls
-        l.template = dict(self.base)
+        listener.server = self
+        listener.socket = sock
+        listener.tls = tls
+        listener.template = dict(self.base)
         if tls is not None:
-            l.template["wsgi.url_scheme"] = "https"
-        l.by_host = isinstance(name, (str, bytes))
-        if l.by_host:
-            l.template["SERVER_NAME"] = name if isinstance(name, str) else os.fsdecode(name)
-            l.template["SERVER_PORT"] = ""
+            listener.template["wsgi.url_scheme"] = "https"
+        listener.by_host = isinstance(name, (str, bytes))
+        if listener.by_host:
+            listener.template["SERVER_NAME"] = name if isinstance(name, str) else os.fsdecode(name)
+            listener.template["SERVER_PORT"] = ""
         else:
-            l.template["SERVER_NAME"] = name[0]
-            l.template["SERVER_PORT"] = str(name[1])
-            l.template["REMOTE_PORT"] = None   # See REQUEST_KEYS.
-        fc_http_server_init(&l.http, self.reactor.loop, &OPS, <void *>l, &self.settings)
-        l.http.drained = on_drained
-        l.http.admin = admin
-        l.http.stalled = on_stalled
+            listener.template["SERVER_NAME"] = name[0]
+            listener.template["SERVER_PORT"] = str(name[1])
+            listener.template["REMOTE_PORT"] = None   # See REQUEST_KEYS.
+        fc_http_server_init(&listener.http, self.reactor.loop, &OPS, <void *>listener, &self.settings)
+        listener.http.drained = on_drained
+        listener.http.admin = admin
+        listener.http.stalled = on_stalled
         if self.is_proxy is not None:
-            l.http.trusts = trusts
-        l.http.closed = on_closed
-        l.settings.securer = &tls.slot.securer if tls is not None else NULL
+            listener.http.trusts = trusts
+        listener.http.closed = on_closed
+        listener.settings.securer = &tls.slot.securer if tls is not None else NULL
         if parse_proxy_header is not None:
-            l.parse_proxy_header = parse_proxy_header
-            l.settings.parse_proxy_header = on_proxy_header
-        cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), &l.settings)
+            listener.parse_proxy_header = parse_proxy_header
+            listener.settings.parse_proxy_header = on_proxy_header
+        cdef int rc = fc_http_server_listen(&listener.http, sock.fileno(), &listener.settings)
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket {name!r}: {os.strerror(-rc)}")
-        l.running = True
-        Py_INCREF(l)
-        self.listeners.append(l)
+        listener.running = True
+        Py_INCREF(listener)
+        self.listeners.append(listener)
 
     def drain(self, drained=None):
         """Begin a graceful shutdown: stop accepting connections, add `Connection: close` to responses, and close idle
@@ -270,40 +270,40 @@ cdef class WSGIServer:
         Args:
             drained: Called once, when the last connection has closed.
         """
-        cdef Listener l
+        cdef Listener listener
         self.drained_callback = drained
         fc_loop_touch(self.reactor.loop)
-        for l in self.listeners:
-            fc_http_server_drain(&l.http)
+        for listener in self.listeners:
+            fc_http_server_drain(&listener.http)
         if not self.listeners:
             self.listener_drained()
 
     def stop(self):
         """Close all connections now. Applications that are waiting for a client get ClientDisconnectedError."""
-        cdef Listener l
-        for l in list(self.listeners):
-            fc_http_server_stop(&l.http)
-            if l.http.stats.open == 0:
-                l.finished()
+        cdef Listener listener
+        for listener in list(self.listeners):
+            fc_http_server_stop(&listener.http)
+            if listener.http.stats.open == 0:
+                listener.finished()
 
     def stats(self):
         """Return connection and request counters summed over all listeners, and the errno of the last failed accept."""
-        cdef Listener l
+        cdef Listener listener
         out = {"accepted": 0, "requests": 0, "refused": 0, "accept_errors": 0, "open": 0, "idle": 0, "accept_errno": 0}
-        for l in self.listeners:
-            out["accepted"] += l.http.stats.accepted
-            out["requests"] += l.http.stats.requests
-            out["refused"] += l.http.stats.refused
-            out["accept_errors"] += l.http.stats.accept_errors
-            out["open"] += l.http.stats.open
-            out["idle"] += l.http.stats.idle
-            out["accept_errno"] = out["accept_errno"] or l.http.accept_errno
+        for listener in self.listeners:
+            out["accepted"] += listener.http.stats.accepted
+            out["requests"] += listener.http.stats.requests
+            out["refused"] += listener.http.stats.refused
+            out["accept_errors"] += listener.http.stats.accept_errors
+            out["open"] += listener.http.stats.open
+            out["idle"] += listener.http.stats.idle
+            out["accept_errno"] = out["accept_errno"] or listener.http.accept_errno
         return out
 
     cdef void listener_drained(self) noexcept:
-        cdef Listener l
-        for l in self.listeners:
-            if l.running:
+        cdef Listener listener
+        for listener in self.listeners:
+            if listener.running:
                 return
         callback = self.drained_callback
         self.drained_callback = None
@@ -399,28 +399,28 @@ cdef void on_refuse(fc_http_req *req, int status, const char *reason) noexcept w
 
 
 cdef void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n) noexcept with gil:
-    cdef Request r = request_of(req)
-    if r is None or r.input is None:
+    cdef Request request = request_of(req)
+    if request is None or request.input is None:
         return
     try:
-        r.input.push(p, n)
+        request.input.push(p, n)
     except BaseException:
-        r.server.hub.handle_error(r, *sys.exc_info())
-        r.abort()
+        request.server.hub.handle_error(request, *sys.exc_info())
+        request.abort()
 
 
 cdef void on_body_end(fc_http_req *req, const char *base, const fc_http1_head *trailers) noexcept with gil:
-    cdef Request r = request_of(req)
-    if r is None or r.input is None:
+    cdef Request request = request_of(req)
+    if request is None or request.input is None:
         return
-    r.input.eof = True
-    r.wake()
+    request.input.eof = True
+    request.wake()
 
 
 cdef void on_drain(fc_http_req *req) noexcept with gil:
-    cdef Request r = request_of(req)
-    if r is not None:
-        r.wake()
+    cdef Request request = request_of(req)
+    if request is not None:
+        request.wake()
 
 
 # Maps the cause of a failed request to its response status (0 if no response is sent) and a description.
@@ -435,19 +435,19 @@ cdef dict FAILURES = {
 
 
 cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
-    cdef Request r = request_of(req)
-    if r is None:
+    cdef Request request = request_of(req)
+    if request is None:
         return
-    status, r.failure = FAILURES.get(cause, (0, "the client closed the connection"))
+    status, request.failure = FAILURES.get(cause, (0, "the client closed the connection"))
     try:
-        if status and not r.head_sent and not req.ended:
-            r.error_status = status
-            refuse(r.server, req, status, r.failure)
-            r.detach()  # Ending the response releases `req`.
+        if status and not request.head_sent and not req.ended:
+            request.error_status = status
+            refuse(request.server, req, status, request.failure)
+            request.detach()  # Ending the response releases `req`.
             fc_http_end(req, False)
     except BaseException:
-        r.server.hub.handle_error(r, *sys.exc_info())
-    r.detach()
+        request.server.hub.handle_error(request, *sys.exc_info())
+    request.detach()
 
 
 cdef void on_drained(fc_http_server *http) noexcept with gil:

@@ -11,18 +11,18 @@ cdef class ClientSocket:
         return ssl.SSLSocket if self.request.secure else socket.socket
 
     def __getattr__(self, name):
-        cdef Request r = self.request
+        cdef Request request = self.request
         cdef RawConnection connection
-        if r.socket is None:
+        if request.socket is None:
             from fastcore._internal.wsgi._socket import PlainSocket, TlsSocket
 
-            if r.req is NULL:   # Behave like a closed socket.
+            if request.req is NULL:   # Behave like a closed socket.
                 with socket.socket() as closed:
                     return getattr(closed, name)
             connection = RawConnection.__new__(RawConnection)
-            connection.request = r
-            r.socket = TlsSocket(connection) if r.secure else PlainSocket.of(connection)
-        return getattr(r.socket, name)
+            connection.request = request
+            request.socket = TlsSocket(connection) if request.secure else PlainSocket.of(connection)
+        return getattr(request.socket, name)
 
     def __enter__(self):
         return self
@@ -31,9 +31,9 @@ cdef class ClientSocket:
         self.close()
 
 
-cdef inline ClientSocket client_socket_for(Request r):
+cdef inline ClientSocket client_socket_for(Request request):
     cdef ClientSocket proxy = ClientSocket.__new__(ClientSocket)
-    proxy.request = r
+    proxy.request = request
     return proxy
 
 
@@ -56,18 +56,18 @@ cdef class RawConnection:
 
     def open_tunnel(self):
         """Pass all further input to `receive`, instead of parsing it as HTTP."""
-        cdef Request r = self.request
-        r.require_active()
-        if not r.req.body_done:
+        cdef Request request = self.request
+        request.require_active()
+        if not request.req.body_done:
             raise OSError(errno.EBUSY, "the request body must be read before the socket of a TLS connection is used")
-        if r.input is not None:
-            r.input.request = None
+        if request.input is not None:
+            request.input.request = None
         self.tunnel = Input.__new__(Input)
-        r.input = self.tunnel
-        self.tunnel.request = r
+        request.input = self.tunnel
+        self.tunnel.request = request
         self.tunnel.chunks = []
-        r.must_close = True
-        fc_http_tunnel(r.req)
+        request.must_close = True
+        fc_http_tunnel(request.req)
 
     def receive(self):
         """Wait for input from the tunnel, and return it. The result is empty at the end of the input."""

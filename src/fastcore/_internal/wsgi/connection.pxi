@@ -9,8 +9,8 @@ cdef class ConnectionState:
     cdef Request pending     # The request that the greenlet runs next.
     cdef bint parked, closed
 
-    cdef int dispatch(self, Request r) except -1:
-        self.pending = r
+    cdef int dispatch(self, Request request) except -1:
+        self.pending = request
         if self.greenlet is None:
             self.greenlet = self.server.greenlet(self, self.server.hub)
         elif not self.parked:
@@ -18,52 +18,52 @@ cdef class ConnectionState:
         return self.server.resume(self.greenlet)
 
     def __call__(self, _):
-        cdef Request r
+        cdef Request request
         cdef bint keep = True
         self.server.greenlets.add(self.greenlet)
         try:
             while keep and self.await_request():
-                r = self.pending
+                request = self.pending
                 self.pending = None
-                if self.await_capacity(r):
+                if self.await_capacity(request):
                     try:
-                        r.run()
+                        request.run()
                     finally:
                         self.wake_queued()
-                keep = r.keep
-                r = None
+                keep = request.keep
+                request = None
         finally:
             self.server.greenlets.discard(self.greenlet)
             self.greenlet = None
             if self.pending is not None:
                 self.pending.abort()
 
-    cdef bint await_capacity(self, Request r) except -1:
-        """Wait until `r` may run. Return False if its client disconnects or the greenlet is killed first.
+    cdef bint await_capacity(self, Request request) except -1:
+        """Wait until `request` may run. Return False if its client disconnects or the greenlet is killed first.
 
         The connection limit alone does not bound the running requests, because they continue after a disconnect.
         """
         cdef WSGIServer server = self.server
         while server.active >= <uint64_t>server.settings.connections_max * len(server.listeners):
-            if r.req is NULL:
+            if request.req is NULL:
                 return False
-            server.queued[r] = None
+            server.queued[request] = None
             try:
-                r.park()
+                request.park()
             except BaseException:   # See `await_request`.
-                r.abort()
+                request.abort()
                 return False
             finally:
-                server.queued.pop(r, None)
+                server.queued.pop(request, None)
         return True
 
     cdef int wake_queued(self) except -1:
         """Wake the request that has waited longest in `await_capacity`."""
-        cdef Request r
+        cdef Request request
         if self.server.queued:
-            r = next(iter(self.server.queued))
-            del self.server.queued[r]
-            r.wake_soon()
+            request = next(iter(self.server.queued))
+            del self.server.queued[request]
+            request.wake_soon()
         return 0
 
     cdef bint await_request(self) noexcept:
@@ -100,17 +100,17 @@ cdef void on_closed(fc_http_conn *conn) noexcept with gil:
 
 
 cdef int on_proxy_header(fc_http_conn *conn, const char *p, size_t n) noexcept with gil:
-    cdef Listener l = <Listener>conn.server.app
+    cdef Listener listener = <Listener>conn.server.app
     try:
-        header = l.parse_proxy_header(p[:n], peer_address(&conn.peer))
-        state_of(l.server, conn).proxy_header = header
+        header = listener.parse_proxy_header(p[:n], peer_address(&conn.peer))
+        state_of(listener.server, conn).proxy_header = header
         return 0 if header is None else min(<size_t>header.length, n)
     except EOFError:
         return -EAGAIN
     except (PermissionError, ValueError) as error:
-        l.server.error_log.warning("Invalid request from ip=%s: %s", ip_text(&conn.peer), error)
+        listener.server.error_log.warning("Invalid request from ip=%s: %s", ip_text(&conn.peer), error)
         page = error_page(403 if isinstance(error, PermissionError) else 400, str(error))
         fc_conn_write_copy(&conn.conn, PyBytes_AS_STRING(page), PyBytes_GET_SIZE(page))
     except BaseException:
-        l.server.hub.handle_error(l, *sys.exc_info())
+        listener.server.hub.handle_error(listener, *sys.exc_info())
     return -EINVAL

@@ -54,27 +54,27 @@ cdef class NameTable:
         cdef uint32_t i
         for i in range(n):
             h = (h ^ <uint8_t>p[i]) * 16777619u
-        cdef NameEntry *e
+        cdef NameEntry *entry
         i = h
         while True:
-            e = &self.slots[i & (NAME_SLOTS - 1)]
-            if e.key is NULL:
+            entry = &self.slots[i & (NAME_SLOTS - 1)]
+            if entry.key is NULL:
                 break
-            if e.hash == h and e.len == n and memcmp(e.name, p, n) == 0:
-                kind[0] = e.kind
-                return <object>e.key
+            if entry.hash == h and entry.len == n and memcmp(entry.name, p, n) == 0:
+                kind[0] = entry.kind
+                return <object>entry.key
             i += 1
         upper = p[:n].decode("latin-1").upper()
         key, kind[0] = self.translate(upper)
         if self.used < NAME_SLOTS // 2 and n <= 128:
-            e.name = <char *>malloc(n)
-            if e.name is not NULL:
-                memcpy(e.name, p, n)
-                e.hash = h
-                e.len = n
-                e.kind = kind[0]
+            entry.name = <char *>malloc(n)
+            if entry.name is not NULL:
+                memcpy(entry.name, p, n)
+                entry.hash = h
+                entry.len = n
+                entry.kind = kind[0]
                 Py_INCREF(key)
-                e.key = <PyObject *>key
+                entry.key = <PyObject *>key
                 self.used += 1
         return key
 

@@ -23,17 +23,17 @@ cdef class Input:
 
     cdef int wait(self, Py_ssize_t wanted) except -1:
         """Block until `wanted` bytes (at most INPUT_HIGH) are buffered or the body ends."""
-        cdef Request r = self.request
+        cdef Request request = self.request
         self.wanted = wanted if wanted < INPUT_HIGH else INPUT_HIGH
         while self.available < self.wanted and not self.eof:
-            if r is None or r.req is NULL:
-                if r is not None and r.failure:
-                    raise ClientDisconnectedError(r.failure)
+            if request is None or request.req is NULL:
+                if request is not None and request.failure:
+                    raise ClientDisconnectedError(request.failure)
                 raise ClientDisconnectedError("cannot read wsgi.input: the request has already ended")
-            r.sync_clock()
-            fc_http_send_continue(r.req)
+            request.sync_clock()
+            fc_http_send_continue(request.req)
             self.resume()
-            r.park()
+            request.park()
         self.wanted = 0
         return 0
 
@@ -79,7 +79,8 @@ cdef class Input:
 
     def readline(self, size=-1):
         """Read one line including its newline, but at most `size` bytes."""
-        cdef Py_ssize_t left = limit(size), n, found
+        cdef Py_ssize_t left = limit(size)
+        cdef Py_ssize_t n, found
         cdef list parts = []
         while left:
             if not self.available:
@@ -126,11 +127,11 @@ cdef Py_ssize_t limit(size) except -1:
     return PY_SSIZE_T_MAX if n < 0 else n
 
 
-cdef Input input_for(Request r, fc_http_req *req):
+cdef Input input_for(Request request, fc_http_req *req):
     cdef Input body = Input.__new__(Input)
-    body.request = r
+    body.request = request
     body.chunks = []
-    if req.head.expect_continue and not r.server.eager_body:
+    if req.head.expect_continue and not request.server.eager_body:
         # The client sends no body until it receives 100 Continue, which is sent when the application first reads. Pause
         # the request until then, so that the body timeout does not run.
         body.paused = True

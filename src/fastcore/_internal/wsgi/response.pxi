@@ -117,7 +117,8 @@ cdef int check_field(name, value) except -1:
 cdef object parse_length(value):
     """Return `int(value)` for a Latin-1 string. Short runs of digits avoid the cost of the general conversion."""
     cdef const uint8_t *p = <const uint8_t *>PyUnicode_DATA(value)
-    cdef Py_ssize_t n = PyUnicode_GET_LENGTH(value), i
+    cdef Py_ssize_t n = PyUnicode_GET_LENGTH(value)
+    cdef Py_ssize_t i
     cdef int64_t length = 0
     if not 0 < n <= 18:
         return int(value)
@@ -141,7 +142,8 @@ cdef size_t chunk_head(char *out, size_t n) noexcept:
     """Write a chunk-size line in uppercase hex, as gunicorn does, and return its length."""
     cdef const char *hexadecimal = b"0123456789ABCDEF"
     cdef char digits[16]
-    cdef int len = 0, i
+    cdef int len = 0
+    cdef int i
     while True:
         digits[len] = hexadecimal[n & 15]
         len += 1

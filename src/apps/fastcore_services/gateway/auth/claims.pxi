@@ -123,7 +123,10 @@ cdef bytes _escape(str text):
         raise CredentialError("malformed", "text") from None
     cdef const unsigned char *p = data
     cdef const char *digits = b"0123456789ABCDEF"
-    cdef Py_ssize_t i, first = 0, end = len(data), n = 0
+    cdef Py_ssize_t i
+    cdef Py_ssize_t first = 0
+    cdef Py_ssize_t end = len(data)
+    cdef Py_ssize_t n = 0
     while first < end and p[first] == c" ":
         first += 1
     while first < end and p[end - 1] == c" ":

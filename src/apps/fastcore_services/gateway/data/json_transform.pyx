@@ -386,20 +386,20 @@ cdef int compare_names(const void *left, const void *right) noexcept nogil:
     return memcmp(first.start, second.start, first.length * 4)
 
 
-cdef inline bint is_same(const Name *a, const Name *b) noexcept nogil:
-    return compare_names(&a, &b) == 0
+cdef inline bint is_same(const Name *first, const Name *second) noexcept nogil:
+    return compare_names(&first, &second) == 0
 
 
-cdef bint is_same_ignoring_case(const Name *a, const Name *b) noexcept nogil:
+cdef bint is_same_ignoring_case(const Name *first, const Name *second) noexcept nogil:
     """Return whether two member names are equal ignoring case, compared per character as in Go, .NET and Java.
 
     For example, the long s (U+017F) equals `s`, and the Kelvin sign (U+212A) equals `k`.
     """
     cdef size_t i
-    if a.decoded.length != b.decoded.length:
+    if first.decoded.length != second.decoded.length:
         return False
-    for i in range(a.decoded.length):
-        if fold_case(a.decoded.start[i]) != fold_case(b.decoded.start[i]):
+    for i in range(first.decoded.length):
+        if fold_case(first.decoded.start[i]) != fold_case(second.decoded.start[i]):
             return False
     return True
 
@@ -410,7 +410,8 @@ cdef inline uint32_t fold_case(uint32_t character) noexcept nogil:
 
 cdef int read_hex(const uint32_t *digits) noexcept nogil:
     """Return the value of four hexadecimal digits, or -1. Reads nothing after an invalid character."""
-    cdef int i, value = 0
+    cdef int i
+    cdef int value = 0
     for i in range(4):
         if c'0' <= digits[i] <= c'9':
             value = value * 16 + <int>digits[i] - c'0'
