@@ -86,7 +86,8 @@ class _Enqueueable(Generic[H]):
             raise ValueError("pass either `in_` (a delay) or `at` (a start time), not both")
         app = self._find_app()
         if app is None:
-            return self.build()[1]
+            _, handle = self.build()
+            return handle
         start = None
         if in_ is not None:
             start = time_after(app.clock(), in_)

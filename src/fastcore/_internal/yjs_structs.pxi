@@ -55,6 +55,7 @@ cdef int read_header(Reader reader, Header *header) except -1:
 
 # Return the header of the part of a struct that follows the element `origin`.
 cdef Header continued_after(Header header, ID origin) noexcept:
+    """Return the header of the rest of a struct that is split after `origin`."""
     if header.kind != GC:
         if header.flags & HAS_RIGHT_ORIGIN:
             header.targets[1] = header.targets[header.count - 1]

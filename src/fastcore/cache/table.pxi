@@ -103,7 +103,7 @@ cdef inline uint32_t tag_of(Py_hash_t hash) noexcept:
     return <uint32_t>((<uint64_t>hash * FACTOR) >> 32)
 
 
-cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
+cdef int64_t find(Table *table, PyObject *key, Py_hash_t hash) except -1:
     """Return the entry index for `key`, or 0. Raises RuntimeError if `==` keeps modifying the table."""
     cdef uint32_t tag = tag_of(hash)
     cdef uint32_t slot, i
@@ -111,34 +111,34 @@ cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
     cdef PyObject *stored
     cdef int equal
     cdef int tries = 0
-    if t.used == 0:
+    if table.used == 0:
         return 0
-    slot = tag >> t.shift
+    slot = tag >> table.shift
     while True:
-        i = t.slots[slot].entry
+        i = table.slots[slot].entry
         if i == 0:
             return 0
-        if t.slots[slot].tag == tag and t.entries[i].hash == hash:
-            stored = t.entries[i].key
+        if table.slots[slot].tag == tag and table.entries[i].hash == hash:
+            stored = table.entries[i].key
             equal = keys_equal(stored, key)
             if equal < 0:
-                version = t.version
+                version = table.version
                 Py_INCREF(<object>stored)
                 try:
                     equal = PyObject_RichCompareBool(<object>stored, <object>key, Py_EQ)
                 finally:
                     Py_DECREF(<object>stored)
-                if version != t.version:
+                if version != table.version:
                     tries += 1
                     if tries > RETRIES_MAX:
                         raise RuntimeError("lookup failed: a key's __eq__ keeps changing the cache")
-                    if t.used == 0:
+                    if table.used == 0:
                         return 0
-                    slot = tag >> t.shift
+                    slot = tag >> table.shift
                     continue
             if equal:
                 return i
-        slot = (slot + 1) & t.mask
+        slot = (slot + 1) & table.mask
 
 
 cdef inline void index_add(Table *table, uint32_t i) noexcept:
@@ -275,25 +275,26 @@ cdef void heap_up(Table *table, uint32_t heap_index, uint32_t i) noexcept:
     heap_put(table, heap_index, i)
 
 
-cdef void heap_remove(Table *t, uint32_t i) noexcept:
-    cdef uint32_t heap_index = t.entries[i].heap_index - 1
+cdef void heap_remove(Table *table, uint32_t i) noexcept:
+    cdef uint32_t heap_index = table.entries[i].heap_index - 1
     cdef uint32_t child, moved
-    t.entries[i].heap_index = 0
-    t.heap_used -= 1
-    moved = t.heap[t.heap_used]
+    table.entries[i].heap_index = 0
+    table.heap_used -= 1
+    moved = table.heap[table.heap_used]
     if moved == i:
         return
     while True:
         child = 2 * heap_index + 1
-        if child >= t.heap_used:
+        if child >= table.heap_used:
             break
-        if child + 1 < t.heap_used and t.entries[t.heap[child + 1]].at < t.entries[t.heap[child]].at:
+        if (child + 1 < table.heap_used
+                and table.entries[table.heap[child + 1]].at < table.entries[table.heap[child]].at):
             child += 1
-        if t.entries[moved].at <= t.entries[t.heap[child]].at:
+        if table.entries[moved].at <= table.entries[table.heap[child]].at:
             break
-        heap_put(t, heap_index, t.heap[child])
+        heap_put(table, heap_index, table.heap[child])
         heap_index = child
-    heap_up(t, heap_index, moved)
+    heap_up(table, heap_index, moved)
 
 
 cdef void schedule(Table *table, uint32_t i, double at, bint custom_ttl) noexcept:
@@ -339,22 +340,22 @@ cdef inline uint32_t first_expired(Table *table, double now) noexcept:
     return i
 
 
-cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
+cdef void remove(Table *table, uint32_t i, Chain *chain) noexcept:
     """Remove entry `i` from the table and append it to `chain`, the list of entries whose keys and values the caller
     releases later.
     """
-    index_remove(t, i)
-    lru_unlink(t.entries, i)
-    order_unlink(t, i)
-    if t.timed:
-        unschedule(t, i)
-    t.used -= 1
-    t.version += 1
-    if t.sized:
-        t.current = t.current - t.sizes[i] if t.used > 0 else 0
-    t.entries[i].newer = 0
+    index_remove(table, i)
+    lru_unlink(table.entries, i)
+    order_unlink(table, i)
+    if table.timed:
+        unschedule(table, i)
+    table.used -= 1
+    table.version += 1
+    if table.sized:
+        table.current = table.current - table.sizes[i] if table.used > 0 else 0
+    table.entries[i].newer = 0
     if chain.tail != 0:
-        t.entries[chain.tail].newer = i
+        table.entries[chain.tail].newer = i
     else:
         chain.head = i
     chain.tail = i
@@ -401,31 +402,31 @@ cdef uint64_t drop_expired(Table *table, double now, uint64_t max_count, Chain *
     return n
 
 
-cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, double size) noexcept:
+cdef uint32_t add(Table *table, PyObject *key, Py_hash_t hash, PyObject *value, double size) noexcept:
     """Insert a new key as the most recently used, and return its entry index.
 
     The caller must first allocate space with `reserve`. In a TTLCache, it must then set the expiry time with
     `schedule`.
     """
-    cdef uint32_t i = t.free
+    cdef uint32_t i = table.free
     if i != 0:
-        t.free = t.entries[i].newer
+        table.free = table.entries[i].newer
     else:
-        i = t.filled
-        t.filled += 1
+        i = table.filled
+        table.filled += 1
     Py_INCREF(<object>key)
     Py_INCREF(<object>value)
-    t.entries[i].hash = hash
-    t.entries[i].key = key
-    t.entries[i].value = value
-    lru_append(t.entries, i)
-    order_append(t, i)
-    if t.sized:
-        t.sizes[i] = size
-        t.current += size
-    index_add(t, i)
-    t.used += 1
-    t.version += 1
+    table.entries[i].hash = hash
+    table.entries[i].key = key
+    table.entries[i].value = value
+    lru_append(table.entries, i)
+    order_append(table, i)
+    if table.sized:
+        table.sizes[i] = size
+        table.current += size
+    index_add(table, i)
+    table.used += 1
+    table.version += 1
     return i
 
 

@@ -148,13 +148,13 @@ cdef class SharedSkipList:
         if value is None:
             raise TypeError("value must be a bytes-like object, not None")
         cdef fc_slice key_slice
-        cdef fc_slice v = fc_slice(NULL, len(value))
-        if v.n > FC_SKIPLIST_VALUE_MAX:
-            raise ValueError(f"a value of {v.n} bytes exceeds the maximum of {FC_SKIPLIST_VALUE_MAX}")
-        if v.n:
-            v.p = <const char *>&value[0]
+        cdef fc_slice value_slice = fc_slice(NULL, len(value))
+        if value_slice.n > FC_SKIPLIST_VALUE_MAX:
+            raise ValueError(f"a value of {value_slice.n} bytes exceeds the maximum of {FC_SKIPLIST_VALUE_MAX}")
+        if value_slice.n:
+            value_slice.p = <const char *>&value[0]
         self.codec.encode(key, False, &key_slice)
-        cdef int inserted = fc_skiplist_put(&self.list, key_slice, v)
+        cdef int inserted = fc_skiplist_put(&self.list, key_slice, value_slice)
         if inserted < 0:
             fail(inserted, self.list.size)
         return inserted

@@ -136,6 +136,7 @@ def _pinned_context(server: Tls) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     for item in server.all_certificates():
         chain = read(item.file).decode("ascii", "ignore")
-        leaf = chain.partition(ssl.PEM_HEADER)[2].partition(ssl.PEM_FOOTER)[0]
+        _, _, after_header = chain.partition(ssl.PEM_HEADER)
+        leaf, _, _ = after_header.partition(ssl.PEM_FOOTER)
         context.load_verify_locations(cadata=ssl.PEM_HEADER + leaf + ssl.PEM_FOOTER)
     return context

@@ -229,7 +229,8 @@ class AsyncConnection(BaseConnection):
         self._is_check_scheduled = False
         self._read()  # The reply may have arrived while the application was blocking the loop.
         if self._calls:
-            remaining = self._progress_at + self._timeout + self._calls[0][1] - self._loop.time()
+            _, wait = self._calls[0]
+            remaining = self._progress_at + self._timeout + wait - self._loop.time()
             if remaining > 0:
                 self._schedule_check(min(remaining, self._timeout))
             else:

@@ -98,6 +98,7 @@ def _process_span(job: ReceivedJob) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterator[None]:
+    """Enclose the block in a span with the attributes of OpenTelemetry's conventions for messaging."""
     api: Any = sys.modules[API]
     name = operation
     attributes: dict[str, str | int] = {

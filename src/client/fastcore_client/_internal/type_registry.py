@@ -79,14 +79,16 @@ class TypeRegistry:
 
         Also returns None if another class is registered under the same name, because values would decode as that class.
         """
-        if (converter := BUILTIN_BY_CLASS.get(cls)) is not None:
+        converter = BUILTIN_BY_CLASS.get(cls)
+        if converter is not None:
             return converter
         if cls.__module__ == "pydantic.types":
             for secret in secret_converters():
                 if secret.cls is cls:
                     return secret
         for registry in self._lookup_order:
-            if (converter := registry._by_class.get(cls)) is not None:
+            converter = registry._by_class.get(cls)
+            if converter is not None:
                 return converter if self.for_name(converter.name) is converter else None
         return None
 

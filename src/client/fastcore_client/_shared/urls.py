@@ -47,7 +47,8 @@ def is_well_formed(url: str) -> bool:
 
 def is_well_formed_http(url: str) -> bool:
     """Like `is_well_formed`, but also reject the characters at which urllib3 or log masking would end the URL."""
-    return is_well_formed(url) and url.isprintable() and " " not in url and "\\" not in url.partition("?")[0]
+    before_query, _, _ = url.partition("?")
+    return is_well_formed(url) and url.isprintable() and " " not in url and "\\" not in before_query
 
 
 def _has_at_outside_values(query: str) -> bool:

@@ -68,8 +68,13 @@ class ExitInfo(Struct, frozen=True):
     def describe_crash(self, stderr: list[str]) -> Crash:
         """Return the message that reports this exit. `stderr` has the last lines of the child's standard error."""
         suspects = [job for job in self.running if self.cause.culprit in (None, job.table_index)]
-        jid, jobtype = (suspects[0].jid, suspects[0].jobtype) if len(suspects) == 1 else (None, None)
-        return Crash(self.cause.errtype, str(self), jid, jobtype, mask_secrets("\n".join(stderr))[-CRASH_CHARACTERS:])
+        jid = None
+        jobtype = None
+        if len(suspects) == 1:
+            jid = suspects[0].jid
+            jobtype = suspects[0].jobtype
+        output = mask_secrets("\n".join(stderr))
+        return Crash(self.cause.errtype, str(self), jid, jobtype, output[-CRASH_CHARACTERS:])
 
 
 class Isolation(Struct, frozen=True):

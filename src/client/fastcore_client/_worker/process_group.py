@@ -19,7 +19,8 @@ class Backoff:
         self.until = 0.0
 
     def fail(self) -> None:
-        self._pause = min(max(RETRY_DELAYS[0], 2 * self._pause), RETRY_DELAYS[1])
+        shortest, longest = RETRY_DELAYS
+        self._pause = min(max(shortest, 2 * self._pause), longest)
         self.until = time.monotonic() + self._pause * random.uniform(0.5, 1.0)  # noqa: S311
 
 

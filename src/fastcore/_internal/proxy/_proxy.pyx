@@ -255,31 +255,32 @@ cdef class Proxy:
             sticky_cookie: Name of a cookie that keeps each client on one endpoint, or empty for none.
         """
         cdef fc_adaptive_options adapt
-        cdef fc_upstream_settings s = fc_upstream_settings_default()
+        cdef fc_upstream_settings settings = fc_upstream_settings_default()
         cdef fc_health_settings health_settings
         cdef Upstream upstream = Upstream.__new__(Upstream)
         cdef bytes encoded = name.encode()
-        s.balance = <fc_balance_policy><int>BALANCE[balance]
-        s.load_factor = load_factor
-        s.keepalive = _count(keepalive, "keepalive")
-        s.connections_max = _count(connections, "connections")
-        s.pending_max = _count(pending, "pending")
-        s.connect_timeout_ms = _ms(connect_timeout, "connect_timeout")
-        s.idle_timeout_ms = _ms(idle_timeout, "idle_timeout")
-        s.out_high = BUFFER_BYTES
-        s.out_low = s.out_high // 2
-        s.securer = &tls.slot.securer if tls is not None else NULL
-        s.h2 = http2
-        s.ping_interval_ms = _ms(ping_interval, "ping_interval")
-        s.streams.head_bytes_max = self.handle.server.settings.parse.head_bytes_max
+        settings.balance = <fc_balance_policy><int>BALANCE[balance]
+        settings.load_factor = load_factor
+        settings.keepalive = _count(keepalive, "keepalive")
+        settings.connections_max = _count(connections, "connections")
+        settings.pending_max = _count(pending, "pending")
+        settings.connect_timeout_ms = _ms(connect_timeout, "connect_timeout")
+        settings.idle_timeout_ms = _ms(idle_timeout, "idle_timeout")
+        settings.out_high = BUFFER_BYTES
+        settings.out_low = settings.out_high // 2
+        settings.securer = &tls.slot.securer if tls is not None else NULL
+        settings.h2 = http2
+        settings.ping_interval_ms = _ms(ping_interval, "ping_interval")
+        settings.streams.head_bytes_max = self.handle.server.settings.parse.head_bytes_max
         upstream.sticky_cookie = sticky_cookie.encode()
         if sticky_cookie:
-            s.sticky_cookie = upstream.sticky_cookie
+            settings.sticky_cookie = upstream.sticky_cookie
         upstream.tls = tls
         upstream.name = name
         upstream.balance = balance
         upstream.reactor = self.reactor
-        upstream.handle = fc_upstream_new(self.reactor.loop, encoded, &s, int.from_bytes(os.urandom(8), "little"))
+        seed = int.from_bytes(os.urandom(8), "little")
+        upstream.handle = fc_upstream_new(self.reactor.loop, encoded, &settings, seed)
         if upstream.handle is NULL:
             raise MemoryError
         if adaptive is not None:

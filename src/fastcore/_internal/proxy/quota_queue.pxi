@@ -38,7 +38,8 @@ cdef inline uint64_t get_time(const double *pair) noexcept:
 
 
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
-    return word if word > (<uint64_t *>tat)[0] else (<uint64_t *>tat)[0]
+    cdef uint64_t other = (<uint64_t *>tat)[0]
+    return word if word > other else other
 
 
 cdef void record_debt(tables *held, const fc_quota_request *request, uint64_t now, uint64_t debt) noexcept:
@@ -237,6 +238,7 @@ cdef class Batch:
             self.record_reply(&self.calls[i], numbers, now)
 
     cdef void record_reply(self, script_call *call, const double *reply, uint64_t now) noexcept:
+        """Store the reply of the script for `call`: the key's usage, and the units that were granted or the wait."""
         cdef tables *held = &self.queue.held
         cdef const fc_quota_request *request = call.request
         cdef uint64_t key = request.fingerprint

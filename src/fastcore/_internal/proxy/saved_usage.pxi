@@ -12,6 +12,7 @@ cdef extern from "fc/shm/limiter.h" nogil:
 
 
 cdef bytes export_usage(tables *held):
+    """Return the usage records of the token buckets and then of the sliding windows, as `import_usage` reads them."""
     cdef fc_usage_record batch[FC_USAGE_BATCH]
     cdef uint64_t after_ns = fc_monotonic_ns() + 60_000_000_000ULL
     cdef uint32_t cursor = 0
@@ -27,7 +28,8 @@ cdef bytes export_usage(tables *held):
         if n < 0:
             raise TimeoutError("timed out waiting for another process to unlock the shared rate limit table")
         parts.append((<char *>batch)[:n * sizeof(fc_usage_record)])
-        table += cursor == 0
+        if cursor == 0:  # This table is complete.
+            table += 1
     return b"".join(parts)
 
 

@@ -203,6 +203,7 @@ def _make_work_directory(arguments: argparse.Namespace) -> Path:
 
 
 def _download(source: "RedisSource", server: "Address", scan: bool, file: IO[bytes]) -> IO[bytes]:
+    """Write the data of `server` to `file` in RDB format. With `scan`, or if it refuses SYNC, read it key by key."""
     from fastcore.resp import ReplyError
 
     if not scan:
@@ -211,7 +212,8 @@ def _download(source: "RedisSource", server: "Address", scan: bool, file: IO[byt
                 source.download_snapshot(server, file, progress)
             return file
         except ReplyError as error:
-            _warn(f"{server[0]}:{server[1]} refused SYNC ({error}), so it is read key by key, not at one point in time")
+            host, port = server
+            _warn(f"{host}:{port} refused SYNC ({error}), so it is read key by key, not at one point in time")
     with Progress("download") as progress:
         source.download_keys(server, file, progress)
     return file
@@ -237,7 +239,8 @@ def _print_later_writes(before: int | None, after: int | None) -> None:
 def _translate_source_errors(source: "RedisSource") -> Iterator[None]:
     from fastcore.resp import RespError
 
-    problem = f"cannot download the data of the Redis at {source.address[0]}:{source.address[1]}"
+    host, port = source.address
+    problem = f"cannot download the data of the Redis at {host}:{port}"
     try:
         yield
     except RespError as error:

@@ -51,8 +51,11 @@ class Application:
             error = f"The import did not finish within {IMPORT_SECONDS:g} s. The module must not start a server itself."
         elif status or not text:
             error = f"The process ended during the import ({describe_exit(status)})."
-        elif not (error := (info := AppInfo(**json.loads(text))).error):
-            return info
+        else:
+            info = AppInfo(**json.loads(text))
+            if not info.error:
+                return info
+            error = info.error
         raise CommandError(f"cannot load the application {self.arguments.app} from {Path.cwd()}:\n{error}")
 
     def server(self, info: AppInfo, address: Address) -> Child:

@@ -243,7 +243,8 @@ class Services:
             variables["FASTCORE_KV_URL"] = f"redis://default{_credentials(kv.settings.password)}{kv.address}"
         if realtime := self.realtime:
             variables["FASTCORE_REALTIME_URL"] = url(realtime.address)
-            if (api_key := realtime.settings.api_key) is not None:
+            api_key = realtime.settings.api_key
+            if api_key is not None:
                 variables["FASTCORE_REALTIME_API_KEY"] = api_key.get_secret_value()
             if not realtime.is_set("tokens"):
                 variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret

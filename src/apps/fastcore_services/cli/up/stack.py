@@ -77,7 +77,7 @@ class Stack:
         self._with_demo = not (config or arguments.app or arguments.command or procfile)
         self._other_commands = dict(procfile)
         web = self._other_commands.pop("web", None)
-        self._web_command = None if arguments.app else arguments.command or web
+        self._web_command = None if arguments.app else (arguments.command or web)
         exported = os.environ.pop(EXPORTED_VARIABLE, "").split()
         for name, value in list(os.environ.items()):
             if _digest(name, value) in exported:

@@ -55,7 +55,7 @@ class HostAddresses:
             if is_unknown_name(error):
                 self._known = set()
         else:
-            self._known = {str(entry[4][0]) for entry in found}
+            self._known = {str(socket_address[0]) for *_, socket_address in found}
 
 
 def _is_ip_address(host: str) -> bool:

@@ -79,15 +79,18 @@ def mask_setting(settings: MaskableModel, path: Path, text: Expanded) -> None:
     # A short form, such as a string in place of a section, makes the settings' paths differ from those in the file.
     location = _Location(settings)
     for key in path:
-        if (child := location.child(key)) is None:
+        child = location.child(key)
+        if child is None:
             break
         location = child
     strings = list(location.strings())
-    for each in [each for each in strings if each.value in (text, text.template)] or strings:
-        if _accepts_any_text(each.annotation) and not is_public(each.setting):
-            shown = _shown_url(each.value, text) if _URL_SETTING.fullmatch(each.setting) else MASK
-            for section, depth in each.sections:
-                section.mask(each.path[depth:], shown)
+    # Prefer the settings that hold exactly this text. If there is none, any of them may be derived from it.
+    exact = [string for string in strings if string.value in (text, text.template)]
+    for string in exact or strings:
+        if _accepts_any_text(string.annotation) and not is_public(string.setting):
+            shown = _shown_url(string.value, text) if _URL_SETTING.fullmatch(string.setting) else MASK
+            for section, depth in string.sections:
+                section.mask(string.path[depth:], shown)
 
 
 def mask_message(message: str, text: Expanded) -> str:

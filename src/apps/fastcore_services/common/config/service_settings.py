@@ -150,16 +150,20 @@ class ServiceSettings(Generic[Model]):
         return loaded
 
     def _check_secrets(self, data: Mapping[str, Any]) -> Iterator[Finding]:
-        for *sections, name in (secret.split(".") for secret in self._secrets):
+        """Yield an error for each secret that is null or empty, or is an alternate without its primary."""
+        for dotted_name in self._secrets:
+            *sections, name = dotted_name.split(".")
             section = data
             for key in sections:
                 section = section[key] if isinstance(section.get(key), Mapping) else {}
-            if (secret := section.get(name)) is None:
+            secret = section.get(name)
+            primary = name.removesuffix("_alternate")
+            if secret is None:
                 if name in section:
                     yield (*sections, name), NULL_SECRET
             elif isinstance(secret, str) and not secret.strip():
                 yield (*sections, name), "the secret must not be empty"
-            elif section.get(primary := name.removesuffix("_alternate")) is None:
+            elif section.get(primary) is None:
                 yield (*sections, name), f"requires {primary}"
 
     def _check_metrics_token(self, settings: ProcessSettings) -> Iterator[str]:

@@ -23,7 +23,8 @@ def heartbeat_directory() -> str | None:
 
     If the files were on a disk that stalls, the master would kill healthy workers.
     """
-    return str(directory) if (directory := memory_directory()) else None
+    directory = memory_directory()
+    return str(directory) if directory else None
 
 
 def service_options(name: str, settings: Any, *, workers: int, connections: int) -> dict[str, Any]:

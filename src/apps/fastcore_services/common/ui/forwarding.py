@@ -190,4 +190,4 @@ def _resolve(address: Address) -> list[Address] | OSError:
         found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
     except OSError as error:
         return error
-    return [Address(str(entry[4][0]), address.port) for entry in found]
+    return [Address(str(socket_address[0]), address.port) for *_, socket_address in found]

@@ -527,6 +527,7 @@ def credential(number: int, name: str, provider: Provider, demands: Demands) -> 
 
 
 def _locate_credential(number: int, fingerprint: bytes, name: str, provider: Provider) -> Credential:
+    """Return where a request carries the credential of `provider`."""
     if provider.certificates is not None:
         return Credential(number, fingerprint, "certificate")
     if provider.basic is not None:

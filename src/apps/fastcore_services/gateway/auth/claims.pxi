@@ -138,6 +138,8 @@ cdef bytes _escape(str text):
             out[n] = p[i]
             n += 1
         else:
-            out[n], out[n + 1], out[n + 2] = c"%", digits[p[i] >> 4], digits[p[i] & 15]
+            out[n] = c"%"
+            out[n + 1] = digits[p[i] >> 4]
+            out[n + 2] = digits[p[i] & 15]
             n += 3
     return data if n == len(data) else out[:n]

@@ -67,13 +67,15 @@ def _identity_problem(route: Route, key: Path, header: str, providers: set[str])
 
 
 def _route_reads(route: Route, settings: Gateway) -> _Reads:
+    """Yield (key path, header name) for each request header that a setting of the route reads."""
     for name in route.rate_limits:
         if limit := settings.rate_limits.get(name):
             yield from _key_reads(("rate_limits",), *limit.by)
     for header in route.headers:
         yield ("headers", header), header
-    for header in route.request_headers.rename if route.request_headers else ():
-        yield ("request_headers", "rename", header), header
+    if route.request_headers:
+        for header in route.request_headers.rename:
+            yield ("request_headers", "rename", header), header
     if route.split:
         yield from _key_reads(("split", "by"), route.split.by)
     if route.redirect:

@@ -32,8 +32,9 @@ def template_parameters(template: str) -> frozenset[str]:
         match = _BRACES.fullmatch(segment)
         if not match:
             raise ValueError(f"{segment!r}: a parameter must be a whole segment, as in /users/{{id}}")
-        name = match[1].removesuffix("*")
-        if name != match[1] and position != len(segments):
+        parameter = match[1]
+        name = parameter.removesuffix("*")
+        if parameter.endswith("*") and position != len(segments):
             raise ValueError(f"{segment!r} takes the rest of the path, so it must be the last segment")
         if not _PARAMETER.fullmatch(name):
             raise ValueError(

@@ -171,5 +171,6 @@ class Database:
         return [decode(data) for (data,) in rows]
 
     def _value(self, query: str, *arguments: object) -> Any:
+        """Return the first column of the query's first row, or None if it has no rows."""
         rows = self._db.execute(query, arguments).fetchall()
         return rows[0][0] if rows else None

@@ -152,7 +152,8 @@ class ConsumerViews:
         try:
             return self._store().execute(operation)
         except operations.RefusedError as error:
-            raise falcon.HTTPError(error.args[0], description=error.args[1]) from None
+            status, message = error.args
+            raise falcon.HTTPError(status, description=message) from None
         except OSError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
 

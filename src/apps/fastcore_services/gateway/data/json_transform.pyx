@@ -495,7 +495,9 @@ cdef Node **find_child(Node *parent, const Token *token) except? NULL nogil:
 cdef void prune(Node *parent) noexcept nogil:
     """Remove the descendants of `parent` that the `project` setting (the list of fields to keep) did not select."""
     cdef Node **link = &parent.first
-    while not parent.projected & WHOLE and link[0] != NULL:
+    if parent.projected & WHOLE:
+        return
+    while link[0] != NULL:
         if link[0].projected:
             prune(link[0])
             link = &link[0].next

@@ -50,10 +50,13 @@ class Command(BaseCommand):
         if "DJANGO_SETTINGS_MODULE" not in os.environ:
             raise CommandError("the worker's processes need a settings module; set DJANGO_SETTINGS_MODULE")
         command = [*WORKER, "fastcore_client.django:app"]
-        if (tls := app.settings.tls) is not None:
+        tls = app.settings.tls
+        if tls is not None:
             command += [f"--{name}={path}" for name, path in (("ca", tls.ca), ("certificate", tls.certificate)) if path]
-        if settings.DEBUG if options["reload"] is None else options["reload"]:
-            command += ["--reload", *(f"--reload-dir={directory}" for directory in _project_directories())]
+        reloads = settings.DEBUG if options["reload"] is None else options["reload"]
+        if reloads:
+            command.append("--reload")
+            command += [f"--reload-dir={directory}" for directory in _project_directories()]
         connections.close_all()
         sys.stdout.flush()
         sys.stderr.flush()
