@@ -119,7 +119,10 @@ cdef fc_job_id compact(fc_job_id id, char *packed) noexcept:
 cdef object uuid_text(const char *packed):
     cdef char[UUID_CHARS] text
     cdef int i
-    text[8] = text[13] = text[18] = text[23] = c"-"
+    text[8] = c"-"
+    text[13] = c"-"
+    text[18] = c"-"
+    text[23] = c"-"
     for i in range(UUID_BYTES):
         text[UUID_OFFSETS[i]] = DIGITS[<uint8_t>packed[i] >> 4]
         text[UUID_OFFSETS[i] + 1] = DIGITS[packed[i] & 15]
