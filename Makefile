@@ -139,7 +139,7 @@ lint: dev ## verify formatting, import layers, types (mypy --strict) and the .py
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
 	$(CLANG_FORMAT) --dry-run --Werror
-	$(PY) tools/check-assignments
+	$(PY) tools/check-statements
 	$(VENV)/bin/lint-imports --no-cache
 	$(PY) tools/check-includes
 	$(PY) tools/stub-docstrings --check
