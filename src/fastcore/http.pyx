@@ -292,6 +292,7 @@ cdef class Parser:
         return n
 
     cdef Py_ssize_t feed_chunks(self, const char *p, Py_ssize_t n, list events) except -1:
+        """Decode chunks from `n` bytes at `p` into `events`, and return the number of bytes consumed."""
         cdef Py_ssize_t at = 0
         cdef size_t used
         cdef fc_slice data
@@ -309,6 +310,7 @@ cdef class Parser:
 
     # --- Parsing a connection's byte stream ---
     cdef int run(self, const char *p, Py_ssize_t n, list events) except -1:
+        """Parse `n` bytes at `p`, and append the resulting events to `events`."""
         cdef Py_ssize_t at = 0
         while at < n:
             if self.state == HEAD or self.state == TRAILERS:

@@ -72,6 +72,7 @@ cdef class Headers:
         return pairs
 
     cdef Py_ssize_t find(self, bytes name, Py_ssize_t begin):
+        """Return the index of the first header from `begin` on that is called `name`, in any letter case, or -1."""
         cdef const char *wanted = PyBytes_AS_STRING(name)
         cdef Py_ssize_t n = PyBytes_GET_SIZE(name)
         cdef Py_ssize_t i

@@ -168,6 +168,7 @@ cdef object as_sequence(object queues):
 
 
 cdef QueueNumbers numbers_of(JobIndex index, object queues):
+    """Return the numbers of the named `queues`. Names that the index does not know are skipped."""
     cdef QueueNumbers found = QueueNumbers.__new__(QueueNumbers)
     cdef int64_t number
     found.numbers = found.inline_numbers

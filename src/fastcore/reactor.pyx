@@ -565,6 +565,7 @@ cdef class Server:
 
 
 cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil:
+    """Accept up to ACCEPT_BATCH connections. A full server rejects them, or else stops accepting."""
     cdef Server server = <Server>(<OwnedIo *>io).owner
     cdef Connection connection
     cdef int fd, i, error

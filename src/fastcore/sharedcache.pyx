@@ -288,6 +288,7 @@ cdef class SharedCache:
             self.region.unpin()
 
     cdef bytes fetch(self, fc_slice key, uint64_t now):
+        """Return the fresh value of `key`, or None. A read is repeated if another process changes the entry."""
         cdef fc_cache_item item
         cdef bytes value
         cdef char *out

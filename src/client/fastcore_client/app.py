@@ -445,6 +445,7 @@ class App:
 
     @contextlib.contextmanager
     def _run_middleware(self, jobs: Sequence[Job]) -> Iterator[None]:
+        """Enclose the block in the enqueue middleware, and check the changes that it has made to the jobs."""
         jobs = task_jobs(jobs)
         for job in jobs:
             job.custom = dict(job.custom)

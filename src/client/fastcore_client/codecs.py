@@ -263,6 +263,7 @@ class Decoder:
         return restored
 
     def _decode_tag(self, tag: Any) -> Any:
+        """Restore the value that a tag of the form [type name, state] stands for. Raises ValuePathError."""
         if type(tag) is not list or len(tag) != 2 or type(tag[0]) is not str:
             raise ValuePathError(
                 "the encoded value has a malformed type tag; a tag must consist of a type name and a value"

@@ -149,7 +149,8 @@ class Options(Struct, frozen=True, kw_only=True):
     def _check_numbers(self) -> None:
         """Validate the numeric options, and convert durations to seconds."""
         for name, (minimum, maximum) in INTEGER_RANGES.items():
-            if (value := getattr(self, name)) is not None:
+            value = getattr(self, name)
+            if value is not None:
                 if not isinstance(value, int) or isinstance(value, bool):
                     raise TypeError(f"{name} must be an integer, not {value!r}")
                 if not minimum <= value <= maximum:

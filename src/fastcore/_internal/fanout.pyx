@@ -662,6 +662,7 @@ cdef cbool on_encode(void *arg, fc_slice message, fc_slice previous, cbool is_sh
 
 
 cdef cbool on_accepts(void *owner, void *filter, uint64_t position, fc_slice message) noexcept with gil:
+    """Return whether a subscription's filter accepts `message`. A filter that raises an exception accepts it."""
     cdef Fanout fanout = <Fanout>owner
     fanout.is_converting = True
     try:

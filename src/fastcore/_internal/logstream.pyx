@@ -223,15 +223,15 @@ class LineWriter(io.BufferedIOBase):
         self._size += len(text)
         cdef const char *first = text
         cdef const char *stop = first + len(text)
-        cdef const char *newline = <const char *>memchr(first, 10, stop - first)
+        cdef const char *newline = <const char *>memchr(first, c"\n", stop - first)
         if newline is not NULL:
             if partial:
                 extend_line(partial, first, newline - first)
-                partial.append(10)
+                partial.append(ord("\n"))
                 write_log(self._fd, <char *>partial, len(partial))
                 del partial[:]
                 first = newline + 1
-            newline = <const char *>memrchr(first, 10, stop - first)
+            newline = <const char *>memrchr(first, c"\n", stop - first)
         if newline is not NULL:
             write_log(self._fd, first, newline + 1 - first)
             first = newline + 1

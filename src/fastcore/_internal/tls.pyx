@@ -62,6 +62,7 @@ cdef class Context:
 
     cdef int install(self, fc_tls_options *options, object certificates, str ciphers, object alpn, bytes ca_certs,
                  bytes secret) except -1:
+        """Build a TLS configuration from `options` and the other arguments, and use it for new connections."""
         cdef char why[FC_TLS_ERROR_MAX]
         cdef bytes cipher_text = ciphers.encode("ascii") if ciphers is not None else b""
         cdef bytes protocols = _alpn(alpn)

@@ -345,6 +345,10 @@ cdef class Document:
     # Store the places of a header's targets, or return the ID of the first that is missing. `own` is the history that
     # targets are most likely in, or None.
     cdef tuple find_targets(self, const Header *header, Run own, Place *places):
+        """Store in `places` where the structs that `header` refers to are.
+
+        Return the client and the clock of the first one that is missing, or None.
+        """
         cdef Run history
         cdef int index
         for index in range(header.count):
@@ -361,6 +365,7 @@ cdef class Document:
 
     # Return the place of a struct, given those of its targets.
     cdef Place locate(self, const Header *header, const Place *places) except? 1:
+        """Return the place of a struct, which is its parent type and depth, given the `places` of its targets."""
         cdef Run parent
         if not header.count:
             return COLLECTED if header.kind == GC else ROOT

@@ -83,6 +83,7 @@ cdef int put_delete_set(bytearray out, dict deleted) except -1:
 
 # Add the ranges of the delete set `added` to `deleted`, and those that were not in it yet to the empty set `new`.
 cdef int add_deletions(dict deleted, dict added, dict new) except -1:
+    """Add the ranges in `added` to `deleted`, and store those that it did not yet have in `new`."""
     cdef bytearray bounds, known, missing
     cdef uint64_t start, stop, end
     cdef Py_ssize_t pair

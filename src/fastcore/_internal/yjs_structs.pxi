@@ -25,6 +25,7 @@ cdef int read_target(Reader reader, Header *header) except -1:
 
 
 cdef int read_header(Reader reader, Header *header) except -1:
+    """Read a struct's kind and flags, and its origins or else its parent."""
     cdef int info = reader.byte()
     cdef size_t start = reader.at
     memset(header, 0, sizeof(Header))
@@ -94,6 +95,7 @@ cdef uint64_t utf16_length(fc_slice text) noexcept:
 
 # Validate a struct's content, and return the number of clocks that it covers.
 cdef int64_t skip_content(Reader reader, int kind) except -1:
+    """Validate and skip the content of a struct, and return its length in clock units."""
     cdef int64_t count = 1
     if kind == STRING:
         count = utf16_length(reader.text())

@@ -31,6 +31,7 @@ cdef int skip_scalar(Reader reader, int tag) except -1:
 
 
 cdef int skip_value(Reader reader) except -1:
+    """Validate and skip one value in lib0's `any` encoding. Arrays track the nesting, to avoid recursion."""
     cdef uint64_t[MAX_DEPTH + 1] remaining
     cdef uint8_t[MAX_DEPTH + 1] in_object
     cdef size_t depth = 0

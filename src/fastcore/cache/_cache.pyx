@@ -186,6 +186,7 @@ cdef inquiry clear_members = (<PyTypeObject *>Cache).tp_clear
 
 
 cdef int traverse(PyObject *cache, visitproc visit, void *arg) noexcept:
+    """Report the keys and values to the garbage collector, which cannot see them in the C table."""
     cdef Table *table = &(<Cache>cache).t
     cdef int stopped = traverse_members(cache, visit, arg)
     cdef uint32_t i

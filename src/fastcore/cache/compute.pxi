@@ -107,6 +107,7 @@ cdef inline object compute(Cache self, object key, object fn, object ttl):
 
 
 cdef object compute_missing(Cache self, object key, object fn, object ttl):
+    """Return the value of `fn()` and cache it. If another caller is computing `key`, wait for its value instead."""
     cdef _Computation computation
     while True:
         computation = _Computation(self, key, None)

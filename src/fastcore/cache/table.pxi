@@ -276,6 +276,7 @@ cdef void heap_up(Table *table, uint32_t heap_index, uint32_t i) noexcept:
 
 
 cdef void heap_remove(Table *table, uint32_t i) noexcept:
+    """Remove entry `i` from the expiry heap, and move the heap's last entry to where it belongs."""
     cdef uint32_t heap_index = table.entries[i].heap_index - 1
     cdef uint32_t child, moved
     table.entries[i].heap_index = 0

@@ -48,6 +48,7 @@ cdef class Timer:
         return monotonic() if self.native else self.number(self.timer())
 
     cdef double number(self, object instant) except? -1.0:
+        """Convert a value of the timer to a double. One that a double cannot hold is measured from the first one."""
         cdef double found
         if not self.plain and self.origin is None:
             if isinstance(instant, int):

@@ -135,6 +135,7 @@ def _checksum(content: dict[str, Any]) -> str:
 
 
 def _read_metadata(path: Path, number: int) -> dict[str, Any]:
+    """Return the metadata of backup `number`. Raises StoreError if it is damaged or has a later format."""
     file = path / str(number) / METADATA
     try:
         content: dict[str, Any] = json.loads(file.read_text())

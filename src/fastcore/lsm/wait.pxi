@@ -142,6 +142,7 @@ cdef inline void advance_view(fc_view *view, bint forward) noexcept nogil:
 
 
 cdef void run_work(fc_pool_job *job) noexcept nogil:
+    """Do the part of a job that may block on the disk. This normally runs on an I/O thread."""
     cdef Work *work = <Work *>job
     cdef fc_view *view
     cdef size_t i

@@ -47,6 +47,7 @@ cdef class Writer(Reader):
     """
 
     cdef int finish_write(self, fc_write_result *result, Durability level) except -1:
+        """Wait until a write has reached the durability `level`, and slow the writer if the store asks for that."""
         cdef Core core = self.core
         if level == WRITTEN:
             self.scheduler.wait_written(result.pos)

@@ -96,6 +96,7 @@ def section_size(*, series_max: int = SERIES_MAX, slots_max: int = SLOTS_MAX) ->
 
 
 cdef bytes label_text(dict labels):
+    """Validate `labels`, and return them in the text format of Prometheus, sorted by name."""
     parts = []
     for name in sorted(labels):
         value = labels[name]

@@ -184,6 +184,7 @@ cdef void add_part(Reader reader, const char *p, size_t n) noexcept:
 
 
 cdef PyObject *end_blob(Reader reader) noexcept:
+    """Return a new reference to the string whose parts `add_part` has collected, or NULL after an error."""
     cdef PyObject *blob = reader.blob
     cdef PyObject *value
     reader.blob = NULL

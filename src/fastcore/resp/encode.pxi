@@ -82,6 +82,7 @@ cdef class Encoding:
         return 0
 
     cdef int put_other(self, value, int depth) except -1:
+        """Encode a value whose exact type `put` does not handle, such as an instance of a subclass."""
         if isinstance(value, SimpleString):
             if b"\r" in value or b"\n" in value:
                 raise ValueError("a simple string must not contain CR or LF")

@@ -141,6 +141,7 @@ cdef class Reader:
         return self.reply(should_decode)
 
     cdef object reply(self, bint decode):
+        """Parse the buffered input, and return the next complete reply, or `not_enough` if there is none."""
         cdef fc_resp_token[TOKENS] tokens
         cdef fc_resp_status status = FC_RESP_FULL
         cdef size_t used, count, i

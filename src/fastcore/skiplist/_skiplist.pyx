@@ -477,6 +477,7 @@ cdef Traverse traverse_attributes = <Traverse><void *>(<PyTypeObject *>SkipList)
 
 
 cdef int traverse(PyObject *object_, Visit visit, void *arg) noexcept:
+    """Report the keys and values to the garbage collector, which cannot see them in the C list."""
     cdef SkipList self = <SkipList>object_
     cdef fc_skiplist_cursor cursor
     cdef int stopped = traverse_attributes(object_, visit, arg)

@@ -113,6 +113,7 @@ cdef class KeyCodec:
         fc_grow_reset(&self.buffer, 0)
 
     cdef int encode(self, object key, bint infer_type, fc_slice *out) except -1:
+        """Point `out` at bytes that sort in the same order as `key`. With `infer_type`, remember the key's type."""
         cdef int kind = self.kind if self.kind else kind_of(key)
         if kind == TUPLE:
             if not PyTuple_Check(key):

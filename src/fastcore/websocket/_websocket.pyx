@@ -203,6 +203,7 @@ cdef class FrameParser:
 
     # --- Zero-copy interface for Cython subclasses ---
     cdef int feed_in_place(self, char *p, size_t n) except -1:
+        """Parse `n` bytes at `p`, which are unmasked in place, and call `on_message` and `on_control`."""
         cdef fc_ws_parser *parser = &self.reader.parser
         cdef fc_ws_result result
         cdef fc_ws_event event

@@ -280,6 +280,7 @@ cdef dict read_parameters(bytes extension):
 
 
 cdef bytes write_parameters(fc_deflate_params p, bint needs_server_bits):
+    """Return the permessage-deflate element of a Sec-WebSocket-Extensions header (RFC 7692, section 7.1)."""
     text = DEFLATE
     if p.server_no_context_takeover:
         text += b"; server_no_context_takeover"

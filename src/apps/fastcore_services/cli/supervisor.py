@@ -193,11 +193,14 @@ class Supervisor:
         self._check_children()
 
     def _check_children(self) -> None:
+        """Restart the children whose delay has passed, and handle those that have exited."""
         for child, run in self._runs.items():
             if run.restart_at is not None:
                 if time.monotonic() >= run.restart_at:
                     self._restart(child, run)
-            elif (status := run.process.poll()) is None:
+                continue
+            status = run.process.poll()
+            if status is None:
                 if run.loan is not None:
                     run.loan.update()
             elif child.row.state != "exited":

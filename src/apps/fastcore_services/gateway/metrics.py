@@ -206,6 +206,7 @@ class EngineMetrics:
         }
 
     def _publish_upstream(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
+        """Copy the counters and gauges of an upstream and its endpoints, and add the gauges' keys to `published`."""
         # An old worker may drain for an hour, and must not keep the series of its targets from being freed.
         is_draining = self._proxy.draining
         for endpoint in engine.endpoints():
@@ -219,13 +220,16 @@ class EngineMetrics:
                     self._counter(key, labels).inc(increase)
                 if increase and key == "connect_failures":
                     self._failed_at[engine.name, endpoint["address"]] = time.time()
-            for key, value in () if is_draining else gauges.items():
+            if is_draining:
+                continue
+            for key, value in gauges.items():
                 series = (engine.name, endpoint["address"], key)
                 published.add(series)
                 if series not in self._endpoint_gauges:
                     self._endpoint_gauges[series] = self._gauge(key, labels)
                 self._endpoint_gauges[series].set(value)
-        if (adaptive := engine.adaptive()) is not None:
+        adaptive = engine.adaptive()
+        if adaptive is not None:
             self._count_upstream(engine, "shed", "Requests shed by the adaptive concurrency limit", adaptive["shed"])
             for key, text in ADAPTIVE_GAUGES.items():
                 self._upstream_gauge(engine, key, text, published).set(adaptive[key])

@@ -140,6 +140,7 @@ class AsyncConnection(BaseConnection):
             opening.set()
 
     async def _connect(self) -> socket.socket:
+        """Connect to the broker. If its name has several IP addresses, try each in turn."""
         address = self.address
         if address.path:
             return await self._connect_to(socket.AF_UNIX, address.path)
@@ -151,7 +152,8 @@ class AsyncConnection(BaseConnection):
         for family, *_, target in found[:-1]:
             with contextlib.suppress(OSError):
                 return await self._connect_to(family, target)
-        return await self._connect_to(found[-1][0], found[-1][-1])
+        family, *_, target = found[-1]
+        return await self._connect_to(family, target)
 
     async def _connect_to(self, family: int, target: Any) -> socket.socket:
         sock = _Socket(family)
@@ -185,7 +187,8 @@ class AsyncConnection(BaseConnection):
         assert self._sock is not None
         try:
             if self._out:
-                del self._out[: self._sock.send(self._out)]
+                sent = self._sock.send(self._out)
+                del self._out[:sent]
         except BlockingIOError:
             pass
         except OSError as error:

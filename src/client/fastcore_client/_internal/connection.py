@@ -167,6 +167,7 @@ class Connection(BaseConnection):
             self._flush()
 
     def _flush(self) -> None:
+        """Send the queued requests of all callers until none is left, and then give up the role of writer."""
         while True:
             with self._mutex:
                 data = b"".join(self._out)

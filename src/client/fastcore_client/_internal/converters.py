@@ -327,6 +327,7 @@ def _dump_dataclass(value: Any) -> dict[str, Any]:
 
 
 def _load_dataclass(cls: Any, state: dict[str, Any]) -> Any:
+    """Restore a dataclass from its encoded state, without calling its `__init__`."""
     others = state.pop("__dict__", {})
     fields = {field.name: field for field in dataclasses.fields(cls)}
     for name, field in fields.items():

@@ -209,6 +209,7 @@ class ChildHandle(ProcessHandle):
             self.table.states[index] = FREE
 
     def _escalate(self, step: Step, job: Entry, error: type[BaseException], heartbeat: Heartbeat) -> None:
+        """Take the next `step` against a job that is to be interrupted with `error`. The last one kills the child."""
         cleanup = self._escalation.cleanup(job.table_index, error)
         if step is Step.NOTIFY:
             messages.send(self.control, Cancelled(job.jid))

@@ -136,6 +136,7 @@ class Reporter:
         self._on_reported()
 
     def _call_with_retry(self, text: bytes) -> bytes:
+        """Send the report `text` until the broker accepts it, and return the reply. Raises TooLargeError."""
         first_try = time.monotonic()
         while True:
             started = time.monotonic()
@@ -150,7 +151,8 @@ class Reporter:
                 time.sleep(RETRY_DELAY)
                 continue
             self._prefetch.record_round_trip(time.monotonic() - started)
-            if (waited := time.monotonic() - first_try) > SLOW_SECONDS:
+            waited = time.monotonic() - first_try
+            if waited > SLOW_SECONDS:
                 log.warning("the broker took %.0f s to store job results; it or its database may have stalled", waited)
             return reply or b"{}"
 

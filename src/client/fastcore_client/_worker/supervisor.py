@@ -171,6 +171,8 @@ class Supervisor:
                 relay.flush(now)
 
     def _watch(self, process: ProcessHandle) -> None:
+        """Start handling the control messages and the output of `process`."""
+
         def on_control() -> None:
             if not self._handle_message(process):
                 self._selector.unregister(process.control)
@@ -275,6 +277,7 @@ class Supervisor:
                 os.waitpid(exited.si_pid, 0)
 
     def _reap(self, process: ProcessHandle) -> None:
+        """Handle the last messages of a process that has exited, stop watching it, and collect its exit status."""
         with contextlib.suppress(BlockingIOError):
             while self._handle_message(process):
                 pass
@@ -289,7 +292,7 @@ class Supervisor:
 
     def _reap_template(self, template: TemplateHandle) -> None:
         self._templates.remove(template)
-        (status, cause) = template.wait()
+        status, cause = template.wait()
         process_group = self._group_of(template)
         if template is process_group.template:
             log.warning("the template process %d has ended, so the App is loaded again: %s", template.pid, cause.reason)
@@ -304,6 +307,7 @@ class Supervisor:
                 self._stop("the application has never loaded")
 
     def _reap_child(self, child: ChildHandle) -> None:
+        """Collect an exited child, and count and log why it has exited."""
         self.children.remove(child)
         exit_info = child.reap()
         self.counts = [sum(both) for both in zip(self.counts, exit_info.counts, strict=True)]

@@ -38,6 +38,7 @@ DESCRIPTORS_MAX = 7
 
 
 def main() -> None:
+    """Load the App, and then fork a child for each request of the supervisor, until it closes the socket."""
     config = msgspec.json.decode(sys.argv[1], type=TemplateConfig)
     signals.stop_with_parent(config.supervisor)
     signals.ignore_stop_signals()
@@ -51,9 +52,8 @@ def main() -> None:
         stream.reconfigure(line_buffering=True, write_through=False)
     module, name = POOLS[config.group.pool]
     pool_class = getattr(importlib.import_module(f"fastcore_client._worker.{module}"), name)
-    app, broker, manifest = load(
-        replace(config.settings, broker=os.environ.get(messages.BROKER_VARIABLE)), config.group
-    )
+    settings = replace(config.settings, broker=os.environ.get(messages.BROKER_VARIABLE))
+    app, broker, manifest = load(settings, config.group)
     if is_django_project():
         from fastcore_client._worker.django_connections import close_before_fork
 
@@ -71,7 +71,8 @@ def main() -> None:
                 return
             for stream in streams:
                 stream.flush()
-            child.fork(control, config, cast(Fork, messages.to_child(packet)), fds, app, broker, pool_class)
+            request = cast(Fork, messages.to_child(packet))
+            child.fork(control, config, request, fds, app, broker, pool_class)
 
 
 if __name__ == "__main__":

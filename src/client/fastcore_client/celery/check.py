@@ -189,6 +189,7 @@ def _check_bound_task(node: ast.FunctionDef) -> Iterator[tuple[int, str]]:
 
 
 def _check_settings(node: ast.AST) -> Iterator[tuple[int, str]]:
+    """Yield the settings in `node` that have no effect or that select pickle."""
     pairs: list[tuple[object, ast.expr]] = []
     if isinstance(node, ast.Assign):
         pairs = [(_dotted(target).rpartition(".")[2], node.value) for target in node.targets]
@@ -201,7 +202,8 @@ def _check_settings(node: ast.AST) -> Iterator[tuple[int, str]]:
             if isinstance(item, ast.Constant) and re.fullmatch(r"django_celery_\w+|djcelery\w*", str(item.value)):
                 yield item.lineno, _describe(str(item.value))
     for name, value in pairs:
-        if (setting := _SETTINGS.get(name)) in WITHOUT_EFFECT:
+        setting = _SETTINGS.get(name)
+        if setting in WITHOUT_EFFECT:
             yield value.lineno, f"the setting {name} has no effect: {WITHOUT_EFFECT[setting]}"
         elif setting is not None and _is_pickle(value):
             yield value.lineno, PICKLE

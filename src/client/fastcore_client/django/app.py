@@ -82,6 +82,7 @@ class DjangoApp(App):
             self.reload_settings()
 
     def _configure(self) -> Settings:
+        """Apply Django's settings to this App and its tasks, unless that has been done, and return them."""
         with self._mutex:
             if self._settings is not None:
                 return self._settings

@@ -199,6 +199,7 @@ def _attempt(status: JobStatus) -> int:
 
 
 def _describe(job: ReceivedJob, status: JobStatus) -> tuple[Record, str] | None:
+    """Return the record and the name of the status of an unfinished or failed job, or None if it is not the API's."""
     if not api_tasks.load_for_job(job):
         return None
     record = Record.of_job(job)

@@ -169,6 +169,7 @@ class EagerMode(LocalBroker):
             return f"{error.code} {error}"
 
     def _push(self, fields: dict[str, Any]) -> bool:
+        """Enqueue the job or workflow with these protocol fields. Return False if it is a duplicate."""
         job = msgspec.convert(fields, ReceivedJob)
         _check_options(job.custom)
         if job.jobtype == WORKFLOW_JOBTYPE:
@@ -183,10 +184,12 @@ class EagerMode(LocalBroker):
         start = _unix_time(fields.get("at"), 0.0)
         if job.jobtype == WORKFLOW_JOBTYPE:
             workflow = EagerWorkflow(job)
-            self._by_id |= {each.job.jid: each for each in (workflow.whole, *workflow.jobs)}
+            for eager_job in (workflow.whole, *workflow.jobs):
+                self._by_id[eager_job.job.jid] = eager_job
             self._advance(workflow, start)
         else:
-            self._lock(new := EagerJob(job))
+            new = EagerJob(job)
+            self._lock(new)
             self._by_id[job.jid] = new
             self._start(new, start)
         return True
@@ -272,9 +275,9 @@ class EagerMode(LocalBroker):
         forgotten = [old]
         if old.workflow and old.workflow.whole.status.is_final:
             forgotten.append(old.workflow.whole)
-        for each in forgotten:
-            if self._by_id.get(each.job.jid) is each:
-                del self._by_id[each.job.jid]
+        for eager_job in forgotten:
+            if self._by_id.get(eager_job.job.jid) is eager_job:
+                del self._by_id[eager_job.job.jid]
         if _read_options(old.job).unique_for is not None:
             self._unique.pop(_unique_key(old.job), None)
 
@@ -345,6 +348,7 @@ class EagerMode(LocalBroker):
         return None
 
     def _process(self, run: _Run, taken: EagerJob) -> None:
+        """Run one attempt of the job `taken`, unless it has expired or would never stop, and record the outcome."""
         _parent.set(taken)
         taken.has_progressed = False
         taken.job.custom["fencing_token"] = next(self._sequence)

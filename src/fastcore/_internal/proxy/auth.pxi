@@ -101,6 +101,7 @@ cdef fc_buf *_verify(void *verifier, fc_bufpool *pool, const unsigned char *key,
 
 
 cdef const fc_auth_provider *_provider(_Memory memory, object credential, object source) except NULL:
+    """Return the C form of `credential`. Routes with the same credential share it."""
     cdef fc_auth_provider *provider
     if credential in memory.shared:
         return <const fc_auth_provider *><size_t>memory.shared[credential]

@@ -405,6 +405,7 @@ cdef class Limits:
         return 0
 
     cdef const fc_route_limits *for_route(self, tuple names, bint with_plans) except? NULL:
+        """Return the C list of the limits `names`, or NULL if none can apply. Routes with the same limits share it."""
         cdef fc_route_limits *route_limits
         cdef const fc_limit **listed
         cdef uint32_t i

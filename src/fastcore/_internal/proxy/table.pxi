@@ -109,6 +109,7 @@ cdef class _Table:
         return 0
 
     cdef int route(self, fc_route *out, str name, object route, object source, Proxy proxy, Limits limits) except -1:
+        """Fill `out` from the settings of a route without a traffic split."""
         cdef Upstream upstream = None
         out.name = self.memory.slice(name)
         _fill_route(self.memory, out, route, source)

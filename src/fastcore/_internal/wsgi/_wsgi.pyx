@@ -301,6 +301,7 @@ cdef class WSGIServer:
         return out
 
     cdef void listener_drained(self) noexcept:
+        """Call `drained_callback` once, if no listener is running any more."""
         cdef Listener listener
         for listener in self.listeners:
             if listener.running:

@@ -79,6 +79,7 @@ cdef class NameTable:
         return key
 
     cdef tuple translate(self, str upper):
+        """Return the environ key and the kind of the upper-case header name `upper`."""
         if upper in self.scheme_names:
             kind = NAME_SCHEME
         elif upper == "CONTENT-TYPE":

@@ -268,6 +268,7 @@ cdef class Request:
         self.run()
 
     cdef int run(self) except -1:
+        """Call the WSGI application and send its response. An exception ends this request, but not the worker."""
         cdef WSGIServer server = self.server
         cdef dict environ = self.environ
         cdef bint has_response = True
@@ -640,6 +641,7 @@ cdef class Request:
         return 0
 
     cdef int write_body(self, data, bint flush) except -1:
+        """Queue one item of the response body, after the head if that has not been sent."""
         cdef const char *p
         cdef Py_ssize_t n
         cdef char line[20]

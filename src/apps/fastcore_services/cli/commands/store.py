@@ -301,6 +301,7 @@ def _table(stats: "StoreStats") -> str:
 
 
 def _keyspace_rows(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]]:
+    """Return the table's rows for a keyspace: one for its memtable, and one for each level that has tables."""
     rows: list[tuple[str, ...]] = []
     if keyspace.memtable_entries:
         rows.append((name, "memory", "", readable_bytes(keyspace.memtable_bytes), f"{keyspace.memtable_entries:,}", ""))

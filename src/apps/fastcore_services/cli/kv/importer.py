@@ -144,6 +144,7 @@ def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directo
 
 
 def _open_file(arguments: argparse.Namespace, stack: ExitStack) -> IO[bytes]:
+    """Open the RDB file to import. Raises CommandError if it cannot be read, or if a flag requires a live source."""
     for name in ("source_password_file", "source_ca", "source_cert", "scan", "follow", "work_dir"):
         if getattr(arguments, name):
             raise CommandError(f"--{name.replace('_', '-')} requires a redis:// or rediss:// source", USAGE)

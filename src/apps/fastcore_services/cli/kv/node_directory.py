@@ -57,10 +57,15 @@ def preparing(directory: Path, configs: str, data: str) -> Iterator[None]:
 
 
 def _recover(directory: Path, configs: str, data: str) -> None:
+    """Complete an interrupted setup if it has published a config file, and otherwise undo it.
+
+    `configs` and `data` are glob patterns for the config files and the data directories.
+    """
     staged = list(directory.glob(f".{configs}{STAGED}"))
     if any(directory.glob(configs)):
         for file in staged:
-            if (config := directory / file.stem.removeprefix(".")).exists():
+            config = directory / file.stem.removeprefix(".")
+            if config.exists():
                 durable.remove(file)
             else:
                 durable.rename(file, config)

@@ -96,6 +96,7 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
 
 
 def _check_can_drain(control: ControlClient, node: NodeView) -> None:
+    """Raise CommandError with the reason, if one is known, why the data of `node` has stopped moving."""
     cluster = control.cluster()
     if node.replicas or node.state == "up":
         advice = "remove the failed nodes first" if cluster.replicated else "add a node or lower the replica count"

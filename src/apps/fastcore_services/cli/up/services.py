@@ -279,9 +279,12 @@ class Services:
         return token
 
     def _assign_addresses(self) -> None:
+        """Check that the configured addresses are free, and allocate those that are not configured."""
         for service in self.all:
-            self._taken += service.settings.listen if service.is_set("listen") else ()
-            self._taken += [service.settings.control] if service.is_set("control") else ()
+            if service.is_set("listen"):
+                self._taken += service.settings.listen
+            if service.is_set("control"):
+                self._taken.append(service.settings.control)
         listeners.probe(self._taken)
         for service in self.all:
             for key, name in (("listen", service.name), ("control", f"{service.name}_control")):

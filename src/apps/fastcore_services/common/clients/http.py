@@ -139,8 +139,11 @@ class Connection(io.RawIOBase):
         super().close()
 
     def _next_event(self) -> object:
+        """Return the parser's next event, and receive data until there is one. Raises ConnectionError."""
         while True:
-            unparsed = self._parser.trailing_data[0] if self._parser.their_state is h11.SEND_RESPONSE else b""
+            unparsed = b""
+            if self._parser.their_state is h11.SEND_RESPONSE:
+                unparsed, _ = self._parser.trailing_data
             try:
                 event = self._parser.next_event()
             except h11.RemoteProtocolError:
@@ -148,7 +151,8 @@ class Connection(io.RawIOBase):
                     raise ConnectionResetError("the server closed the connection without response") from None
                 raise ConnectionError("the response is incomplete or is not valid HTTP/1.1") from None
             if isinstance(event, h11.Response):
-                _check_line_endings(unparsed.removesuffix(self._parser.trailing_data[0]))
+                after_head, _ = self._parser.trailing_data
+                _check_line_endings(unparsed.removesuffix(after_head))
             if event is not h11.NEED_DATA:
                 return event
             self._parser.receive_data(self._receive())
@@ -168,6 +172,7 @@ class Connection(io.RawIOBase):
 def _open_socket(
     address: Address, timeout: float | None, tls: ssl.SSLContext | None, server_name: str | None
 ) -> socket.socket:
+    """Connect to `address`, with TLS if `tls` is given. A wildcard address is reached through loopback."""
     host = address.host
     if address.is_any:
         host = "::1" if ":" in address.host else "127.0.0.1"
@@ -269,6 +274,7 @@ class ConnectionPool:
     def _exchange(
         self, connection: Connection, method: str, headers: HeaderList, body: bytes, bytes_max: int
     ) -> Response:
+        """Send a request and read the whole response. Then keep `connection` for reuse, or close it."""
         try:
             response = connection.request(method, self._target, headers, body)
             data = bytearray()

@@ -97,6 +97,7 @@ class Deployment:
         return self._primary
 
     def _watch_sentinels(self) -> None:
+        """Ask the Sentinels for the primary's address every SENTINEL_POLL_SECONDS. This never returns."""
         settings = self.settings.sentinel
         assert settings is not None
         login = {"username": settings.username, "password": settings.password and settings.password.get_secret_value()}

@@ -55,6 +55,7 @@ class _Location(NamedTuple):
         return self._replace(value=value[key], path=path) if key in self._keys() else None
 
     def strings(self) -> "Iterator[_Location]":
+        """Yield the location of each string at or below this one."""
         if isinstance(self.value, str):
             yield self
         for key in self._keys():

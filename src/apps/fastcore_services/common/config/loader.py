@@ -378,6 +378,7 @@ def describe_invalid(model: type[BaseModel], entry: Mapping[str, Any]) -> tuple[
 
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
+    """Return the error message for a key that the section `known` does not have, with advice on what to write."""
     if advice := getattr(known, "REMOVED_KEYS", {}).get(key):
         return f"this setting has been removed; {advice}"
     names = [field.alias or name for name, field in known.model_fields.items()] if known else []

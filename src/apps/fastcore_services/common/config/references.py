@@ -105,6 +105,7 @@ class Expander:
         return result
 
     def _resolve(self, reference: re.Match[str]) -> str:
+        """Return the text for one `${...}` reference. Raises ValueError or OSError if it has no valid value."""
         if reference[0] == "$${":
             return "${"
         if self._inserted_length > Bounds().file_bytes:

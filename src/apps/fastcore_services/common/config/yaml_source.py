@@ -187,6 +187,7 @@ class _Reader:
         return (*top.path, top.key)
 
     def put(self, event: Any, value: Any) -> None:
+        """Store `value` as the document, or as the next item or mapping value of the innermost open container."""
         path = self.next_path()
         if not self.stack:
             self.document.data = value
@@ -235,6 +236,7 @@ class _Reader:
             self.document.positions[path] = self.position(event)
 
     def open(self, event: Any, value: dict[str, Any] | list[Any]) -> None:
+        """Begin the mapping or list `value`, which the following events fill."""
         self.count(event)
         if self.expects_key():
             self.abort(event, self.stack[-1].path, "a key must be a plain string")
@@ -283,6 +285,7 @@ class _Reader:
                     pending.append((value[key], (*source, key), (*target, key)))
 
     def alias(self, event: Any) -> None:
+        """Insert the value of an anchor. Its size counts again, so that aliases cannot multiply a file's contents."""
         self.aliases += 1
         if self.aliases > self.bounds.aliases:
             self.abort(event, (), f"the file must not have more than {self.bounds.aliases} aliases")

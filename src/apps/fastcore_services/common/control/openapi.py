@@ -171,6 +171,7 @@ def _is_schema(kind: Any) -> bool:
 
 
 def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
+    """Return the OpenAPI Parameter Objects for the endpoint's path, query and headers."""
     parameters: list[dict[str, Any]] = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
         for name in _PATH_PARAMETER.findall(endpoint.path)
@@ -185,6 +186,7 @@ def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
 
 
 def _responses(endpoint: Endpoint) -> dict[str, Any]:
+    """Return the OpenAPI Responses Object of the endpoint, including its errors."""
     content = {"content": {kind: {"schema": endpoint.schema} for kind in endpoint.media_type.split(",")}}
     problem = {"content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}}
     responses: dict[str, Any] = {}

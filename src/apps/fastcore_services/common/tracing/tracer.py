@@ -85,6 +85,7 @@ class Tracer:
             log.error("tracing: failed to flush the queued spans: %s", error)
 
     def _supervise_exporter(self) -> None:
+        """Run the exporter process while this worker is the leader, and restart it if it ends. This never returns."""
         while True:
             if not self._metrics.is_leader():
                 gevent.sleep(LEADER_POLL_SECONDS)

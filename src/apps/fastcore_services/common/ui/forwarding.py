@@ -119,6 +119,7 @@ class Forwarder:
             self._copy_response(response, connection, resp)
 
     def _connect(self, seconds: float) -> Connection:
+        """Connect to the instance. If its name has several IP addresses, try each in turn."""
         if self._address.path:
             return Connection(self._address, seconds)
         if self._instance.uses_tls and self._tls is None:

@@ -415,6 +415,7 @@ class AuthService:
     def _create_verifier(
         self, name: str, provider: Provider, key_set: KeySetVersion | None
     ) -> tuple[Verifier, RemoteKeys | None]:
+        """Return the verifier for the provider's kind, and the remote JWK Set that it uses, if any."""
         if provider.introspection is not None:
             return Introspector(provider.introspection), None
         if provider.certificates is not None:

@@ -61,6 +61,7 @@ cdef class JwtVerifier:
         return Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti, issued)
 
     cdef Key find_signer(self, Token token):
+        """Return the key that has signed `token`, or None. Raises KeysNeededError if its key may not be fetched yet."""
         cdef Key key
         cdef KeySet keys = self.keys.current if self.is_remote else self.keys
         if keys is None:

@@ -53,7 +53,8 @@ class RouteTree(Layout):
         data = self._loaded.data
         self._findings += _misplaced_defaults(data)
         policies = Policies()
-        if isinstance(defaults := data.get("defaults"), dict):
+        defaults = data.get("defaults")
+        if isinstance(defaults, dict):
             for key in sorted(defaults.keys() & {*NOT_POLICIES, *ROUTE_ONLY}):
                 self._findings.append((("defaults", key), f"{key} is not a policy; set it on a route or a group"))
                 del defaults[key]
@@ -131,6 +132,7 @@ class RouteTree(Layout):
             self._places.append((here, matching.origins | own.origins))
 
     def _add_remainders(self) -> None:
+        """Add a route for the rest of each group's prefix where one is needed, so that its access checks cover it."""
         if not self._prefix_groups or self._findings:
             return
         remainders = Remainders(self._routes)
@@ -138,7 +140,8 @@ class RouteTree(Layout):
             try:
                 remainder = remainders.build(group)
             except OpenPrefixError as error:
-                other = dotted(self._places[error.index][0])
+                other_at, _ = self._places[error.index]
+                other = dotted(other_at)
                 message = (
                     f"{other} takes the rest of this group's prefix without the group's access checks; "
                     "move it into the group, where it can switch them off"

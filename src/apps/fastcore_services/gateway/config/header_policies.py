@@ -88,6 +88,7 @@ def _route_reads(route: Route, settings: Gateway) -> _Reads:
 
 
 def _shared_reads(settings: Gateway) -> _Reads:
+    """Yield (key path, header name) for each request header that an upstream or an auth provider reads."""
     for name, upstream in settings.upstreams.items():
         yield from _key_reads(("upstreams", name, "hash_on"), upstream.hash_on or "")
     for name, provider in settings.auth.providers.items():

@@ -154,6 +154,7 @@ class Remainders:
         return []
 
     def _routes_at(self, prefix: str, host: str, priority: int) -> Iterator[tuple[int, Route]]:
+        """Yield the index and the model of each valid route with exactly this prefix, host and priority."""
         for index in self._by_prefix.get((prefix, host), ()):
             if index not in self._validated:
                 self._validated[index] = _validate(self._routes[index])

@@ -45,6 +45,7 @@ def changes_needing_new_workers(old: Gateway, new: Gateway) -> list[str]:
 
 
 def _differing(old: Section, new: Section, prefix: str) -> list[str]:
+    """Return the dotted paths of the settings that differ, except those that running workers can apply."""
     paths: list[str] = []
     for name in type(new).model_fields:
         path = prefix + name

@@ -134,6 +134,7 @@ def check_route_transforms(index: int, route: Route) -> Iterator[Finding]:
 
 
 def _check_without_upstream(at: Path, route: Route) -> Iterator[Finding]:
+    """Yield an error for each setting that has no effect, because the route has no upstream."""
     applicable: tuple[str, ...] = ()
     if route.static:
         applicable = ("compress",)

@@ -180,7 +180,8 @@ class _Control:
         resp.media = self._service.limits()
 
     def reset_limit(self, req: falcon.Request, resp: falcon.Response) -> None:
-        name, key, provider = msgspec.structs.astuple(decode_body(req, Reset))
+        reset = decode_body(req, Reset)
+        name, key, provider = msgspec.structs.astuple(reset)
         try:
             details(req).update(limit=name, key=key)
             if provider is not None:

@@ -71,9 +71,10 @@ class CacheViews:
         document = msgspec.to_builtins(decode_body(req, Purge))
         soft = document.pop("soft")
         kinds = [kind for kind, value in document.items() if value]
-        selector = {kind: document[kind] for kind in kinds if kind != "all"}
         if len(kinds) != 1:
             raise falcon.HTTPBadRequest(description=PURGE_USAGE)
+        [kind] = kinds
+        selector = {} if kind == "all" else {kind: document[kind]}
         details(req).update(selector or {"all": True}, soft=soft)
         try:
             done = self._service.purge_cache(selector, soft)
@@ -81,5 +82,5 @@ class CacheViews:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         if not done:
             raise falcon.HTTPConflict(description="cannot purge: no route has a cache")
-        resp.media = {"purged": kinds[0], "soft": soft}
+        resp.media = {"purged": kind, "soft": soft}
         share_and_report(self._service, "purges", req, resp)

@@ -232,7 +232,9 @@ class HookRunner:
 
 
 def _transform(editor: JsonEditor, call: HookCall, message: Request | Response) -> DirectResponse | None:
-    if (start := call.body_start) is not None:
+    """Apply a JSON transform to `message`. Return the response that refuses a request, or None."""
+    start = call.body_start
+    if start is not None:
         editor.response(Response(call.head, start), is_complete=False)
     elif call.body is not None:
         if isinstance(message, Request):

@@ -613,6 +613,7 @@ cdef class JsonTransform:
             return None
 
     cdef bytes _apply(self, bytes document, size_t length_max):
+        """Parse `document`, apply all operations, and return the result. It must not exceed `length_max` characters."""
         cdef Tree tree = Tree.__new__(Tree)
         cdef Node *root = tree.parse(document.removeprefix(b"\xef\xbb\xbf").decode())
         cdef uint32_t *output

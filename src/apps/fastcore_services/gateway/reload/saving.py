@@ -20,6 +20,7 @@ def contents_to_save(file: Path, text: str, included: dict[str, bytes]) -> dict[
 
 
 def write_changed(contents: dict[Path, bytes | None]) -> None:
+    """Give each file its `contents`, unless it already has them. None removes the file."""
     for file, data in contents.items():
         if data is None:
             file.unlink(missing_ok=True)

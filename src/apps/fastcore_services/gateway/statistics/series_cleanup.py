@@ -45,6 +45,11 @@ class SeriesCleanup:
         return self._percent < before
 
     def _remove(self, names: Mapping[str, Collection[str]], targets: dict[str, frozenset[str] | None]) -> None:
+        """Remove the series whose labels name something that no longer exists.
+
+        `targets` has the endpoints of each upstream, or None while they are not known.
+        """
+
         def is_obsolete(labels: dict[str, str]) -> bool:
             checkpoint()
             if "upstream" not in labels:

@@ -50,17 +50,17 @@ class SpoolMonitor:
         stats = self._proxy.spool_stats()
         for name, gauge in self._gauges.items():
             gauge.set(stats[name])
-        new = stats["failures"] - self._published
+        new_failures = stats["failures"] - self._published
         self._published = stats["failures"]
-        self._failures.inc(new)
-        if new and self._directory and time.monotonic() >= self._next_log:
+        self._failures.inc(new_failures)
+        if new_failures and self._directory and time.monotonic() >= self._next_log:
             self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
             code = stats["last_errno"]
             self._log(os.strerror(code) + HINTS.get(code, ""))
-        new = stats["over_share"] - self._refused
+        new_refusals = stats["over_share"] - self._refused
         self._refused = stats["over_share"]
-        self._refusals.inc(new)
-        if new and time.monotonic() >= self._next_refusal_log:
+        self._refusals.inc(new_refusals)
+        if new_refusals and time.monotonic() >= self._next_refusal_log:
             self._next_refusal_log = time.monotonic() + LOG_INTERVAL_SECONDS
             log.warning(
                 "refusing %s, which has used up its share of buffering.total_memory_bytes or limits.connections; "

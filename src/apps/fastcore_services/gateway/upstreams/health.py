@@ -119,6 +119,7 @@ class HealthChecker:
         return max(0.001, nearest - now)
 
     def _probe(self, name: str, endpoint: Endpoint) -> None:
+        """Check one endpoint, record the result, and log a change of its health."""
         reason = ""
         try:
             probe_target(endpoint, self._check, self._tls, self._http2)

@@ -178,6 +178,7 @@ class Resolver:
             self._publish()
 
     def _publish(self) -> None:
+        """Pass the current endpoints of all targets to the `apply` callback, if they have changed."""
         endpoints: dict[tuple[str, int] | str, Endpoint] = {}
         for target in self._upstream.targets:
             address = target.address

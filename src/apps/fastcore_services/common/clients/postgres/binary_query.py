@@ -44,6 +44,7 @@ def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Seque
 
 
 def _await_result(connection: psycopg.Connection[Any]) -> PGresult:
+    """Finish sending a query, and return its first result. Raises psycopg.Error if any of its results is an error."""
     libpq = connection.pgconn
     while libpq.flush():
         _poll(libpq.socket, select.POLLIN | select.POLLOUT)
@@ -53,7 +54,8 @@ def _await_result(connection: psycopg.Connection[Any]) -> PGresult:
         while libpq.is_busy():
             _wait_readable(libpq.socket)
             libpq.consume_input()
-        if (result := libpq.get_result()) is None:
+        result = libpq.get_result()
+        if result is None:
             break
         results.append(result)
     for result in results:  # A commit that fails adds an error after the rows.

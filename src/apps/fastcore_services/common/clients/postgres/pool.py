@@ -137,6 +137,7 @@ class ConnectionPool:
             raise
 
     def _retry(self, execute: Callable[[psycopg.Connection[Row], bytes, P], T], query: bytes, parameters: P) -> T:
+        """Call `execute` on a pooled connection. Repeat it after a deadlock, or if a reused connection was stale."""
         with self._permits:
             for _ in range(ATTEMPTS_MAX):
                 connection, used = self._take()

@@ -74,6 +74,7 @@ def _with_listener_options(bound: Sequence[Address], data: Mapping[str, Any]) ->
 
 
 def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
+    """Raise InvalidSettingsError if gunicorn has an option that the service cannot honour."""
     if service.single_worker and cfg.workers != 1:
         raise InvalidSettingsError(
             f"--workers {cfg.workers}: the {service.name} service supports only one worker per data directory or "
@@ -99,5 +100,6 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
         )
     if cfg.protocol != "http":
         raise InvalidSettingsError(f"--protocol {cfg.protocol} is not supported; use gunicorn's default, http")
-    if problems := rejected_settings(cfg) + service_conflicts(cfg):
+    problems = rejected_settings(cfg) + service_conflicts(cfg)
+    if problems:
         raise InvalidSettingsError("; ".join(problems))
