@@ -135,7 +135,7 @@ def restore_exception(failure: Mapping[str, Any], task_id: str) -> BaseException
     _, _, short_name = name.rpartition(".")
     try:
         error_class = cls or type(short_name, (Exception,), {})
-        error = error_class(*args)
+        error: BaseException = error_class(*args)
     except Exception:  # The constructor's parameters differ from the exception's `args`.
         error = Exception.__new__(cls or Exception, *args)
     if member not in (None, task_id):
