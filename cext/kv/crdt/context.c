@@ -2,9 +2,9 @@
  * gaps. A delta, which contains only some updates, can therefore use the same format as a full state. */
 #include "internal.h"
 
-static dot_range *ranges_of(const context *c, size_t *n)
+static dot_range *ranges_of(const context *c, size_t *count)
 {
-    *n = c->all.len / sizeof(dot_range);
+    *count = c->all.len / sizeof(dot_range);
     return (dot_range *)(void *)c->all.p;
 }
 
@@ -12,9 +12,9 @@ context crdt_context_empty(void) { return (context){.all.max = SIZE_MAX / 2}; }
 
 void crdt_context_free(context *c) { fc_grow_reset(&c->all, 0); }
 
-void crdt_context_add(context *c, dot_range k)
+void crdt_context_add(context *c, dot_range range)
 {
-    if (!fc_grow_add(&c->all, (const char *)&k, sizeof k))
+    if (!fc_grow_add(&c->all, (const char *)&range, sizeof range))
         c->error = FC_CRDT_ENOMEM;
 }
 
@@ -28,8 +28,11 @@ context crdt_context_read(fc_slice *s)
     while (crdt_get_varint(s, &actor)) {
         if (actor == 0)
             return c;
-        if (!crdt_get_varint(s, &from) || !crdt_get_varint(s, &length) || !length || length > UINT64_MAX - from ||
-            actor < last.actor || (actor == last.actor && from <= last.to))
+        if (!crdt_get_varint(s, &from) || !crdt_get_varint(s, &length))
+            break;
+        bool is_valid = length > 0 && length <= UINT64_MAX - from;
+        bool is_in_order = actor > last.actor || (actor == last.actor && from > last.to);
+        if (!is_valid || !is_in_order)
             break;
         last = (dot_range){actor, from, from + length};
         crdt_context_add(&c, last);
@@ -40,75 +43,89 @@ context crdt_context_read(fc_slice *s)
 
 static int by_actor_and_time(const void *a, const void *b)
 {
-    const dot_range *x = a, *y = b;
-    if (x->actor != y->actor)
-        return x->actor < y->actor ? -1 : 1;
-    return x->from < y->from ? -1 : x->from > y->from;
+    const dot_range *left = a;
+    const dot_range *right = b;
+    if (left->actor != right->actor)
+        return left->actor < right->actor ? -1 : 1;
+    if (left->from != right->from)
+        return left->from < right->from ? -1 : 1;
+    return 0;
 }
 
 void crdt_context_normalize(context *c)
 {
-    size_t n, kept = 0;
-    dot_range *all = ranges_of(c, &n);
-    if (n < 2)
+    size_t count;
+    dot_range *ranges = ranges_of(c, &count);
+    if (count < 2)
         return;
-    qsort(all, n, sizeof *all, by_actor_and_time);
-    for (size_t i = 1; i < n; i++) {
-        if (all[i].actor != all[kept].actor || all[i].from > all[kept].to)
-            all[++kept] = all[i];
-        else if (all[i].to > all[kept].to)
-            all[kept].to = all[i].to;
+    qsort(ranges, count, sizeof *ranges, by_actor_and_time);
+    size_t last = 0; /* The last range that is kept. It absorbs the ranges that touch it. */
+    for (size_t i = 1; i < count; i++) {
+        if (ranges[i].actor != ranges[last].actor || ranges[i].from > ranges[last].to) {
+            last++;
+            ranges[last] = ranges[i];
+        } else if (ranges[i].to > ranges[last].to) {
+            ranges[last].to = ranges[i].to;
+        }
     }
-    c->all.len = (kept + 1) * sizeof *all;
+    c->all.len = (last + 1) * sizeof *ranges;
 }
 
 /* Return the number of ranges that start before the update ID `dot`, in (actor, time) order. */
-static size_t count_ranges_before(const dot_range *all, size_t n, fc_stamp dot)
+static size_t count_ranges_before(const dot_range *ranges, size_t count, fc_stamp dot)
 {
     size_t low = 0;
-    while (low < n) {
-        size_t middle = low + (n - low) / 2;
-        if (all[middle].actor < dot.actor || (all[middle].actor == dot.actor && all[middle].from < dot.time))
+    size_t high = count;
+    while (low < high) {
+        size_t middle = low + (high - low) / 2;
+        const dot_range *range = &ranges[middle];
+        if (range->actor < dot.actor || (range->actor == dot.actor && range->from < dot.time))
             low = middle + 1;
         else
-            n = middle;
+            high = middle;
     }
     return low;
 }
 
 bool crdt_context_contains(const context *c, fc_stamp dot)
 {
-    size_t n;
-    const dot_range *all = ranges_of(c, &n);
-    size_t i = count_ranges_before(all, n, dot);
-    return i && all[i - 1].actor == dot.actor && dot.time <= all[i - 1].to;
+    size_t count;
+    const dot_range *ranges = ranges_of(c, &count);
+    size_t before = count_ranges_before(ranges, count, dot);
+    if (before == 0)
+        return false;
+    const dot_range *nearest = &ranges[before - 1];
+    return nearest->actor == dot.actor && dot.time <= nearest->to;
 }
 
 uint64_t crdt_context_latest_of(const context *c, uint64_t actor)
 {
-    size_t n;
-    const dot_range *all = ranges_of(c, &n);
-    size_t i = count_ranges_before(all, n, (fc_stamp){UINT64_MAX, actor});
-    return i && all[i - 1].actor == actor ? all[i - 1].to : 0;
+    size_t count;
+    const dot_range *ranges = ranges_of(c, &count);
+    size_t before = count_ranges_before(ranges, count, (fc_stamp){UINT64_MAX, actor});
+    if (before == 0)
+        return 0;
+    const dot_range *nearest = &ranges[before - 1];
+    return nearest->actor == actor ? nearest->to : 0;
 }
 
 uint64_t crdt_context_latest(const context *c)
 {
-    size_t n;
-    const dot_range *all = ranges_of(c, &n);
+    size_t count;
+    const dot_range *ranges = ranges_of(c, &count);
     uint64_t latest = 0;
-    for (size_t i = 0; i < n; i++)
-        latest = all[i].to > latest ? all[i].to : latest;
+    for (size_t i = 0; i < count; i++)
+        latest = ranges[i].to > latest ? ranges[i].to : latest;
     return latest;
 }
 
 bool crdt_context_write(const context *c, fc_grow *out)
 {
-    size_t n;
-    const dot_range *all = ranges_of(c, &n);
-    for (size_t i = 0; i < n; i++) {
-        const dot_range *k = &all[i];
-        if (!crdt_put_varint(out, k->actor) || !crdt_put_varint(out, k->from) || !crdt_put_varint(out, k->to - k->from))
+    size_t count;
+    const dot_range *ranges = ranges_of(c, &count);
+    for (size_t i = 0; i < count; i++) {
+        const dot_range *range = &ranges[i];
+        if (!crdt_put_varint(out, range->actor) || !crdt_put_varint(out, range->from) || !crdt_put_varint(out, range->to - range->from))
             return false;
     }
     return !c->error && crdt_put_varint(out, 0);

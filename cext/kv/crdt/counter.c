@@ -17,45 +17,48 @@ static uint64_t zigzag_encode(int64_t v) { return ((uint64_t)v << 1) ^ (uint64_t
 static int64_t zigzag_decode(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 1); }
 
 /* Decode the next actor's entry. Returns false, leaving `s` unchanged, at the end or on malformed input. */
-static bool next_entry(fc_slice *s, actor_entry *p)
+static bool next_entry(fc_slice *s, actor_entry *entry)
 {
     uint64_t age, sum, deleted;
     fc_slice at = *s;
-    if (!crdt_get_varint(&at, &p->actor) || !crdt_get_varint(&at, &p->time) || !crdt_get_varint(&at, &age) ||
-        age > p->time || !crdt_get_varint(&at, &sum) || !crdt_get_varint(&at, &deleted))
+    bool complete = crdt_get_varint(&at, &entry->actor) && crdt_get_varint(&at, &entry->time) && crdt_get_varint(&at, &age) &&
+        crdt_get_varint(&at, &sum) && crdt_get_varint(&at, &deleted);
+    if (!complete || age > entry->time)
         return false;
-    p->deleted_time = p->time - age;
-    p->sum = zigzag_decode(sum);
-    p->deleted_sum = zigzag_decode(deleted);
+    entry->deleted_time = entry->time - age;
+    entry->sum = zigzag_decode(sum);
+    entry->deleted_sum = zigzag_decode(deleted);
     *s = at;
     return true;
 }
 
-static bool put_entry(fc_grow *out, actor_entry p)
+static bool put_entry(fc_grow *out, actor_entry entry)
 {
-    return crdt_put_varint(out, p.actor) && crdt_put_varint(out, p.time) &&
-           crdt_put_varint(out, p.time - p.deleted_time) && crdt_put_varint(out, zigzag_encode(p.sum)) &&
-           crdt_put_varint(out, zigzag_encode(p.deleted_sum));
+    return crdt_put_varint(out, entry.actor) && crdt_put_varint(out, entry.time) &&
+           crdt_put_varint(out, entry.time - entry.deleted_time) && crdt_put_varint(out, zigzag_encode(entry.sum)) &&
+           crdt_put_varint(out, zigzag_encode(entry.deleted_sum));
 }
 
 static int check(fc_slice body, uint64_t latest)
 {
-    uint64_t actor = 0;
-    for (actor_entry p; body.n; actor = p.actor) {
-        if (!next_entry(&body, &p) || p.actor <= actor || p.time == 0)
+    uint64_t previous_actor = 0;
+    while (body.n > 0) {
+        actor_entry entry;
+        if (!next_entry(&body, &entry) || entry.actor <= previous_actor || entry.time == 0)
             return FC_CRDT_EFORMAT;
-        if (p.time > latest)
+        if (entry.time > latest)
             return FC_CRDT_EFUTURE;
+        previous_actor = entry.actor;
     }
     return 0;
 }
 
 /* Mark all of an entry's increments as deleted. */
-static actor_entry delete_entry(actor_entry p)
+static actor_entry delete_entry(actor_entry entry)
 {
-    p.deleted_time = p.time;
-    p.deleted_sum = p.sum;
-    return p;
+    entry.deleted_time = entry.time;
+    entry.deleted_sum = entry.sum;
+    return entry;
 }
 
 /* Merge two entries of one actor. On equal timestamps the larger sum wins. Valid updates never tie, but replicas must
@@ -76,31 +79,40 @@ static actor_entry join(actor_entry a, actor_entry b)
 /* Return the entry `p`, marked as deleted if the other replica has deleted it and already purged the tombstone. That
  * replica has seen all updates up to the timestamp `horizon`, so it must have deleted any such update that it lacks.
  * `other` is that replica's entry for the same actor, or NULL. */
-static actor_entry apply_horizon(actor_entry p, const actor_entry *other, uint64_t horizon)
+static actor_entry apply_horizon(actor_entry entry, const actor_entry *other, uint64_t horizon)
 {
-    return p.time <= horizon && (!other || other->time < p.time) ? delete_entry(p) : p;
+    bool other_lacks_it = other == NULL || other->time < entry.time;
+    return entry.time <= horizon && other_lacks_it ? delete_entry(entry) : entry;
 }
 
 static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out)
 {
-    actor_entry x, y;
-    bool has_x = next_entry(&a, &x), has_y = next_entry(&b, &y), written = true;
-    while (written && (has_x || has_y)) {
-        int order = !has_y ? -1 : !has_x ? 1 : x.actor < y.actor ? -1 : x.actor > y.actor;
-        if (order == 0)
-            written = put_entry(out, join(apply_horizon(x, &y, b_horizon), apply_horizon(y, &x, a_horizon)));
-        else
-            written = put_entry(out, order < 0 ? apply_horizon(x, NULL, b_horizon) : apply_horizon(y, NULL, a_horizon));
-        has_x = order <= 0 ? next_entry(&a, &x) : has_x;
-        has_y = order >= 0 ? next_entry(&b, &y) : has_y;
+    actor_entry from_a, from_b;
+    bool has_a = next_entry(&a, &from_a);
+    bool has_b = next_entry(&b, &from_b);
+    while (has_a || has_b) {
+        actor_entry merged;
+        if (!has_b || (has_a && from_a.actor < from_b.actor)) {
+            merged = apply_horizon(from_a, NULL, b_horizon);
+            has_a = next_entry(&a, &from_a);
+        } else if (!has_a || from_b.actor < from_a.actor) {
+            merged = apply_horizon(from_b, NULL, a_horizon);
+            has_b = next_entry(&b, &from_b);
+        } else {
+            merged = join(apply_horizon(from_a, &from_b, b_horizon), apply_horizon(from_b, &from_a, a_horizon));
+            has_a = next_entry(&a, &from_a);
+            has_b = next_entry(&b, &from_b);
+        }
+        if (!put_entry(out, merged))
+            return false;
     }
-    return written;
+    return true;
 }
 
 static uint64_t expires_at(fc_slice body)
 {
-    for (actor_entry p; next_entry(&body, &p);)
-        if (p.deleted_time < p.time)
+    for (actor_entry entry; next_entry(&body, &entry);)
+        if (entry.deleted_time < entry.time)
             return UINT64_MAX;
     return 0;
 }
@@ -108,8 +120,8 @@ static uint64_t expires_at(fc_slice body)
 static uint64_t latest(fc_slice body)
 {
     uint64_t time = 0;
-    for (actor_entry p; next_entry(&body, &p);)
-        time = p.time > time ? p.time : time;
+    for (actor_entry entry; next_entry(&body, &entry);)
+        time = entry.time > time ? entry.time : time;
     return time;
 }
 
@@ -122,9 +134,9 @@ static uint64_t latest(fc_slice body)
  * merging relies on: two entries of a writer with the same deleted_time have the same deleted_sum. */
 static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 {
-    for (actor_entry p; next_entry(&body, &p);)
-        if (p.actor == stamp.actor && p.deleted_time < p.time)
-            return p;
+    for (actor_entry entry; next_entry(&body, &entry);)
+        if (entry.actor == stamp.actor && entry.deleted_time < entry.time)
+            return entry;
     return (actor_entry){.actor = stamp.actor, .deleted_time = stamp.time - 1};
 }
 
@@ -133,16 +145,17 @@ static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
     const actor_entry own = {.actor = stamp.actor, .time = stamp.time, .deleted_time = stamp.time};
-    bool written = true, own_written = false;
-    for (actor_entry p; written && next_entry(&body, &p);) {
-        if (!own_written && p.actor >= own.actor) {
-            written = put_entry(delta, own);
+    bool own_written = false;
+    for (actor_entry entry; next_entry(&body, &entry);) {
+        if (!own_written && entry.actor >= own.actor) {
+            if (!put_entry(delta, own))
+                return false;
             own_written = true;
         }
-        if (written && p.actor != own.actor)
-            written = put_entry(delta, delete_entry(p));
+        if (entry.actor != own.actor && !put_entry(delta, delete_entry(entry)))
+            return false;
     }
-    return written && (own_written || put_entry(delta, own));
+    return own_written || put_entry(delta, own);
 }
 
 const crdt_ops crdt_counter_ops = {check, merge, expires_at, latest, delete};
@@ -150,8 +163,8 @@ const crdt_ops crdt_counter_ops = {check, merge, expires_at, latest, delete};
 static __int128 total(fc_slice body)
 {
     __int128 sum = 0;
-    for (actor_entry p; next_entry(&body, &p);)
-        sum += (__int128)p.sum - p.deleted_sum;
+    for (actor_entry entry; next_entry(&body, &entry);)
+        sum += (__int128)entry.sum - entry.deleted_sum;
     return sum;
 }
 
@@ -160,7 +173,9 @@ int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t by, fc_grow *delta)
     fc_slice body = body_of(local);
     actor_entry own = own_entry(body, stamp);
     __int128 after = total(body) + by;
-    if (after > INT64_MAX || after < INT64_MIN || __builtin_add_overflow(own.sum, by, &own.sum))
+    if (after > INT64_MAX || after < INT64_MIN)
+        return FC_CRDT_ERANGE;
+    if (__builtin_add_overflow(own.sum, by, &own.sum))
         return FC_CRDT_ERANGE;
     own.time = stamp.time;
     size_t begin = delta->len;
@@ -173,5 +188,9 @@ int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t by, fc_grow *delta)
 int64_t fc_counter_read(fc_slice state)
 {
     __int128 sum = total(body_of(state));
-    return sum > INT64_MAX ? INT64_MAX : sum < INT64_MIN ? INT64_MIN : (int64_t)sum;
+    if (sum > INT64_MAX)
+        return INT64_MAX;
+    if (sum < INT64_MIN)
+        return INT64_MIN;
+    return (int64_t)sum;
 }

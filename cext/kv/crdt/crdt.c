@@ -16,8 +16,12 @@ bool crdt_get_varint(fc_slice *s, uint64_t *v)
 {
     if (s->n == 0)
         return false;
-    const char *end = s->p + s->n, *p = fc_get_varint(s->p, end, v);
-    if (p == NULL || (p - s->p > 1 && p[-1] == 0))
+    const char *end = s->p + s->n;
+    const char *p = fc_get_varint(s->p, end, v);
+    if (p == NULL)
+        return false;
+    bool is_padded = p - s->p > 1 && p[-1] == 0; /* Equal states must have equal encodings. */
+    if (is_padded)
         return false;
     *s = (fc_slice){p, (size_t)(end - p)};
     return true;
@@ -64,10 +68,10 @@ int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out)
         return 0;
     if (a.state.n && b.state.n && a.state.p[0] != b.state.p[0])
         return FC_CRDT_EKIND;
-    fc_slice one = a.state.n ? a.state : b.state;
+    fc_slice present = a.state.n ? a.state : b.state;
     size_t begin = out->len;
-    if (crdt_put_kind(out, (fc_crdt_kind)one.p[0]) &&
-        ops_of(one)->merge(body_of(a.state), a.horizon, body_of(b.state), b.horizon, out))
+    if (crdt_put_kind(out, (fc_crdt_kind)present.p[0]) &&
+        ops_of(present)->merge(body_of(a.state), a.horizon, body_of(b.state), b.horizon, out))
         return 0;
     out->len = begin;
     return FC_CRDT_ENOMEM;

@@ -15,16 +15,16 @@ static uint32_t width(uint32_t level) { return 1u << (4 * level); }
 fc_hash_tree *fc_hash_tree_new(uint32_t levels, fc_hash_key secret)
 {
     size_t count = 0;
-    for (uint32_t l = 0; l <= levels; l++)
-        count += width(l);
+    for (uint32_t level = 0; level <= levels; level++)
+        count += width(level);
     fc_hash_tree *t = calloc(1, sizeof *t + count * sizeof *t->nodes);
     if (t == NULL)
         return NULL;
     t->secret = secret;
     t->levels = levels;
     t->level[0] = t->nodes;
-    for (uint32_t l = 1; l <= levels; l++)
-        t->level[l] = t->level[l - 1] + width(l - 1);
+    for (uint32_t level = 1; level <= levels; level++)
+        t->level[level] = t->level[level - 1] + width(level - 1);
     return t;
 }
 
@@ -39,13 +39,12 @@ static uint64_t hash_state(const fc_hash_tree *t, uint64_t key, fc_slice state)
 
 void fc_hash_tree_change(fc_hash_tree *t, fc_slice key, fc_slice before, fc_slice after)
 {
-    uint64_t hash = fc_hash(&t->secret, key.p, key.n),
-             change = hash_state(t, hash, before) ^ hash_state(t, hash, after);
+    uint64_t hash = fc_hash(&t->secret, key.p, key.n);
+    uint64_t change = hash_state(t, hash, before) ^ hash_state(t, hash, after);
     uint32_t node = (uint32_t)hash & (width(t->levels) - 1);
-    for (uint32_t l = t->levels;; l--, node /= FC_HASH_TREE_CHILDREN) {
-        t->level[l][node] ^= change;
-        if (l == 0)
-            return;
+    for (int level = (int)t->levels; level >= 0; level--) {
+        t->level[level][node] ^= change;
+        node /= FC_HASH_TREE_CHILDREN;
     }
 }
 

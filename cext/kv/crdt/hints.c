@@ -30,19 +30,22 @@ fc_hints *fc_hints_new(const fc_hints_options *options)
     h->options = *options;
     h->chains_count = FIRST_CHAINS;
     h->chains = calloc(h->chains_count, sizeof *h->chains);
-    if (h->chains)
-        return h;
-    free(h);
-    return NULL;
+    if (h->chains == NULL) {
+        free(h);
+        return NULL;
+    }
+    return h;
 }
 
 void fc_hints_free(fc_hints *h)
 {
     if (h == NULL)
         return;
-    for (node *n = h->oldest, *newer; n; n = newer) {
-        newer = n->newer;
+    node *n = h->oldest;
+    while (n != NULL) {
+        node *newer = n->newer;
         fc_hint_free(&n->hint);
+        n = newer;
     }
     free(h->chains);
     free(h);
@@ -57,13 +60,19 @@ void fc_hint_free(fc_hint *hint)
 
 /* --- the table and the list --------------------------------------------------------------------------------------- */
 
-static uint64_t bytes_of(const node *n) { return sizeof *n + sizeof n + n->hint.key.n + n->state.cap; }
+/* Return the memory that a hint takes, including its share of the hash table. */
+static uint64_t bytes_of(const node *n) { return sizeof *n + sizeof(node *) + n->hint.key.n + n->state.cap; }
+
+static bool has_key(const node *n, fc_slice key, uint64_t hash)
+{
+    return n->hash == hash && n->hint.key.n == key.n && memcmp(n->key, key.p, key.n) == 0;
+}
 
 /* Return the link that points to the key's node, or the end of its chain if the key is absent. */
 static node **find_link(fc_hints *h, fc_slice key, uint64_t hash)
 {
     node **at = &h->chains[hash & (h->chains_count - 1)];
-    while (*at && ((*at)->hash != hash || (*at)->hint.key.n != key.n || memcmp((*at)->key, key.p, key.n) != 0))
+    while (*at && !has_key(*at, key, hash))
         at = &(*at)->chained;
     return at;
 }
@@ -89,8 +98,14 @@ static void link_node(fc_hints *h, node *n, node *older)
 {
     n->older = older;
     n->newer = older ? older->newer : h->oldest;
-    *(n->older ? &n->older->newer : &h->oldest) = n;
-    *(n->newer ? &n->newer->older : &h->newest) = n;
+    if (n->older)
+        n->older->newer = n;
+    else
+        h->oldest = n;
+    if (n->newer)
+        n->newer->older = n;
+    else
+        h->newest = n;
     n->chained = NULL;
     *find_link(h, n->hint.key, n->hash) = n;
     h->stats.count++;
@@ -102,8 +117,14 @@ static void link_node(fc_hints *h, node *n, node *older)
 static void unlink_node(fc_hints *h, node *n)
 {
     *find_link(h, n->hint.key, n->hash) = n->chained;
-    *(n->older ? &n->older->newer : &h->oldest) = n->newer;
-    *(n->newer ? &n->newer->older : &h->newest) = n->older;
+    if (n->older)
+        n->older->newer = n->newer;
+    else
+        h->oldest = n->newer;
+    if (n->newer)
+        n->newer->older = n->older;
+    else
+        h->newest = n->older;
     h->stats.count--;
     h->stats.bytes -= bytes_of(n);
 }
@@ -117,9 +138,13 @@ static void drop_hint(fc_hints *h, node *n)
 
 static void enforce_limits(fc_hints *h, uint64_t now_ms)
 {
-    while (h->oldest && (h->stats.bytes > h->options.bytes_max ||
-                         (now_ms > h->oldest->hint.since_ms && now_ms - h->oldest->hint.since_ms > h->options.age_ms)))
+    while (h->oldest) {
+        uint64_t since_ms = h->oldest->hint.since_ms;
+        bool is_too_old = now_ms > since_ms && now_ms - since_ms > h->options.age_ms;
+        if (!is_too_old && h->stats.bytes <= h->options.bytes_max)
+            return;
         drop_hint(h, h->oldest);
+    }
 }
 
 /* --- hints -------------------------------------------------------------------------------------------------------- */
@@ -147,9 +172,13 @@ void fc_hints_add(fc_hints *h, uint64_t now_ms, fc_slice key, fc_slice state)
     node *n = *find_link(h, key, hash);
     if (n) {
         merge_into(h, n, state);
-    } else if ((n = malloc(sizeof *n + key.n)) == NULL) {
-        h->stats.missed++;
     } else {
+        n = malloc(sizeof *n + key.n);
+        if (n == NULL) {
+            h->stats.missed++;
+            enforce_limits(h, now_ms);
+            return;
+        }
         fc_grow_init(&n->state, h->options.bytes_max);
         if (!fc_grow_add(&n->state, state.p, state.n)) {
             free(n);
@@ -178,7 +207,8 @@ fc_hint *fc_hints_pop(fc_hints *h, uint64_t now_ms)
  * of the queue. Any newer hint for the same key is merged into it. */
 void fc_hints_requeue(fc_hints *h, fc_hint *hint)
 {
-    node *n = FC_CONTAINER_OF(hint, node, hint), *later = *find_link(h, hint->key, n->hash);
+    node *n = FC_CONTAINER_OF(hint, node, hint);
+    node *later = *find_link(h, hint->key, n->hash);
     if (later)
         unlink_node(h, later);
     link_node(h, n, NULL);

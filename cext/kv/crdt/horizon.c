@@ -25,17 +25,20 @@ bool fc_horizon_set_peers(fc_horizon *h, const uint64_t *ids, uint32_t n)
 
 void fc_horizon_synced(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low)
 {
-    fc_horizon_peer *p = find(h, id);
-    if (p && time > p->known)
-        p->known = time;
-    if (p && low > p->low)
-        p->low = low;
+    fc_horizon_peer *peer = find(h, id);
+    if (peer == NULL)
+        return;
+    if (time > peer->known)
+        peer->known = time;
+    if (low > peer->low)
+        peer->low = low;
 }
 
 uint64_t fc_horizon_low(const fc_horizon *h, uint64_t time)
 {
     for (uint32_t i = 0; i < h->len; i++)
-        time = h->peers[i].known < time ? h->peers[i].known : time;
+        if (h->peers[i].known < time)
+            time = h->peers[i].known;
     return time;
 }
 
@@ -43,7 +46,8 @@ uint64_t fc_horizon_of(fc_horizon *h, uint64_t time)
 {
     uint64_t horizon = fc_horizon_low(h, time);
     for (uint32_t i = 0; i < h->len; i++)
-        horizon = h->peers[i].low < horizon ? h->peers[i].low : horizon;
+        if (h->peers[i].low < horizon)
+            horizon = h->peers[i].low;
     if (horizon > h->horizon)
         h->horizon = horizon;
     return h->horizon;

@@ -47,7 +47,7 @@ typedef struct context {
 
 context crdt_context_empty(void);
 void crdt_context_free(context *c);
-void crdt_context_add(context *c, dot_range k);
+void crdt_context_add(context *c, dot_range range);
 /* Decode a causal context from the start of `s` and advance `s`. Empty input gives an empty context. */
 context crdt_context_read(fc_slice *s);
 /* Sort and coalesce the ranges. Call it after adding ranges and before querying or encoding the context. */

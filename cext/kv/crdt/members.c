@@ -3,8 +3,12 @@
 
 bool crdt_next_dot(fc_slice *s, fc_stamp *dot)
 {
-    if (crdt_get_varint(s, &dot->actor) && (dot->actor == 0 || crdt_get_varint(s, &dot->time)))
-        return dot->actor != 0;
+    if (crdt_get_varint(s, &dot->actor)) {
+        if (dot->actor == 0) /* This is the end of the list. */
+            return false;
+        if (crdt_get_varint(s, &dot->time))
+            return true;
+    }
     *s = (fc_slice){0};
     return false;
 }
@@ -13,14 +17,16 @@ static int compare_dots(fc_stamp a, fc_stamp b)
 {
     if (a.actor != b.actor)
         return a.actor < b.actor ? -1 : 1;
-    return a.time < b.time ? -1 : a.time > b.time;
+    if (a.time != b.time)
+        return a.time < b.time ? -1 : 1;
+    return 0;
 }
 
 bool crdt_next_member(fc_slice *s, member *m)
 {
-    uint64_t n;
+    uint64_t length;
     *m = (member){0};
-    if (!crdt_get_varint(s, &n) || !crdt_get_bytes(s, n, &m->text))
+    if (!crdt_get_varint(s, &length) || !crdt_get_bytes(s, length, &m->text))
         return false;
     m->dots = *s;
     for (fc_stamp dot; crdt_next_dot(s, &dot);)
@@ -40,26 +46,37 @@ bool crdt_put_dot(fc_grow *out, fc_stamp dot)
 
 /* --- validation and merging --------------------------------------------------------------------------------------- */
 
+/* Read a member into `text`. Returns whether it has at least one dot, and all its dots are sorted and in `known`. */
 static bool validate_member(fc_slice *s, const context *known, fc_slice *text)
 {
-    uint64_t n;
-    fc_stamp dot, last = {0};
-    if (!crdt_get_varint(s, &n) || !crdt_get_bytes(s, n, text))
+    uint64_t length;
+    if (!crdt_get_varint(s, &length) || !crdt_get_bytes(s, length, text))
         return false;
-    for (; crdt_next_dot(s, &dot); last = dot)
+    fc_stamp last = {0};
+    for (fc_stamp dot; crdt_next_dot(s, &dot);) {
         if (compare_dots(last, dot) >= 0 || !crdt_context_contains(known, dot))
             return false;
-    return s->p && last.actor;
+        last = dot;
+    }
+    bool is_complete = s->p != NULL;
+    return is_complete && last.actor != 0;
 }
 
 static int check(fc_slice body, uint64_t latest)
 {
     context known = crdt_context_read(&body);
-    int error = known.error ? known.error : crdt_context_latest(&known) > latest ? FC_CRDT_EFUTURE : 0;
-    fc_slice last = {0}, text;
-    for (bool first = true; !error && body.n; first = false, last = text)
-        if (!validate_member(&body, &known, &text) || (!first && fc_slice_compare(last, text) >= 0))
+    int error = known.error;
+    if (!error && crdt_context_latest(&known) > latest)
+        error = FC_CRDT_EFUTURE;
+    fc_slice previous = {0};
+    for (bool first = true; !error && body.n; first = false) {
+        fc_slice text = {0};
+        if (!validate_member(&body, &known, &text))
             error = FC_CRDT_EFORMAT;
+        else if (!first && fc_slice_compare(previous, text) >= 0)
+            error = FC_CRDT_EFORMAT;
+        previous = text;
+    }
     crdt_context_free(&known);
     return error;
 }
@@ -81,6 +98,7 @@ static void side_begin(side *s, fc_slice body, uint64_t horizon)
     s->more = crdt_next_member(&s->rest, &s->at);
 }
 
+/* Return whether the state `to` has never seen the update `dot`. If it has seen a dot that it lacks, it removed it. */
 static bool is_new(const side *to, fc_stamp dot)
 {
     return dot.time > to->horizon && !crdt_context_contains(&to->known, dot);
@@ -94,14 +112,24 @@ static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice
     if (!crdt_put_text(out, text))
         return false;
     size_t empty = out->len;
-    fc_stamp x, y;
-    bool has_x = crdt_next_dot(&a_dots, &x), has_y = crdt_next_dot(&b_dots, &y), written = true;
-    while (written && (has_x || has_y)) {
-        int order = !has_y ? -1 : !has_x ? 1 : compare_dots(x, y);
-        if (order == 0 || (order < 0 ? is_new(b, x) : is_new(a, y)))
-            written = crdt_put_dot(out, order <= 0 ? x : y);
-        has_x = order <= 0 ? crdt_next_dot(&a_dots, &x) : has_x;
-        has_y = order >= 0 ? crdt_next_dot(&b_dots, &y) : has_y;
+    fc_stamp a_dot, b_dot;
+    bool has_a = crdt_next_dot(&a_dots, &a_dot);
+    bool has_b = crdt_next_dot(&b_dots, &b_dot);
+    bool written = true;
+    while (written && (has_a || has_b)) {
+        if (!has_b || (has_a && compare_dots(a_dot, b_dot) < 0)) {
+            if (is_new(b, a_dot))
+                written = crdt_put_dot(out, a_dot);
+            has_a = crdt_next_dot(&a_dots, &a_dot);
+        } else if (!has_a || compare_dots(b_dot, a_dot) < 0) {
+            if (is_new(a, b_dot))
+                written = crdt_put_dot(out, b_dot);
+            has_b = crdt_next_dot(&b_dots, &b_dot);
+        } else {
+            written = crdt_put_dot(out, a_dot);
+            has_a = crdt_next_dot(&a_dots, &a_dot);
+            has_b = crdt_next_dot(&b_dots, &b_dot);
+        }
     }
     if (out->len > empty)
         return written && crdt_put_varint(out, 0);
@@ -122,6 +150,16 @@ static bool merge_contexts(const side *a, const side *b, fc_grow *out)
     return written;
 }
 
+/* Compare the current members of two sides, of which at least one has more. An exhausted side sorts last. */
+static int compare_members(const side *a, const side *b)
+{
+    if (!b->more)
+        return -1;
+    if (!a->more)
+        return 1;
+    return fc_slice_compare(a->at.text, b->at.text);
+}
+
 static bool merge(fc_slice a_body, uint64_t a_horizon, fc_slice b_body, uint64_t b_horizon, fc_grow *out)
 {
     side a, b;
@@ -129,11 +167,17 @@ static bool merge(fc_slice a_body, uint64_t a_horizon, fc_slice b_body, uint64_t
     side_begin(&b, b_body, b_horizon);
     bool written = merge_contexts(&a, &b, out);
     while (written && (a.more || b.more)) {
-        int order = !b.more ? -1 : !a.more ? 1 : fc_slice_compare(a.at.text, b.at.text);
-        written = merge_member(&a, order <= 0 ? a.at.dots : (fc_slice){0}, &b, order >= 0 ? b.at.dots : (fc_slice){0},
-                               order <= 0 ? a.at.text : b.at.text, out);
-        a.more = order <= 0 ? crdt_next_member(&a.rest, &a.at) : a.more;
-        b.more = order >= 0 ? crdt_next_member(&b.rest, &b.at) : b.more;
+        int order = compare_members(&a, &b);
+        bool in_a = order <= 0;
+        bool in_b = order >= 0;
+        fc_slice a_dots = in_a ? a.at.dots : (fc_slice){0};
+        fc_slice b_dots = in_b ? b.at.dots : (fc_slice){0};
+        fc_slice text = in_a ? a.at.text : b.at.text;
+        written = merge_member(&a, a_dots, &b, b_dots, text, out);
+        if (in_a)
+            a.more = crdt_next_member(&a.rest, &a.at);
+        if (in_b)
+            b.more = crdt_next_member(&b.rest, &b.at);
     }
     crdt_context_free(&a.known);
     crdt_context_free(&b.known);
@@ -143,10 +187,10 @@ static bool merge(fc_slice a_body, uint64_t a_horizon, fc_slice b_body, uint64_t
 fc_slice crdt_split_context(fc_slice *body)
 {
     const char *begin = body->p;
-    uint64_t number;
-    while (crdt_get_varint(body, &number) && number) {
-        crdt_get_varint(body, &number);
-        crdt_get_varint(body, &number);
+    uint64_t actor, from, length;
+    while (crdt_get_varint(body, &actor) && actor != 0) {
+        crdt_get_varint(body, &from);
+        crdt_get_varint(body, &length);
     }
     return (fc_slice){begin, begin ? (size_t)(body->p - begin) : 0};
 }
@@ -170,7 +214,8 @@ static uint64_t latest(fc_slice body)
 void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp)
 {
     context local = crdt_context_read(&body);
-    seen->error = seen->error ? seen->error : local.error;
+    if (!seen->error)
+        seen->error = local.error;
     crdt_context_add(seen, (dot_range){stamp.actor, crdt_context_latest_of(&local, stamp.actor), stamp.time});
     crdt_context_free(&local);
 }

@@ -42,8 +42,12 @@ static int needs_repair(fc_crdt_side response, fc_slice merged, fc_grow *spare, 
 {
     spare->len = 0;
     int error = fc_crdt_merge(response, (fc_crdt_side){merged, 0}, spare);
-    *stale = (spare->len != response.state.n || (spare->len && memcmp(spare->p, response.state.p, spare->len) != 0)) &&
-             (response.state.n || !fc_crdt_purgeable(merged, response.horizon));
+    bool changes =
+        spare->len != response.state.n || (spare->len && memcmp(spare->p, response.state.p, spare->len) != 0);
+    if (changes && response.state.n == 0)
+        *stale = !fc_crdt_purgeable(merged, response.horizon);
+    else
+        *stale = changes;
     return error;
 }
 

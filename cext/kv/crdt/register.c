@@ -29,8 +29,9 @@ static bool write_content(content c, fc_grow *out)
 static int check(fc_slice body, uint64_t latest)
 {
     content c;
-    if (!read_content(body, &c) || !c.time || !c.actor || c.until_ms > UNTIL_MAX ||
-        (c.until_ms == DELETED && c.value.n))
+    if (!read_content(body, &c) || !c.time || !c.actor || c.until_ms > UNTIL_MAX)
+        return FC_CRDT_EFORMAT;
+    if (c.until_ms == DELETED && c.value.n > 0)
         return FC_CRDT_EFORMAT;
     return c.time > latest ? FC_CRDT_EFUTURE : 0;
 }
@@ -41,8 +42,13 @@ static int compare(const content *a, const content *b)
         return a->time < b->time ? -1 : 1;
     if (a->actor != b->actor)
         return a->actor < b->actor ? -1 : 1;
-    if (a->until_ms != b->until_ms)
-        return b->until_ms == DELETED || (a->until_ms != DELETED && a->until_ms < b->until_ms) ? -1 : 1;
+    if (a->until_ms != b->until_ms) {
+        if (a->until_ms == DELETED)
+            return 1;
+        if (b->until_ms == DELETED)
+            return -1;
+        return a->until_ms < b->until_ms ? -1 : 1;
+    }
     return fc_slice_compare(a->value, b->value);
 }
 
@@ -58,11 +64,13 @@ static content apply_horizon(content c, const content *other, uint64_t horizon)
 
 static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out)
 {
-    content x, y;
-    bool has_x = read_content(a, &x), has_y = read_content(b, &y);
-    if (!has_x || (has_y && compare(&x, &y) < 0))
-        return write_content(apply_horizon(y, has_x ? &x : NULL, a_horizon), out);
-    return write_content(apply_horizon(x, has_y ? &y : NULL, b_horizon), out);
+    content from_a, from_b;
+    bool has_a = read_content(a, &from_a);
+    bool has_b = read_content(b, &from_b);
+    bool b_wins = !has_a || (has_b && compare(&from_a, &from_b) < 0);
+    if (b_wins)
+        return write_content(apply_horizon(from_b, has_a ? &from_a : NULL, a_horizon), out);
+    return write_content(apply_horizon(from_a, has_b ? &from_b : NULL, b_horizon), out);
 }
 
 static uint64_t expires_at(fc_slice body)

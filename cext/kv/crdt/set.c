@@ -9,17 +9,17 @@ static int by_bytes(const void *a, const void *b)
 /* Return a sorted, deduplicated copy of `members` and update `count`. Returns NULL if out of memory. */
 static fc_slice *sorted(const fc_slice *members, uint32_t *count)
 {
-    fc_slice *all = malloc(*count * sizeof *all);
-    if (all == NULL)
+    fc_slice *copy = malloc(*count * sizeof *copy);
+    if (copy == NULL)
         return NULL;
-    memcpy(all, members, *count * sizeof *all);
-    qsort(all, *count, sizeof *all, by_bytes);
+    memcpy(copy, members, *count * sizeof *copy);
+    qsort(copy, *count, sizeof *copy, by_bytes);
     uint32_t kept = 1;
     for (uint32_t i = 1; i < *count; i++)
-        if (fc_slice_compare(all[i], all[kept - 1]) != 0)
-            all[kept++] = all[i];
+        if (fc_slice_compare(copy[i], copy[kept - 1]) != 0)
+            copy[kept++] = copy[i];
     *count = kept;
-    return all;
+    return copy;
 }
 
 /* Add to the causal context `seen` the IDs (dots) of the updates that added `members` to the set `body`. Merging a
@@ -42,22 +42,27 @@ static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, u
     }
 }
 
+/* Write to `delta` an update that adds or removes `members`. Each added member takes one timestamp, from `stamp` on. */
 static int change(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, bool add, fc_grow *delta)
 {
-    fc_slice *all = sorted(members, &count);
-    if (all == NULL)
+    fc_slice *unique = sorted(members, &count);
+    if (unique == NULL)
         return FC_CRDT_ENOMEM;
     size_t begin = delta->len;
     context seen = crdt_context_empty();
-    crdt_add_own_range(&seen, body_of(local), (fc_stamp){stamp.time + (add ? count - 1 : 0), stamp.actor});
-    add_dots_of(&seen, body_of(local), all, count);
+    fc_stamp last = stamp;
+    if (add)
+        last.time += count - 1;
+    crdt_add_own_range(&seen, body_of(local), last);
+    add_dots_of(&seen, body_of(local), unique, count);
     crdt_context_normalize(&seen);
     bool written = crdt_put_kind(delta, FC_CRDT_SET) && crdt_context_write(&seen, delta);
-    for (uint32_t i = 0; add && written && i < count; i++)
-        written = crdt_put_text(delta, all[i]) && crdt_put_dot(delta, (fc_stamp){stamp.time + i, stamp.actor}) &&
-                  crdt_put_varint(delta, 0);
+    for (uint32_t i = 0; add && written && i < count; i++) {
+        fc_stamp dot = {stamp.time + i, stamp.actor};
+        written = crdt_put_text(delta, unique[i]) && crdt_put_dot(delta, dot) && crdt_put_varint(delta, 0);
+    }
     crdt_context_free(&seen);
-    free(all);
+    free(unique);
     if (written)
         return 0;
     delta->len = begin;

@@ -26,7 +26,8 @@ static uint32_t count_unseen(fc_slice local, const context *seen, const fc_slice
         bool unseen = false;
         for (fc_stamp dot; !unseen && crdt_next_dot(&m.dots, &dot);)
             unseen = !crdt_context_contains(seen, dot);
-        count += unseen && fc_slice_compare(m.text, *value) != 0;
+        if (unseen && fc_slice_compare(m.text, *value) != 0)
+            count++;
     }
     return count;
 }
@@ -39,9 +40,13 @@ static int validate_write(fc_slice local, const context *seen, fc_stamp stamp, c
         return seen->error;
     if (crdt_context_latest(seen) >= stamp.time)
         return FC_CRDT_EFUTURE;
-    return value && count_unseen(local, seen, value) >= siblings_max ? FC_CRDT_EFULL : 0;
+    if (value && count_unseen(local, seen, value) >= siblings_max)
+        return FC_CRDT_EFULL;
+    return 0;
 }
 
+/* Write to `delta` an update that replaces the values that the client has seen with `value`, or deletes them if it is
+ * NULL. */
 static int replace(fc_slice local, fc_slice seen_text, fc_stamp stamp, const fc_slice *value, uint32_t siblings_max,
                    fc_grow *delta)
 {
@@ -51,9 +56,9 @@ static int replace(fc_slice local, fc_slice seen_text, fc_stamp stamp, const fc_
     if (!error) {
         crdt_add_own_range(&seen, body_of(local), stamp);
         crdt_context_normalize(&seen);
-        bool written =
-            crdt_put_kind(delta, FC_CRDT_SIBLINGS) && crdt_context_write(&seen, delta) &&
-            (!value || (crdt_put_text(delta, *value) && crdt_put_dot(delta, stamp) && crdt_put_varint(delta, 0)));
+        bool written = crdt_put_kind(delta, FC_CRDT_SIBLINGS) && crdt_context_write(&seen, delta);
+        if (written && value)
+            written = crdt_put_text(delta, *value) && crdt_put_dot(delta, stamp) && crdt_put_varint(delta, 0);
         error = written ? 0 : FC_CRDT_ENOMEM;
     }
     crdt_context_free(&seen);

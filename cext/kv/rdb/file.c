@@ -55,18 +55,31 @@ void fc_rdb_parser_free(fc_rdb_parser *p)
 
 static bool fits(void *owner, uint64_t bytes) { return bytes <= ((fc_rdb_parser *)owner)->memory_max; }
 
+/* Returns the length of the product name with which a file's header starts, or 0 if the name is unknown. */
+static size_t magic_length(fc_slice header)
+{
+    if (memcmp(header.p, "REDIS", 5) == 0)
+        return 5;
+    if (memcmp(header.p, "VALKEY", 6) == 0)
+        return 6;
+    return 0;
+}
+
+/* Reads the header, which is a product name followed by the digits of the RDB version. */
 static void read_header(fc_rdb_parser *p, rdb_reader *r)
 {
     fc_slice header = rdb_read_bytes(r, HEADER_BYTES);
     if (r->error != NULL)
         return;
-    size_t name = memcmp(header.p, "REDIS", 5) == 0 ? 5 : memcmp(header.p, "VALKEY", 6) == 0 ? 6 : 0, at = name;
-    for (; name > 0 && at < HEADER_BYTES && header.p[at] >= '0' && header.p[at] <= '9'; at++)
-        p->version = p->version * 10 + (uint64_t)(header.p[at] - '0');
+    size_t version_at = magic_length(header);
+    size_t at = version_at;
+    if (version_at > 0)
+        for (; at < HEADER_BYTES && header.p[at] >= '0' && header.p[at] <= '9'; at++)
+            p->version = p->version * 10 + (uint64_t)(header.p[at] - '0');
     if (at < HEADER_BYTES || p->version == 0)
         rdb_fail(r, header.p, "the file does not start with an RDB header, such as REDIS0010");
     else if (!rdb_is_known_version(p->version))
-        rdb_fail_unsupported(r, header.p + name, "the RDB version is newer than those of Redis 8.8 and Valkey 9.1");
+        rdb_fail_unsupported(r, header.p + version_at, "the RDB version is newer than those of Redis 8.8 and Valkey 9.1");
 }
 
 static void read_checksum(const fc_rdb_parser *p, rdb_reader *r, const char *opcode_at)
@@ -76,21 +89,28 @@ static void read_checksum(const fc_rdb_parser *p, rdb_reader *r, const char *opc
         rdb_fail(r, opcode_at + 1, "the checksum does not match the data before it");
 }
 
+/* Skips a module's auxiliary data, and returns the module's name. The name is stored in the highest bits of the module's
+ * ID, with 6 bits per letter. */
 static fc_slice read_module_data(fc_rdb_parser *p, rdb_reader *r)
 {
     static const char LETTERS[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     uint64_t id = rdb_read_length(r);
-    for (unsigned i = 0; i < MODULE_NAME_BYTES; i++)
-        p->module[i] = LETTERS[id >> (58 - 6 * i) & 63];
-    for (uint64_t tag; (tag = rdb_read_length(r)) != MODULE_END;)
+    for (unsigned i = 0; i < MODULE_NAME_BYTES; i++) {
+        unsigned shift = 64 - 6 * (i + 1);
+        p->module[i] = LETTERS[(id >> shift) & 0x3F];
+    }
+    for (uint64_t tag = rdb_read_length(r); tag != MODULE_END; tag = rdb_read_length(r)) {
         if (tag == MODULE_SIGNED || tag == MODULE_UNSIGNED)
             rdb_read_length(r);
-        else if (tag == MODULE_FLOAT || tag == MODULE_DOUBLE)
-            rdb_read_bytes(r, tag == MODULE_FLOAT ? 4 : 8);
+        else if (tag == MODULE_FLOAT)
+            rdb_read_bytes(r, 4);
+        else if (tag == MODULE_DOUBLE)
+            rdb_read_bytes(r, 8);
         else if (tag == MODULE_STRING)
             rdb_read_string(r, &p->text);
         else
             rdb_fail(r, r->p - 1, "a module's data has an unknown tag");
+    }
     return (fc_slice){p->module, MODULE_NAME_BYTES};
 }
 
@@ -128,6 +148,12 @@ static bool read_key(fc_rdb_parser *p, rdb_reader *r, const char *type_at, fc_rd
     return found;
 }
 
+static void skip_lengths(rdb_reader *r, unsigned count)
+{
+    for (unsigned i = 0; i < count; i++)
+        rdb_read_length(r);
+}
+
 /* Reads one record. Returns FC_RDB_MORE if it is of no interest to the caller. Errors are in `r`. */
 static fc_rdb_status read_record(fc_rdb_parser *p, rdb_reader *r, fc_rdb_record *record)
 {
@@ -160,10 +186,13 @@ static fc_rdb_status read_record(fc_rdb_parser *p, rdb_reader *r, fc_rdb_record 
         rdb_read_byte(r);
         break;
     case OPCODE_IDLE_TIME:
+        skip_lengths(r, 1);
+        break;
     case OPCODE_TABLE_SIZES:
+        skip_lengths(r, 2);
+        break;
     case OPCODE_SLOT_SIZES:
-        for (int n = opcode == OPCODE_IDLE_TIME ? 1 : opcode == OPCODE_TABLE_SIZES ? 2 : 3; n > 0; n--)
-            rdb_read_length(r);
+        skip_lengths(r, 3);
         break;
     default:
         if (opcode >= OPCODE_FIRST)
@@ -189,12 +218,14 @@ fc_rdb_status fc_rdb_parse(fc_rdb_parser *p, fc_slice input, fc_rdb_record *reco
         record->db = p->db;
         record->offset = p->offset + r.error_at;
         record->error = r.error;
+        if (r.error == RDB_TRUNCATED)
+            return FC_RDB_MORE;
         if (r.error != NULL)
-            return r.error == RDB_TRUNCATED ? FC_RDB_MORE : r.unsupported ? FC_RDB_UNSUPPORTED : FC_RDB_CORRUPT;
-        size_t n = (size_t)(r.p - r.start);
-        p->crc = rdb_crc64(p->crc, r.start, n);
-        p->offset += n;
-        record->used += n;
+            return r.unsupported ? FC_RDB_UNSUPPORTED : FC_RDB_CORRUPT;
+        size_t consumed = (size_t)(r.p - r.start);
+        p->crc = rdb_crc64(p->crc, r.start, consumed);
+        p->offset += consumed;
+        record->used += consumed;
     }
     return status;
 }

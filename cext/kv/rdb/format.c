@@ -13,9 +13,13 @@
 enum { LENGTH_32 = 0x80, LENGTH_64 = 0x81, STRING_INT8 = 0xC0, STRING_INT32 = 0xC2, STRING_LZF = 0xC3 };
 /* The longest LZF back reference takes 3 bytes and produces 264. */
 #define LZF_RATIO_MAX 88u
+/* If an LZF instruction's 3 length bits have this value, the next byte holds the rest of the length. */
+#define LZF_LONG_RUN 7u
+#define JONES_POLYNOMIAL 0x95AC9329AC4BC9B5ull /* The bits are reflected. */
 
 static const char TOO_LONG[] = "a string is longer than 512 MB";
-const char RDB_TOO_LARGE[] = "the value does not fit in memory", RDB_TRUNCATED[] = "the data ends too early";
+const char RDB_TOO_LARGE[] = "the value does not fit in memory";
+const char RDB_TRUNCATED[] = "the data ends too early";
 
 /* --- checksum ----------------------------------------------------------------------------------------------------- */
 
@@ -27,7 +31,7 @@ __attribute__((constructor)) static void build_crc_table(void)
     for (unsigned b = 0; b < 256; b++) {
         uint64_t crc = b;
         for (unsigned bit = 0; bit < 64; bit++) {
-            crc = crc >> 1 ^ (crc & 1 ? 0x95AC9329AC4BC9B5ull : 0);
+            crc = (crc >> 1) ^ (crc & 1 ? JONES_POLYNOMIAL : 0);
             if (bit % 8 == 7)
                 crc_table[bit / 8][b] = crc;
         }
@@ -39,11 +43,13 @@ uint64_t rdb_crc64(uint64_t crc, const char *p, size_t n)
     for (; n >= 8; p += 8, n -= 8) {
         uint64_t word = crc ^ fc_get64(p);
         crc = 0;
-        for (unsigned i = 0; i < 8; i++)
-            crc ^= crc_table[7 - i][word >> 8 * i & 0xFF];
+        for (unsigned i = 0; i < 8; i++) {
+            uint8_t byte = (uint8_t)(word >> (8 * i));
+            crc ^= crc_table[7 - i][byte];
+        }
     }
     for (; n > 0; p++, n--)
-        crc = crc >> 8 ^ crc_table[0][(crc ^ (uint8_t)*p) & 0xFF];
+        crc = (crc >> 8) ^ crc_table[0][(crc ^ (uint8_t)*p) & 0xFF];
     return crc;
 }
 
@@ -59,9 +65,11 @@ rdb_reader rdb_open_payload(fc_slice payload)
         return r;
     }
     r.end -= RDB_FOOTER_BYTES;
-    if (fc_get64(r.end + 2) != rdb_crc64(0, payload.p, payload.n - 8))
-        rdb_fail(&r, r.end + 2, "the checksum does not match the data before it");
-    else if (!rdb_is_known_version((uint8_t)r.end[0] | (unsigned)(uint8_t)r.end[1] << 8))
+    const char *checksum_at = r.end + 2;
+    unsigned version = (uint8_t)r.end[0] | (unsigned)(uint8_t)r.end[1] << 8;
+    if (fc_get64(checksum_at) != rdb_crc64(0, payload.p, payload.n - 8))
+        rdb_fail(&r, checksum_at, "the checksum does not match the data before it");
+    else if (!rdb_is_known_version(version))
         rdb_fail_unsupported(&r, r.end, "the RDB version is unknown");
     return r;
 }
@@ -78,16 +86,21 @@ bool rdb_fail(rdb_reader *r, const char *at, const char *error)
 
 bool rdb_fail_unsupported(rdb_reader *r, const char *at, const char *error)
 {
-    r->unsupported |= r->error == NULL;
+    if (r->error == NULL)
+        r->unsupported = true;
     return rdb_fail(r, at, error);
 }
 
 bool rdb_check_size(rdb_reader *r, uint64_t bytes)
 {
-    if (r->error != NULL || r->fits == NULL || bytes <= r->allowed)
-        return r->error == NULL;
-    r->allowed = bytes + bytes / 16;
-    return r->fits(r->owner, bytes) || rdb_fail_unsupported(r, r->p, RDB_TOO_LARGE);
+    if (r->error != NULL)
+        return false;
+    if (r->fits == NULL || bytes <= r->allowed)
+        return true;
+    r->allowed = bytes + bytes / 16; /* The margin avoids a call of `fits` for every item. */
+    if (!r->fits(r->owner, bytes))
+        return rdb_fail_unsupported(r, r->p, RDB_TOO_LARGE);
+    return true;
 }
 
 fc_slice rdb_read_bytes(rdb_reader *r, uint64_t n)
@@ -96,8 +109,9 @@ fc_slice rdb_read_bytes(rdb_reader *r, uint64_t n)
         rdb_fail(r, r->p, RDB_TRUNCATED);
         n = 0;
     }
+    fc_slice bytes = {r->p, n};
     r->p += n;
-    return (fc_slice){r->p - n, n};
+    return bytes;
 }
 
 uint64_t rdb_read_le(rdb_reader *r, unsigned n)
@@ -113,8 +127,9 @@ uint64_t rdb_read_be(rdb_reader *r, unsigned n) { return __builtin_bswap64(rdb_r
 
 int64_t rdb_read_signed(rdb_reader *r, unsigned n)
 {
-    uint64_t sign = 1ull << (8 * n - 1);
-    return (int64_t)((rdb_read_le(r, n) ^ sign) - sign);
+    uint64_t sign_bit = 1ull << (8 * n - 1);
+    uint64_t bits = rdb_read_le(r, n);
+    return (int64_t)((bits ^ sign_bit) - sign_bit); /* This extends the sign to 64 bits. */
 }
 
 uint64_t rdb_read_length(rdb_reader *r)
@@ -142,12 +157,15 @@ static char *resize(fc_grow *buffer, size_t n)
  * of the first invalid instruction. liblzf reports no position, and would make the keyspace need a system library. */
 static const char *expand_lzf(fc_slice packed, char *out, size_t n)
 {
-    const uint8_t *p = (const uint8_t *)packed.p, *end = p + packed.n;
+    const uint8_t *p = (const uint8_t *)packed.p;
+    const uint8_t *end = p + packed.n;
     size_t done = 0;
     while (p < end) {
         const char *at = (const char *)p;
-        size_t control = *p++, run = control >> 5;
-        if (run == 0) {
+        size_t control = *p++;
+        size_t run = control >> 5;
+        bool is_literal = run == 0;
+        if (is_literal) {
             run = control + 1;
             if (run > (size_t)(end - p) || run > n - done)
                 return at;
@@ -156,10 +174,14 @@ static const char *expand_lzf(fc_slice packed, char *out, size_t n)
             done += run;
             continue;
         }
-        if (end - p < (run == 7 ? 2 : 1))
+        bool is_long = run == LZF_LONG_RUN;
+        if (end - p < (is_long ? 2 : 1))
             return at;
-        run += 2 + (run == 7 ? *p++ : 0u);
-        size_t distance = ((control & 0x1F) << 8 | *p++) + 1;
+        if (is_long)
+            run += *p++;
+        run += 2;
+        size_t distance_low = *p++;
+        size_t distance = ((control & 0x1F) << 8 | distance_low) + 1;
         if (distance > done || run > n - done)
             return at;
         for (; run > 0; run--, done++) /* The source may overlap the bytes being written. */
@@ -170,15 +192,19 @@ static const char *expand_lzf(fc_slice packed, char *out, size_t n)
 
 static fc_slice read_compressed(rdb_reader *r, const char *at, fc_grow *buffer)
 {
-    uint64_t packed_n = rdb_read_length(r), n = rdb_read_length(r);
-    if (n > FC_STRING_MAX || packed_n > FC_STRING_MAX)
+    uint64_t packed_size = rdb_read_length(r);
+    uint64_t size = rdb_read_length(r);
+    if (size > FC_STRING_MAX || packed_size > FC_STRING_MAX)
         rdb_fail(r, at, TOO_LONG);
-    else if (n == 0 || n > packed_n * LZF_RATIO_MAX)
+    else if (size == 0 || size > packed_size * LZF_RATIO_MAX)
         rdb_fail(r, at, "a compressed string has an impossible length");
-    fc_slice packed = rdb_read_bytes(r, packed_n);
-    if (rdb_check_size(r, n) && (at = expand_lzf(packed, resize(buffer, n), n)) != NULL)
-        rdb_fail(r, at, "the LZF data of a compressed string is invalid");
-    return r->error == NULL ? (fc_slice){buffer->p, n} : (fc_slice){"", 0};
+    fc_slice packed = rdb_read_bytes(r, packed_size);
+    if (rdb_check_size(r, size)) {
+        const char *invalid_at = expand_lzf(packed, resize(buffer, size), size);
+        if (invalid_at != NULL)
+            rdb_fail(r, invalid_at, "the LZF data of a compressed string is invalid");
+    }
+    return r->error == NULL ? (fc_slice){buffer->p, size} : (fc_slice){"", 0};
 }
 
 fc_slice rdb_read_string(rdb_reader *r, fc_grow *buffer)
@@ -194,13 +220,20 @@ fc_slice rdb_read_string(rdb_reader *r, fc_grow *buffer)
     r->p++;
     if (first == STRING_LZF)
         return read_compressed(r, at, buffer);
-    int n = snprintf(resize(buffer, 12), 12, "%d", (int)rdb_read_signed(r, 1u << (first - STRING_INT8)));
-    return (fc_slice){buffer->p, (size_t)n};
+    unsigned width = 1u << (first - STRING_INT8);
+    int number = (int)rdb_read_signed(r, width);
+    const size_t capacity = sizeof "-2147483648";
+    int length = snprintf(resize(buffer, capacity), capacity, "%d", number);
+    return (fc_slice){buffer->p, (size_t)length};
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-void rdb_write_bytes(rdb_writer *w, const char *p, size_t n) { w->failed = w->failed || !fc_grow_add(&w->out, p, n); }
+void rdb_write_bytes(rdb_writer *w, const char *p, size_t n)
+{
+    if (!w->failed && !fc_grow_add(&w->out, p, n))
+        w->failed = true;
+}
 
 void rdb_write_le(rdb_writer *w, uint64_t v, unsigned n)
 {
@@ -217,9 +250,12 @@ void rdb_write_length(rdb_writer *w, uint64_t n)
         rdb_write_byte(w, (uint8_t)n);
     } else if (n < 0x4000) {
         rdb_write_be(w, 0x4000 | n, 2);
+    } else if (n <= UINT32_MAX) {
+        rdb_write_byte(w, LENGTH_32);
+        rdb_write_be(w, n, 4);
     } else {
-        rdb_write_byte(w, n <= UINT32_MAX ? LENGTH_32 : LENGTH_64);
-        rdb_write_be(w, n, n <= UINT32_MAX ? 4 : 8);
+        rdb_write_byte(w, LENGTH_64);
+        rdb_write_be(w, n, 8);
     }
 }
 

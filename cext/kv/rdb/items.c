@@ -25,68 +25,120 @@ static uint64_t read_short_length(rdb_reader *p)
     return first == 254 ? rdb_read_le(p, 4) : first;
 }
 
+/* Returns the size in bytes of the integer that follows a ziplist entry's tag, or 0 if the tag is unknown. */
+static unsigned ziplist_integer_width(uint8_t tag)
+{
+    switch (tag) {
+    case 0xFE:
+        return 1;
+    case 0xC0:
+        return 2;
+    case 0xF0:
+        return 3;
+    case 0xD0:
+        return 4;
+    case 0xE0:
+        return 8;
+    default:
+        return 0;
+    }
+}
+
 static rdb_item read_ziplist_item(rdb_reader *p, size_t previous_size)
 {
     const char *at = p->p;
     if (read_short_length(p) != previous_size)
         rdb_fail(p, at, "a ziplist entry has the wrong size for its predecessor");
     uint8_t tag = rdb_read_byte(p);
-    if (tag < 0x40)
+    if (tag < 0x40) /* A string with a 6-bit length. */
         return text_item(p, tag);
-    if (tag < 0x80)
+    if (tag < 0x80) /* A string with a 14-bit length. */
         return text_item(p, (uint64_t)(tag & 0x3F) << 8 | rdb_read_byte(p));
-    if (tag == 0x80)
+    if (tag == 0x80) /* A string with a 32-bit length. */
         return text_item(p, rdb_read_be(p, 4));
-    if (tag >= 0xF1 && tag <= 0xFD)
+    if (tag >= 0xF1 && tag <= 0xFD) /* An integer from 0 to 12. */
         return integer_item(tag - 0xF1);
-    unsigned width = tag == 0xFE ? 1 : tag == 0xC0 ? 2 : tag == 0xF0 ? 3 : tag == 0xD0 ? 4 : tag == 0xE0 ? 8 : 0;
-    return integer_item(width ? rdb_read_signed(p, width) : rdb_fail(p, at, "a ziplist entry has an unknown encoding"));
+    unsigned width = ziplist_integer_width(tag);
+    if (width == 0) {
+        rdb_fail(p, at, "a ziplist entry has an unknown encoding");
+        return integer_item(0);
+    }
+    return integer_item(rdb_read_signed(p, width));
 }
 
 static rdb_item read_listpack_data(rdb_reader *p)
 {
     uint8_t tag = rdb_read_byte(p);
-    if (tag < 0x80)
+    if (tag < 0x80) /* An unsigned 7-bit integer. */
         return integer_item(tag);
-    if (tag < 0xC0)
+    if (tag < 0xC0) /* A string with a 6-bit length. */
         return text_item(p, tag & 0x3F);
-    if (tag < 0xE0)
-        return integer_item((((tag & 0x1F) << 8 | rdb_read_byte(p)) ^ 0x1000) - 0x1000);
-    if (tag < 0xF0)
+    if (tag < 0xE0) { /* A signed 13-bit integer. */
+        const int sign_bit = 0x1000;
+        int bits = (tag & 0x1F) << 8 | rdb_read_byte(p);
+        return integer_item((bits ^ sign_bit) - sign_bit);
+    }
+    if (tag < 0xF0) /* A string with a 12-bit length. */
         return text_item(p, (uint64_t)(tag & 0x0F) << 8 | rdb_read_byte(p));
-    if (tag == 0xF0)
+    if (tag == 0xF0) /* A string with a 32-bit length. */
         return text_item(p, rdb_read_le(p, 4));
-    if (tag <= 0xF4)
-        return integer_item(rdb_read_signed(p, tag == 0xF4 ? 8 : tag - 0xF1u + 2));
-    return integer_item(rdb_fail(p, p->p - 1, "a listpack entry has an unknown encoding"));
+    if (tag <= 0xF4) { /* A signed integer of 2, 3, 4 or 8 bytes. */
+        static const unsigned WIDTHS[] = {2, 3, 4, 8};
+        return integer_item(rdb_read_signed(p, WIDTHS[tag - 0xF1]));
+    }
+    rdb_fail(p, p->p - 1, "a listpack entry has an unknown encoding");
+    return integer_item(0);
 }
 
 static rdb_item read_listpack_item(rdb_reader *p)
 {
     const char *at = p->p;
     rdb_item item = read_listpack_data(p);
-    char expected[RDB_BACK_LENGTH_MAX];
-    size_t size = (size_t)(p->p - at), n = rdb_put_back_length(expected, size);
-    /* For the sizes at which Redis 7.0 wastes a byte, also accept the shortest form. */
-    size_t skipped = n > 1 && expected[0] == 0 && p->p < p->end && *p->p != 0;
-    expected[skipped] &= 0x7F;
-    if (!fc_slice_equal(rdb_read_bytes(p, n - skipped), (fc_slice){expected + skipped, n - skipped}))
+    char back_length[RDB_BACK_LENGTH_MAX];
+    size_t size = (size_t)(p->p - at);
+    fc_slice expected = {back_length, rdb_put_back_length(back_length, size)};
+    /* For the sizes at which Redis 7.0 wastes a leading zero byte, also accept the shortest form. */
+    bool wastes_byte = expected.n > 1 && back_length[0] == 0;
+    if (wastes_byte && p->p < p->end && *p->p != 0) {
+        back_length[1] &= 0x7F; /* The first byte has no continuation bit. */
+        expected.p++;
+        expected.n--;
+    }
+    if (!fc_slice_equal(rdb_read_bytes(p, expected.n), expected))
         rdb_fail(p, at, "a listpack entry does not end with its size");
     return item;
 }
 
+/* Returns the number of bytes in which Redis 7.0 stores the size of a listpack entry. */
+static size_t back_length_bytes(uint64_t size)
+{
+    if (size < 128)
+        return 1;
+    if (size < (1u << 14) - 1)
+        return 2;
+    if (size < (1u << 21) - 1)
+        return 3;
+    if (size < (1u << 28) - 1)
+        return 4;
+    return 5;
+}
+
 size_t rdb_put_back_length(char out[RDB_BACK_LENGTH_MAX], uint64_t size)
 {
-    size_t n = size < 128 ? 1 : size < (1u << 14) - 1 ? 2 : size < (1u << 21) - 1 ? 3 : size < (1u << 28) - 1 ? 4 : 5;
-    for (size_t i = n; i-- > 0; size >>= 7)
-        out[i] = (char)((size & 0x7F) | (i > 0 ? 0x80 : 0));
-    return n;
+    size_t length = back_length_bytes(size);
+    for (size_t i = length; i-- > 0;) {
+        unsigned continuation_bit = i > 0 ? 0x80 : 0;
+        out[i] = (char)((size & 0x7F) | continuation_bit);
+        size >>= 7;
+    }
+    return length;
 }
 
 static rdb_item read_zipmap_item(rdb_reader *p, bool is_value)
 {
-    uint64_t n = read_short_length(p), unused = is_value ? rdb_read_byte(p) : 0;
-    rdb_item item = text_item(p, n);
+    uint64_t length = read_short_length(p);
+    uint64_t unused = is_value ? rdb_read_byte(p) : 0;
+    rdb_item item = text_item(p, length);
     rdb_read_bytes(p, unused);
     return item;
 }
@@ -96,7 +148,8 @@ static rdb_item read_intset_item(rdb_items *it)
     int64_t v = rdb_read_signed(&it->packed, it->width);
     if (it->count > 0 && v <= it->previous)
         rdb_fail(&it->packed, it->item_at, "the members of an intset are not in ascending order");
-    return integer_item(it->previous = v);
+    it->previous = v;
+    return integer_item(v);
 }
 
 /* --- headers and ends --------------------------------------------------------------------------------------------- */
@@ -107,9 +160,11 @@ static bool is_packed(const rdb_items *it) { return it->container > RDB_PAIRS; }
 static bool check_packed(rdb_items *it)
 {
     const rdb_reader *p = &it->packed;
-    if (p->error != NULL)
-        rdb_fail(it->r, it->compressed_at != NULL ? it->compressed_at : p->start + p->error_at,
-                 p->error == RDB_TRUNCATED ? "an entry extends beyond its container" : p->error);
+    if (p->error != NULL) {
+        const char *at = it->compressed_at != NULL ? it->compressed_at : p->start + p->error_at;
+        const char *error = p->error == RDB_TRUNCATED ? "an entry extends beyond its container" : p->error;
+        rdb_fail(it->r, at, error);
+    }
     return it->r->error == NULL;
 }
 
@@ -136,7 +191,9 @@ static void read_header(rdb_items *it)
 static bool is_at_end(const rdb_items *it)
 {
     const rdb_reader *p = &it->packed;
-    return it->container == RDB_INTSET ? p->p == p->end : p->p < p->end && (uint8_t)*p->p == END_MARK;
+    if (it->container == RDB_INTSET)
+        return p->p == p->end;
+    return p->p < p->end && (uint8_t)*p->p == END_MARK;
 }
 
 static void check_end(rdb_items *it)
@@ -164,7 +221,9 @@ void rdb_items_open(rdb_items *it, rdb_reader *r, rdb_container container)
         return;
     }
     it->packed = rdb_reader_of(rdb_read_string(r, &it->buffers[0]));
-    it->compressed_at = it->buffers[0].len > 0 || r->error != NULL ? at : NULL;
+    bool is_compressed = it->buffers[0].len > 0;
+    if (is_compressed || r->error != NULL)
+        it->compressed_at = at;
     read_header(it);
     it->item_at = it->packed.p;
     check_packed(it);
@@ -180,18 +239,27 @@ static bool next_packed(rdb_items *it, rdb_item *item)
     }
     size_t previous_size = (size_t)(p->p - it->item_at);
     it->item_at = p->p;
-    *item = it->container == RDB_LISTPACK  ? read_listpack_item(p)
-            : it->container == RDB_ZIPLIST ? read_ziplist_item(p, previous_size)
-            : it->container == RDB_ZIPMAP  ? read_zipmap_item(p, it->count % 2)
-                                           : read_intset_item(it);
+    if (it->container == RDB_LISTPACK)
+        *item = read_listpack_item(p);
+    else if (it->container == RDB_ZIPLIST)
+        *item = read_ziplist_item(p, previous_size);
+    else if (it->container == RDB_ZIPMAP)
+        *item = read_zipmap_item(p, it->count % 2);
+    else
+        *item = read_intset_item(it);
     return check_packed(it);
 }
 
 bool rdb_items_next(rdb_items *it, rdb_item *item)
 {
-    if (it->r->error != NULL || (is_packed(it) ? !next_packed(it, item) : it->count == it->declared))
+    if (it->r->error != NULL)
         return false;
-    if (!is_packed(it)) {
+    if (is_packed(it)) {
+        if (!next_packed(it, item))
+            return false;
+    } else {
+        if (it->count == it->declared)
+            return false;
         it->item_at = it->r->p;
         *item = (rdb_item){.text = rdb_read_string(it->r, &it->buffers[it->count % 2])};
     }
@@ -202,7 +270,10 @@ bool rdb_items_next(rdb_items *it, rdb_item *item)
 rdb_item rdb_items_require(rdb_items *it)
 {
     rdb_item item;
-    return rdb_items_next(it, &item) ? item : integer_item(rdb_items_fail(it, "a container has too few entries"));
+    if (rdb_items_next(it, &item))
+        return item;
+    rdb_items_fail(it, "a container has too few entries");
+    return integer_item(0);
 }
 
 bool rdb_items_fail(rdb_items *it, const char *error)

@@ -56,8 +56,11 @@ static uint64_t read_number(rdb_items *it)
 
 static uint64_t read_field_count(rdb_items *it)
 {
-    uint64_t n = read_number(it);
-    return n >= 1 && n <= INT32_MAX ? n : rdb_items_fail(it, "a stream entry has an invalid number of fields");
+    uint64_t count = read_number(it);
+    if (count >= 1 && count <= INT32_MAX)
+        return count;
+    rdb_items_fail(it, "a stream entry has an invalid number of fields");
+    return 0;
 }
 
 static void read_into(loader *l, rdb_items *it, fc_grow *array)
@@ -66,11 +69,14 @@ static void read_into(loader *l, rdb_items *it, fc_grow *array)
     append(l, array, &item, sizeof item);
 }
 
+/* Appends the fields and values in l->entry to the stream, with their integers converted to text. */
 static void add_entry(loader *l, stream_id id)
 {
     const rdb_item *items = (const rdb_item *)(void *)l->entry.p;
-    size_t n = l->entry.len / sizeof *items, scratch = n * (sizeof(fc_slice) + RDB_DIGITS_MAX), bytes = 0;
-    for (size_t i = 0; i < n; i++)
+    size_t count = l->entry.len / sizeof *items;
+    size_t scratch = count * (sizeof(fc_slice) + RDB_DIGITS_MAX);
+    size_t bytes = 0;
+    for (size_t i = 0; i < count; i++)
         bytes += items[i].text.n;
     if (!check_size(l, scratch + bytes))
         return;
@@ -81,9 +87,10 @@ static void add_entry(loader *l, stream_id id)
     if (!fc_grow_reserve(&l->texts, scratch))
         fc_out_of_memory(scratch);
     fc_slice *texts = (fc_slice *)(void *)l->texts.p;
-    for (size_t i = 0; i < n; i++)
-        texts[i] = rdb_item_text(items[i], (char *)(texts + n) + i * RDB_DIGITS_MAX);
-    stream_add(l->s, id, texts, (uint32_t)n);
+    char *digits = (char *)(texts + count);
+    for (size_t i = 0; i < count; i++)
+        texts[i] = rdb_item_text(items[i], digits + i * RDB_DIGITS_MAX);
+    stream_add(l->s, id, texts, (uint32_t)count);
 }
 
 /* Reads the rest of an entry after its flags. */
@@ -120,7 +127,8 @@ static void read_node(loader *l)
     stream_id base = read_raw_id(&key);
     rdb_items it;
     rdb_items_open(&it, l->r, RDB_LISTPACK);
-    uint64_t live = read_number(&it), deleted = read_number(&it);
+    uint64_t live = read_number(&it);
+    uint64_t deleted = read_number(&it);
     l->shared.len = 0;
     for (uint64_t n = read_field_count(&it); n > 0 && l->r->error == NULL; n--)
         read_into(l, &it, &l->shared);
@@ -129,7 +137,10 @@ static void read_node(loader *l)
     for (rdb_item flags; rdb_items_next(&it, &flags);) {
         if (flags.text.p != NULL || flags.integer & ~(RDB_ENTRY_DELETED | RDB_ENTRY_SAME_FIELDS))
             rdb_items_fail(&it, "a stream entry has unknown flags");
-        --*(flags.integer & RDB_ENTRY_DELETED ? &deleted : &live);
+        if (flags.integer & RDB_ENTRY_DELETED)
+            deleted--;
+        else
+            live--;
         read_entry(l, &it, base, (uint64_t)flags.integer);
     }
     if (live != 0 || deleted != 0)
@@ -197,7 +208,8 @@ static void read_consumer(loader *l, const stream_group *g)
         rdb_fail(r, at, "a group has a duplicate consumer");
     if (!check_size(l, 2 * name.n))
         return;
-    uint64_t number = stream_consumer_create(l->s, g, name, seen_ms), count = l->pending.len / sizeof(stream_pending);
+    uint64_t number = stream_consumer_create(l->s, g, name, seen_ms);
+    uint64_t count = l->pending.len / sizeof(stream_pending);
     for (uint64_t n = rdb_read_length(r); n > 0 && r->error == NULL; n--) {
         at = r->p;
         stream_id id = read_raw_id(r);
@@ -209,19 +221,33 @@ static void read_consumer(loader *l, const stream_group *g)
     }
 }
 
+/* Adds l->pending to the group, after read_consumer() has given each entry its owner. */
+static void store_pending_entries(loader *l, stream_group *g, const char *group_at)
+{
+    const stream_pending *pending = (const stream_pending *)(void *)l->pending.p;
+    size_t count = l->pending.len / sizeof *pending;
+    for (size_t i = 0; i < count && check_size(l, 0); i++) {
+        if (pending[i].consumer == 0)
+            rdb_fail(l->r, group_at, "a pending entry of a group has no consumer");
+        else
+            stream_pending_put(l->s, g, &pending[i]);
+    }
+}
+
 static void read_group(loader *l)
 {
     rdb_reader *r = l->r;
     const char *at = r->p;
     fc_slice name = rdb_read_string(r, &l->name);
     stream_id last_id = read_id(r);
-    int64_t entries_read = l->type >= RDB_TYPE_STREAM_2 ? (int64_t)rdb_read_length(r) : STREAM_READ_UNKNOWN, lag;
+    int64_t entries_read = l->type >= RDB_TYPE_STREAM_2 ? (int64_t)rdb_read_length(r) : STREAM_READ_UNKNOWN;
     stream_group g;
     if (stream_group_find(l->s, name, &g))
         rdb_fail(r, at, "a stream has a duplicate group");
     if (!check_size(l, 2 * name.n))
         return;
     g = stream_group_create(l->s, name, last_id, entries_read);
+    int64_t lag;
     if (l->type < RDB_TYPE_STREAM_2 && stream_group_lag(l->s, &g, &lag))
         g.entries_read = (int64_t)l->s->counters.added - lag;
     read_pending_entries(l);
@@ -230,13 +256,7 @@ static void read_group(loader *l)
     const char *end = r->p;
     if (l->type >= RDB_TYPE_STREAM_5 && rdb_read_length(r) != 0)
         rdb_fail_unsupported(r, end, "entries released with XNACK are not supported; claim or acknowledge them");
-    for (size_t i = 0; i < l->pending.len / sizeof(stream_pending) && check_size(l, 0); i++) {
-        const stream_pending *p = (const stream_pending *)(void *)l->pending.p + i;
-        if (p->consumer == 0)
-            rdb_fail(r, at, "a pending entry of a group has no consumer");
-        else
-            stream_pending_put(l->s, &g, p);
-    }
+    store_pending_entries(l, &g, at);
     stream_group_save(l->s, &g);
 }
 
@@ -253,7 +273,7 @@ static void read_producers(rdb_reader *r)
 void *rdb_read_stream(rdb_reader *r, uint8_t type)
 {
     const fc_grow empty = {.max = SIZE_MAX};
-    loader l = {r, type, stream_new(), empty, empty, empty, empty, empty};
+    loader l = {.r = r, .type = type, .s = stream_new(), .name = empty, .shared = empty, .entry = empty, .texts = empty, .pending = empty};
     for (uint64_t n = rdb_read_length(r); n > 0 && r->error == NULL; n--)
         read_node(&l);
     read_counters(&l);

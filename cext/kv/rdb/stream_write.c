@@ -8,6 +8,8 @@
 #define NODE_BYTES 4096u
 /* Longer field names are repeated in each entry, so that a small payload does not expand to a huge stream. */
 #define SHARED_NAME_MAX 64u
+/* The tags of listpack integers. An integer below 128 has no tag. */
+enum { LISTPACK_INT16 = 0xF1, LISTPACK_INT32 = 0xF3, LISTPACK_INT64 = 0xF4 };
 #define LISTPACK_HEADER_BYTES 6u
 
 /* --- listpacks ---------------------------------------------------------------------------------------------------- */
@@ -19,20 +21,31 @@ typedef struct listpack {
 
 static void end_item(listpack *p, size_t start)
 {
-    char size[RDB_BACK_LENGTH_MAX];
-    rdb_write_bytes(&p->items, size, rdb_put_back_length(size, p->items.out.len - start));
+    char back_length[RDB_BACK_LENGTH_MAX];
+    size_t length = rdb_put_back_length(back_length, p->items.out.len - start);
+    rdb_write_bytes(&p->items, back_length, length);
     p->count++;
 }
 
 static void put_number(listpack *p, uint64_t v)
 {
     size_t start = p->items.out.len;
-    if (v >= 0x80)
-        rdb_write_byte(&p->items, v <= INT16_MAX ? 0xF1 : v <= INT32_MAX ? 0xF3 : 0xF4);
-    rdb_write_le(&p->items, v, v < 0x80 ? 1 : v <= INT16_MAX ? 2 : v <= INT32_MAX ? 4 : 8);
+    if (v < 0x80) {
+        rdb_write_le(&p->items, v, 1);
+    } else if (v <= INT16_MAX) {
+        rdb_write_byte(&p->items, LISTPACK_INT16);
+        rdb_write_le(&p->items, v, 2);
+    } else if (v <= INT32_MAX) {
+        rdb_write_byte(&p->items, LISTPACK_INT32);
+        rdb_write_le(&p->items, v, 4);
+    } else {
+        rdb_write_byte(&p->items, LISTPACK_INT64);
+        rdb_write_le(&p->items, v, 8);
+    }
     end_item(p, start);
 }
 
+/* Appends a string. The listpack tag that precedes it holds a length of 6, 12 or 32 bits. */
 static void put_text(listpack *p, fc_slice text)
 {
     size_t start = p->items.out.len;
@@ -64,17 +77,20 @@ static bool can_share_names(stream_texts a, stream_texts b)
 {
     if (a.left != b.left)
         return false;
-    for (; a.left > 0; stream_next_text(&a), stream_next_text(&b)) {
+    while (a.left > 0) {
         fc_slice name = stream_next_text(&a);
         if (name.n > SHARED_NAME_MAX || !fc_slice_equal(name, stream_next_text(&b)))
             return false;
+        stream_next_text(&a); /* The values may differ. */
+        stream_next_text(&b);
     }
     return true;
 }
 
 static void put_entry(listpack *p, const stream *s, list_pos first, list_pos at)
 {
-    stream_id base = stream_id_at(s, first), id = stream_id_at(s, at);
+    stream_id base = stream_id_at(s, first);
+    stream_id id = stream_id_at(s, at);
     stream_texts texts = stream_texts_at(s, at);
     bool shares = can_share_names(texts, stream_texts_at(s, first));
     uint64_t before = p->count;
@@ -96,11 +112,14 @@ static void put_entry(listpack *p, const stream *s, list_pos first, list_pos at)
 static uint64_t skip_node(const stream *s, list_pos *at)
 {
     uint64_t count = 0;
-    for (size_t bytes = 0; !stream_at_end(s, *at) && count < NODE_ENTRIES; count++, *at = stream_after(s, *at)) {
+    size_t bytes = 0;
+    while (!stream_at_end(s, *at) && count < NODE_ENTRIES) {
         stream_texts texts = stream_texts_at(s, *at);
         bytes += (size_t)(texts.end - texts.p);
         if (count > 0 && bytes > NODE_BYTES)
             break;
+        count++;
+        *at = stream_after(s, *at);
     }
     return count;
 }
@@ -110,10 +129,12 @@ static void write_node(rdb_writer *w, const stream *s, list_pos first, uint64_t 
     listpack p = {rdb_writer_of(w->out.max), 0};
     stream_texts shared = stream_texts_at(s, first);
     put_number(&p, count);
-    put_number(&p, 0);
+    put_number(&p, 0); /* No entry is marked as deleted. */
     put_number(&p, shared.left / 2);
-    for (; shared.left > 0; stream_next_text(&shared))
+    while (shared.left > 0) {
         put_text(&p, stream_next_text(&shared));
+        stream_next_text(&shared); /* The header has only the field names. */
+    }
     put_number(&p, 0);
     for (list_pos at = first; count > 0; count--, at = stream_after(s, at))
         put_entry(&p, s, first, at);

@@ -9,6 +9,8 @@
 #include "kv/keyspace/zset.h"
 #include "value.h"
 
+/* In RDB_TYPE_ZSET_TEXT_SCORES, these values take the place of a score's length. */
+enum { SCORE_NAN = 253, SCORE_INFINITY = 254, SCORE_MINUS_INFINITY = 255 };
 enum { QUICKLIST_PLAIN = 1, QUICKLIST_PACKED = 2 };
 
 /* --- lists -------------------------------------------------------------------------------------------------------- */
@@ -18,8 +20,11 @@ static void read_list_items(rdb_reader *r, rdb_container container, list *l)
     rdb_items it;
     char digits[RDB_DIGITS_MAX];
     rdb_items_open(&it, r, container);
-    for (rdb_item item; rdb_items_next(&it, &item) && rdb_check_size(r, ks_list_ops.bytes(l) + item.text.n);)
+    for (rdb_item item; rdb_items_next(&it, &item);) {
+        if (!rdb_check_size(r, ks_list_ops.bytes(l) + item.text.n))
+            break;
         list_push(l, true, rdb_item_text(item, digits));
+    }
     rdb_items_close(&it);
 }
 
@@ -47,9 +52,13 @@ static uint64_t read_trailing_deadline(rdb_items *it, uint8_t type)
 {
     if (type == RDB_TYPE_VALKEY_HASH_TTL) {
         int64_t at_ms = rdb_read_signed(it->r, 8);
-        return at_ms == -1 ? 0 : at_ms > 0 ? (uint64_t)at_ms : 1;
+        if (at_ms == -1)
+            return 0;
+        return at_ms > 0 ? (uint64_t)at_ms : 1;
     }
-    rdb_item at = type == RDB_TYPE_HASH_LISTPACK_TTL ? rdb_items_require(it) : (rdb_item){0};
+    if (type != RDB_TYPE_HASH_LISTPACK_TTL)
+        return 0;
+    rdb_item at = rdb_items_require(it);
     if (at.text.p != NULL || at.integer < 0)
         rdb_items_fail(it, "the expiry time of a hash field is invalid");
     return (uint64_t)at.integer;
@@ -61,15 +70,20 @@ static dict *read_dict(rdb_reader *r, uint8_t type, kv_type kind, rdb_container 
     rdb_items it;
     rdb_item item;
     char digits[2][RDB_DIGITS_MAX];
-    uint64_t first_ms = type == RDB_TYPE_HASH_TTL || type == RDB_TYPE_HASH_LISTPACK_TTL ? rdb_read_le(r, 8) : 0;
+    bool has_deadlines = type == RDB_TYPE_HASH_TTL || type == RDB_TYPE_HASH_LISTPACK_TTL;
+    uint64_t first_ms = has_deadlines ? rdb_read_le(r, 8) : 0;
     rdb_items_open(&it, r, container);
     for (;;) {
         /* In this type, each field follows its expiry time, which is relative to the earliest one. */
-        uint64_t offset = type == RDB_TYPE_HASH_TTL && it.count < it.declared ? rdb_read_length(r) : 0;
+        uint64_t offset = 0;
+        if (type == RDB_TYPE_HASH_TTL && it.count < it.declared)
+            offset = rdb_read_length(r);
         if (!rdb_items_next(&it, &item))
             break;
         fc_slice name = rdb_item_text(item, digits[0]);
-        fc_slice value = kind == KV_HASH ? rdb_item_text(rdb_items_require(&it), digits[1]) : (fc_slice){"", 0};
+        fc_slice value = {"", 0};
+        if (kind == KV_HASH)
+            value = rdb_item_text(rdb_items_require(&it), digits[1]);
         uint64_t at_ms = offset ? first_ms + offset - 1 : read_trailing_deadline(&it, type);
         if (!rdb_check_size(r, dict_bytes(d) + name.n + value.n))
             break;
@@ -98,8 +112,14 @@ static double read_score(rdb_items *it, uint8_t type)
         return score;
     }
     if (type == RDB_TYPE_ZSET_TEXT_SCORES) {
-        uint8_t n = rdb_read_byte(it->r);
-        return n == 255 ? -INFINITY : n == 254 ? INFINITY : n == 253 ? NAN : parse_score(rdb_read_bytes(it->r, n));
+        uint8_t length = rdb_read_byte(it->r);
+        if (length == SCORE_MINUS_INFINITY)
+            return -INFINITY;
+        if (length == SCORE_INFINITY)
+            return INFINITY;
+        if (length == SCORE_NAN)
+            return NAN;
+        return parse_score(rdb_read_bytes(it->r, length));
     }
     rdb_item item = rdb_items_require(it);
     return item.text.p != NULL ? parse_score(item.text) : (double)item.integer;
@@ -110,7 +130,8 @@ static zset *read_zset(rdb_reader *r, uint8_t type, rdb_container container, con
     zset *z = zset_new(key);
     rdb_items it;
     char digits[RDB_DIGITS_MAX];
-    double previous = -INFINITY, existing;
+    double previous = -INFINITY;
+    double existing;
     rdb_items_open(&it, r, container);
     for (rdb_item item; rdb_items_next(&it, &item);) {
         fc_slice name = rdb_item_text(item, digits);
@@ -169,9 +190,11 @@ rdb_value rdb_read_value(rdb_reader *r, const char *type_at, const fc_hash_key *
         v.string = rdb_read_string(r, &v.buffer);
         rdb_check_size(r, v.string.n + v.buffer.len);
     } else if (type == RDB_TYPE_QUICKLIST_1 || type == RDB_TYPE_QUICKLIST_2) {
-        read_quicklist(r, type, v.collection = list_new(), &v.buffer);
+        v.collection = list_new();
+        read_quicklist(r, type, v.collection, &v.buffer);
     } else if (v.type == KV_LIST) {
-        read_list_items(r, LAYOUTS[type].container, v.collection = list_new());
+        v.collection = list_new();
+        read_list_items(r, LAYOUTS[type].container, v.collection);
     } else if (v.type == KV_SET || v.type == KV_HASH) {
         v.collection = read_dict(r, type, v.type, LAYOUTS[type].container, key);
     } else if (v.type == KV_ZSET) {

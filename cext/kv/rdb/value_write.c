@@ -55,7 +55,8 @@ void rdb_write_payload(rdb_writer *w, const rdb_value *v)
     static const uint8_t TYPES[KV_TYPES] = {[KV_STRING] = RDB_TYPE_STRING, [KV_LIST] = RDB_TYPE_LIST,
                                             [KV_SET] = RDB_TYPE_SET,       [KV_ZSET] = RDB_TYPE_ZSET,
                                             [KV_HASH] = RDB_TYPE_HASH,     [KV_STREAM] = RDB_TYPE_STREAM_2};
-    rdb_write_byte(w, v->type == KV_HASH && dict_deadline_count(v->collection) ? RDB_TYPE_HASH_TTL : TYPES[v->type]);
+    bool has_deadlines = v->type == KV_HASH && dict_deadline_count(v->collection) > 0;
+    rdb_write_byte(w, has_deadlines ? RDB_TYPE_HASH_TTL : TYPES[v->type]);
     if (v->type == KV_STRING)
         rdb_write_string(w, v->string);
     else if (v->type == KV_LIST)

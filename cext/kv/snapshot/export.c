@@ -16,18 +16,18 @@ struct fc_kv_snapshot {
 
 int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
 {
-    fc_kv_snapshot *c = calloc(1, sizeof *c);
-    if (!c)
+    fc_kv_snapshot *snapshot = calloc(1, sizeof *snapshot);
+    if (!snapshot)
         return -ENOMEM;
-    int error = kvs_snapshot_reader_open(&c->reader, disk, name);
+    int error = kvs_snapshot_reader_open(&snapshot->reader, disk, name);
     if (error) {
-        fc_kv_snapshot_close(c);
+        fc_kv_snapshot_close(snapshot);
         return error;
     }
     /* No random hash seed is needed: this keyspace holds only a few hundred keys at a time, too few for hash
      * flooding. */
-    c->keyspace = fc_keyspace_new(&(fc_keyspace_options){0});
-    *out = c;
+    snapshot->keyspace = fc_keyspace_new(&(fc_keyspace_options){0});
+    *out = snapshot;
     return 0;
 }
 
@@ -40,7 +40,8 @@ static void export_key(fc_keyspace *k, uint8_t db, entry *e, fc_kv_key_fn each, 
         rdb_write_payload(&w, &v);
     if (w.failed)
         fc_out_of_memory(w.out.len);
-    each(owner, db, entry_key(e), entry_expires(e), db == FC_SYSTEM_DB ? v.string : (fc_slice){w.out.p, w.out.len});
+    fc_slice data = db == FC_SYSTEM_DB ? v.string : (fc_slice){w.out.p, w.out.len};
+    each(owner, db, entry_key(e), entry_expires(e), data);
     fc_grow_reset(&w.out, 0);
 }
 
@@ -60,23 +61,23 @@ static void export_keys(fc_keyspace *k, fc_kv_key_fn each, void *owner)
         ;
 }
 
-int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_kv_key_fn each, void *owner)
+int fc_kv_snapshot_next(fc_kv_snapshot *snapshot, fc_kv_key_fn each, void *owner)
 {
-    int more = kvs_snapshot_reader_next(&c->reader);
+    int more = kvs_snapshot_reader_next(&snapshot->reader);
     size_t used;
     if (more != 1 || !each)
         return more;
-    if (fc_keyspace_load(c->keyspace, c->reader.block.p, c->reader.block.len, &used) < 0)
+    if (fc_keyspace_load(snapshot->keyspace, snapshot->reader.block.p, snapshot->reader.block.len, &used) < 0)
         return -EILSEQ;
-    export_keys(c->keyspace, each, owner);
+    export_keys(snapshot->keyspace, each, owner);
     return 1;
 }
 
-uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c) { return c->reader.header.bytes; }
+uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *snapshot) { return snapshot->reader.header.bytes; }
 
-void fc_kv_snapshot_close(fc_kv_snapshot *c)
+void fc_kv_snapshot_close(fc_kv_snapshot *snapshot)
 {
-    kvs_snapshot_reader_close(&c->reader);
-    fc_keyspace_free(c->keyspace);
-    free(c);
+    kvs_snapshot_reader_close(&snapshot->reader);
+    fc_keyspace_free(snapshot->keyspace);
+    free(snapshot);
 }

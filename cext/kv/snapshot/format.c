@@ -9,16 +9,21 @@
 
 #define MAGIC "fckvcop3"
 
+/* The offsets of the header's fields, which follow MAGIC. */
+enum { CLOCK_AT = 8, APPLIED_AT = 16, POSITION_AT = 24, KEYS_AT = 32, RAFT_SIZE_AT = 40, RAFT_AT = 48 };
+
 void kvs_snapshot_encode_header(const snapshot_header *h, char to[SNAPSHOT_HEADER_BYTES])
 {
     memset(to, 0, SNAPSHOT_HEADER_BYTES);
     memcpy(to, MAGIC, 8);
-    fc_put64(to + 8, h->clock_ms);
-    fc_put64(to + 16, h->applied);
-    fc_put64(to + 24, h->position);
-    fc_put64(to + 32, h->keys);
-    if (h->raft.index)
-        fc_put64(to + 40, fc_raft_snapshot_meta_write(&h->raft, to + 48));
+    fc_put64(to + CLOCK_AT, h->clock_ms);
+    fc_put64(to + APPLIED_AT, h->applied);
+    fc_put64(to + POSITION_AT, h->position);
+    fc_put64(to + KEYS_AT, h->keys);
+    if (h->raft.index) {
+        uint64_t raft_bytes = fc_raft_snapshot_meta_write(&h->raft, to + RAFT_AT);
+        fc_put64(to + RAFT_SIZE_AT, raft_bytes);
+    }
 }
 
 void kvs_snapshot_encode_block_header(char to[BLOCK_HEADER_BYTES], const char *p, size_t n, uint32_t *crc)
@@ -35,14 +40,15 @@ static int read_header(snapshot_reader *r)
     int error = fc_file_read(r->file, header, sizeof header, 0);
     if (error)
         return error == FC_DISK_SHORT ? -EILSEQ : error;
-    uint64_t raft_bytes = fc_get64(header + 40);
-    *h = (snapshot_header){.clock_ms = fc_get64(header + 8),
-                           .applied = fc_get64(header + 16),
-                           .position = fc_get64(header + 24),
-                           .keys = fc_get64(header + 32)};
+    uint64_t raft_bytes = fc_get64(header + RAFT_SIZE_AT);
+    *h = (snapshot_header){.clock_ms = fc_get64(header + CLOCK_AT),
+                           .applied = fc_get64(header + APPLIED_AT),
+                           .position = fc_get64(header + POSITION_AT),
+                           .keys = fc_get64(header + KEYS_AT)};
     r->crc = fc_crc32c(0, header, sizeof header);
-    if (memcmp(header, MAGIC, 8) || raft_bytes > FC_RAFT_SNAPSHOT_META_MAX ||
-        (raft_bytes && fc_raft_snapshot_meta_read(&h->raft, header + 48, raft_bytes) < 0))
+    if (memcmp(header, MAGIC, 8) != 0 || raft_bytes > FC_RAFT_SNAPSHOT_META_MAX)
+        return -EILSEQ;
+    if (raft_bytes && fc_raft_snapshot_meta_read(&h->raft, header + RAFT_AT, raft_bytes) < 0)
         return -EILSEQ;
     h->bytes = SNAPSHOT_HEADER_BYTES;
     return 0;
@@ -62,22 +68,24 @@ int kvs_snapshot_reader_next(snapshot_reader *r)
     fc_grow *block = &r->block;
     uint64_t at = r->header.bytes + sizeof block_header;
     int64_t left = fc_file_size(r->file) - (int64_t)at;
-    int error = left >= 0 ? fc_file_read(r->file, block_header, sizeof block_header, r->header.bytes) : -EILSEQ;
-    if (error)
-        return error;
-    uint32_t n = fc_get32(block_header);
-    block->len = 0;
-    if (n > left || !fc_grow_reserve(block, n + 1))
+    if (left < 0)
         return -EILSEQ;
-    error = n ? fc_file_read(r->file, block->p, n, at) : 0;
+    int error = fc_file_read(r->file, block_header, sizeof block_header, r->header.bytes);
     if (error)
         return error;
-    kvs_snapshot_encode_block_header(expected, block->p, n, &r->crc);
+    uint32_t size = fc_get32(block_header);
+    block->len = 0;
+    if (size > left || !fc_grow_reserve(block, size + 1))
+        return -EILSEQ;
+    error = size ? fc_file_read(r->file, block->p, size, at) : 0;
+    if (error)
+        return error;
+    kvs_snapshot_encode_block_header(expected, block->p, size, &r->crc);
     if (memcmp(block_header, expected, sizeof block_header))
         return -EILSEQ;
-    block->len = n;
-    r->header.bytes = at + n;
-    return n > 0;
+    block->len = size;
+    r->header.bytes = at + size;
+    return size > 0;
 }
 
 void kvs_snapshot_reader_close(snapshot_reader *r)

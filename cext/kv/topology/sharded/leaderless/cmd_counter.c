@@ -1,36 +1,37 @@
 /* Counter commands. An increment returns the locally known total, which may omit concurrent increments. */
 #include "internal.h"
 
-static void run_get(command_call *t)
+static void run_get(command_call *call)
 {
     char digits[FC_RESP_INTEGER_MAX];
-    if (fc_crdt_exists(t->local, t->a->wall_ms))
-        fc_resp_put_blob(t->out, digits, fc_resp_format_integer(digits, fc_counter_read(t->local)));
+    if (fc_crdt_exists(call->local, call->a->wall_ms))
+        fc_resp_put_blob(call->out, digits, fc_resp_format_integer(digits, fc_counter_read(call->local)));
     else
-        fc_resp_put_null(t->out);
+        fc_resp_put_null(call->out);
 }
 
-static void add(command_call *t, int64_t by)
+static void add(command_call *call, int64_t by)
 {
-    int64_t before = t->local.n ? fc_counter_read(t->local) : 0;
-    if (!leaderless_reply_if_error(t, fc_counter_add(t->local, leaderless_next_stamp(t, 1), by, t->delta)))
-        fc_resp_put_integer(t->out, before + by);
+    int64_t before = call->local.n ? fc_counter_read(call->local) : 0;
+    int error = fc_counter_add(call->local, leaderless_next_stamp(call, 1), by, call->delta);
+    if (!leaderless_reply_if_error(call, error))
+        fc_resp_put_integer(call->out, before + by);
 }
 
-static void run_incr(command_call *t) { add(t, 1); }
-static void run_decr(command_call *t) { add(t, -1); }
+static void run_incr(command_call *call) { add(call, 1); }
+static void run_decr(command_call *call) { add(call, -1); }
 
-static void add_argument(command_call *t, bool negative)
+static void add_argument(command_call *call, bool negative)
 {
     int64_t by;
-    if (!fc_arg_number(t->args[2], &by) || (negative && by == INT64_MIN))
-        PUT_ERROR(t->out, "ERR value is not an integer or out of range");
+    if (!fc_arg_number(call->args[2], &by) || (negative && by == INT64_MIN))
+        PUT_ERROR(call->out, "ERR value is not an integer or out of range");
     else
-        add(t, negative ? -by : by);
+        add(call, negative ? -by : by);
 }
 
-static void run_incrby(command_call *t) { add_argument(t, false); }
-static void run_decrby(command_call *t) { add_argument(t, true); }
+static void run_incrby(command_call *call) { add_argument(call, false); }
+static void run_decrby(command_call *call) { add_argument(call, true); }
 
 const command_def leaderless_counter_commands[] = {
     {"GET", COUNTER, 0, 2, run_get},

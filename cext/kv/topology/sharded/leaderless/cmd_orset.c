@@ -20,55 +20,60 @@ static bool has(fc_slice state, fc_slice wanted)
 }
 
 /* Reply with the number of members that the delta adds or removes. `error` is the result of building the delta. */
-static void reply_with_difference(command_call *t, int error)
+static void reply_with_difference(command_call *call, int error)
 {
     fc_grow after;
-    fc_grow_init(&after, t->a->options.value_bytes);
+    fc_grow_init(&after, call->a->options.value_bytes);
     if (!error)
-        error = fc_crdt_merge((fc_crdt_side){t->local, 0}, (fc_crdt_side){slice_of(t->delta), 0}, &after);
-    if (leaderless_reply_if_error(t, error))
-        t->delta->len = 0;
-    else
-        fc_resp_put_integer(t->out, llabs((int64_t)count(slice_of(&after)) - count(t->local)));
+        error = fc_crdt_merge((fc_crdt_side){call->local, 0}, (fc_crdt_side){slice_of(call->delta), 0}, &after);
+    if (leaderless_reply_if_error(call, error)) {
+        call->delta->len = 0;
+    } else {
+        int64_t difference = (int64_t)count(slice_of(&after)) - count(call->local);
+        fc_resp_put_integer(call->out, llabs(difference));
+    }
     fc_grow_reset(&after, 0);
 }
 
-static void run_sadd(command_call *t)
+static void run_sadd(command_call *call)
 {
-    uint32_t n = t->argc - 2;
-    reply_with_difference(t, fc_set_add(t->local, leaderless_next_stamp(t, n), t->args + 2, n, t->delta));
+    uint32_t members = call->argc - 2;
+    fc_stamp stamp = leaderless_next_stamp(call, members);
+    int error = fc_set_add(call->local, stamp, call->args + 2, members, call->delta);
+    reply_with_difference(call, error);
 }
 
-static void run_srem(command_call *t)
+static void run_srem(command_call *call)
 {
     bool any = false;
-    for (uint32_t i = 2; i < t->argc && !any; i++)
-        any = has(t->local, t->args[i]);
-    if (any)
-        reply_with_difference(t,
-                              fc_set_remove(t->local, leaderless_next_stamp(t, 1), t->args + 2, t->argc - 2, t->delta));
-    else
-        fc_resp_put_integer(t->out, 0);
+    for (uint32_t i = 2; i < call->argc && !any; i++)
+        any = has(call->local, call->args[i]);
+    if (!any) {
+        fc_resp_put_integer(call->out, 0);
+        return;
+    }
+    int error = fc_set_remove(call->local, leaderless_next_stamp(call, 1), call->args + 2, call->argc - 2, call->delta);
+    reply_with_difference(call, error);
 }
 
-static void run_smembers(command_call *t)
+static void run_smembers(command_call *call)
 {
     fc_slice member;
-    fc_resp_put_aggregate(t->out, FC_RESP_SET, count(t->local));
-    for (size_t at = 0; t->local.n && fc_members_next(t->local, &at, &member);)
-        fc_resp_put_blob(t->out, member.p, member.n);
+    fc_resp_put_aggregate(call->out, FC_RESP_SET, count(call->local));
+    for (size_t at = 0; call->local.n && fc_members_next(call->local, &at, &member);)
+        fc_resp_put_blob(call->out, member.p, member.n);
 }
 
-static void run_sismember(command_call *t) { fc_resp_put_integer(t->out, has(t->local, t->args[2])); }
+static void run_sismember(command_call *call) { fc_resp_put_integer(call->out, has(call->local, call->args[2])); }
 
-static void run_smismember(command_call *t)
+static void run_smismember(command_call *call)
 {
-    fc_resp_put_aggregate(t->out, FC_RESP_ARRAY, t->argc - 2);
-    for (uint32_t i = 2; i < t->argc; i++)
-        fc_resp_put_integer(t->out, has(t->local, t->args[i]));
+    fc_resp_put_aggregate(call->out, FC_RESP_ARRAY, call->argc - 2);
+    for (uint32_t i = 2; i < call->argc; i++)
+        fc_resp_put_integer(call->out, has(call->local, call->args[i]));
 }
 
-static void run_scard(command_call *t) { fc_resp_put_integer(t->out, count(t->local)); }
+static void run_scard(command_call *call) { fc_resp_put_integer(call->out, count(call->local)); }
 
 const command_def leaderless_set_commands[] = {
     {"SADD", SET, CMD_WRITE, -3, run_sadd},

@@ -16,65 +16,71 @@ static const char *const KINDS[] = {
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
 
-fc_stamp leaderless_next_stamp(command_call *t, uint32_t count)
+fc_stamp leaderless_next_stamp(command_call *call, uint32_t count)
 {
-    return (fc_stamp){fc_hlc_next(&t->a->clock, t->a->wall_ms, count), t->a->actor};
+    return (fc_stamp){fc_hlc_next(&call->a->clock, call->a->wall_ms, count), call->a->actor};
 }
 
-bool leaderless_reply_if_error(command_call *t, int error)
+bool leaderless_reply_if_error(command_call *call, int error)
 {
     if (error == FC_CRDT_ERANGE)
-        PUT_ERROR(t->out, "ERR increment or decrement would overflow");
+        PUT_ERROR(call->out, "ERR increment or decrement would overflow");
     else if (error == FC_CRDT_EFULL)
-        PUT_ERROR(t->out, "CONFLICT The key has reached its sibling limit; read it with SIBLINGS, then resolve it with "
-                          "SET key value SEEN context");
+        PUT_ERROR(call->out,
+                  "CONFLICT The key has reached its sibling limit; read it with SIBLINGS, then resolve it with "
+                  "SET key value SEEN context");
     else if (error == FC_CRDT_EFORMAT || error == FC_CRDT_EFUTURE)
-        PUT_ERROR(t->out, "ERR invalid causal context: it must be the first element of a SIBLINGS reply");
+        PUT_ERROR(call->out, "ERR invalid causal context: it must be the first element of a SIBLINGS reply");
     else if (error)
-        PUT_ERROR(t->out, "OOM The value exceeds the size limit or the node is out of memory; nothing was changed");
+        PUT_ERROR(call->out, "OOM The value exceeds the size limit or the node is out of memory; nothing was changed");
     return error;
 }
 
 /* --- generic commands --------------------------------------------------------------------------------------------- */
 
-static bool exists(const command_call *t) { return fc_crdt_exists(t->local, t->a->wall_ms); }
+static bool exists(const command_call *call) { return fc_crdt_exists(call->local, call->a->wall_ms); }
 
-static void run_exists(command_call *t) { fc_resp_put_integer(t->out, exists(t)); }
+static void run_exists(command_call *call) { fc_resp_put_integer(call->out, exists(call)); }
 
-static void run_del(command_call *t)
+static void run_del(command_call *call)
 {
-    bool existed = exists(t);
-    if (!existed ||
-        !leaderless_reply_if_error(t, fc_crdt_delete(t->local, t->space->kind, leaderless_next_stamp(t, 1), t->delta)))
-        fc_resp_put_integer(t->out, existed);
+    if (!exists(call)) {
+        fc_resp_put_integer(call->out, 0);
+        return;
+    }
+    int error = fc_crdt_delete(call->local, call->space->kind, leaderless_next_stamp(call, 1), call->delta);
+    if (!leaderless_reply_if_error(call, error))
+        fc_resp_put_integer(call->out, 1);
 }
 
-static void run_type(command_call *t)
+static void run_type(command_call *call)
 {
-    const char *type = !exists(t) ? "none" : t->space->kind == FC_CRDT_SET ? "set" : "string";
-    fc_resp_put_simple(t->out, type, strlen(type));
+    const char *type = "none";
+    if (exists(call))
+        type = call->space->kind == FC_CRDT_SET ? "set" : "string";
+    fc_resp_put_simple(call->out, type, strlen(type));
 }
 
 /* Return the key's TTL in milliseconds, -1 if it has none, or -2 if it does not exist. Of the CRDT types, only
  * last-writer-wins registers can have a TTL. */
-static int64_t ttl_ms(const command_call *t)
+static int64_t ttl_ms(const command_call *call)
 {
     fc_slice value;
     uint64_t until_ms = 0;
-    if (!exists(t))
+    if (!exists(call))
         return -2;
-    if (t->space->kind == FC_CRDT_REGISTER)
-        fc_register_read(t->local, t->a->wall_ms, &value, &until_ms);
-    return until_ms ? (int64_t)(until_ms - t->a->wall_ms) : -1;
+    if (call->space->kind == FC_CRDT_REGISTER)
+        fc_register_read(call->local, call->a->wall_ms, &value, &until_ms);
+    return until_ms ? (int64_t)(until_ms - call->a->wall_ms) : -1;
 }
 
-static void run_ttl(command_call *t)
+static void run_ttl(command_call *call)
 {
-    int64_t left = ttl_ms(t);
-    fc_resp_put_integer(t->out, left < 0 ? left : (left + 500) / 1000);
+    int64_t left = ttl_ms(call);
+    fc_resp_put_integer(call->out, left < 0 ? left : (left + 500) / 1000);
 }
 
-static void run_pttl(command_call *t) { fc_resp_put_integer(t->out, ttl_ms(t)); }
+static void run_pttl(command_call *call) { fc_resp_put_integer(call->out, ttl_ms(call)); }
 
 const command_def leaderless_key_commands[] = {
     {"DEL", ALL_KINDS, CMD_WRITE | CMD_SUM, -2, run_del},
@@ -89,12 +95,26 @@ const command_def leaderless_key_commands[] = {
 
 /* --- dispatch ----------------------------------------------------------------------------------------------------- */
 
+static bool supports(const command_def *def, fc_crdt_kind kind) { return def->kinds & (1u << kind); }
+
+static bool accepts_argc(const command_def *def, uint32_t argc)
+{
+    if (def->arity < 0)
+        return argc >= (uint32_t)-def->arity;
+    return argc == (uint32_t)def->arity;
+}
+
+static bool needs_splitting(const command_def *def, uint32_t argc)
+{
+    return (def->flags & CMD_GATHER) || ((def->flags & CMD_SUM) && argc > 2);
+}
+
 static const command_def *find(fc_slice name, fc_crdt_kind kind)
 {
     for (size_t i = 0; i < FC_ARRAY_LEN(COMMAND_TABLES); i++)
-        for (const command_def *v = COMMAND_TABLES[i]; v->name; v++)
-            if (v->kinds >> kind & 1 && fc_arg_is(name, v->name))
-                return v;
+        for (const command_def *def = COMMAND_TABLES[i]; def->name; def++)
+            if (supports(def, kind) && fc_arg_is(name, def->name))
+                return def;
     return NULL;
 }
 
@@ -102,25 +122,26 @@ static void reply_unsupported(const fc_leaderless_space *keyspace, fc_slice name
                               void *ctx)
 {
     char text[1024];
-    int n =
+    int length =
         snprintf(text, sizeof text,
                  "-ERR keys with prefix '%s' are %s and do not support '%.*s'; supported commands:", keyspace->prefix,
                  KINDS[keyspace->kind], (int)(name.n < 64 ? name.n : 64), name.p);
     for (size_t i = 0; i < FC_ARRAY_LEN(COMMAND_TABLES); i++)
-        for (const command_def *v = COMMAND_TABLES[i]; v->name; v++)
-            if (v->kinds >> keyspace->kind & 1)
-                n += snprintf(text + n, sizeof text - (size_t)n, " %s", v->name);
-    for (int i = 0; i < n; i++) /* The command name is client input and must not inject line breaks. */
-        text[i] = text[i] == '\r' || text[i] == '\n' ? ' ' : text[i];
-    n += snprintf(text + n, sizeof text - (size_t)n, "\r\n");
-    on_reply(ctx, (fc_slice){text, (size_t)n});
+        for (const command_def *def = COMMAND_TABLES[i]; def->name; def++)
+            if (supports(def, keyspace->kind))
+                length += snprintf(text + length, sizeof text - (size_t)length, " %s", def->name);
+    for (int i = 0; i < length; i++) /* The command name is client input and must not inject line breaks. */
+        if (text[i] == '\r' || text[i] == '\n')
+            text[i] = ' ';
+    length += snprintf(text + length, sizeof text - (size_t)length, "\r\n");
+    on_reply(ctx, (fc_slice){text, (size_t)length});
 }
 
-static void reply_wrong_arity(const command_def *v, fc_leaderless_reply_fn on_reply, void *ctx)
+static void reply_wrong_arity(const command_def *def, fc_leaderless_reply_fn on_reply, void *ctx)
 {
     char text[128];
-    int n = snprintf(text, sizeof text, "-ERR wrong number of arguments for '%s' command\r\n", v->name);
-    on_reply(ctx, (fc_slice){text, (size_t)n});
+    int length = snprintf(text, sizeof text, "-ERR wrong number of arguments for '%s' command\r\n", def->name);
+    on_reply(ctx, (fc_slice){text, (size_t)length});
 }
 
 static space *find_space(const leaderless *a, fc_slice key)
@@ -142,22 +163,22 @@ static void run(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t prot
 {
     static const char NO_SPACE[] = "-CROSSSLOT A command must not mix leaderless keys with other keys\r\n";
     space *keyspace = argc > 1 ? find_space(a, args[1]) : NULL;
-    const command_def *v = keyspace ? find(args[0], keyspace->settings->kind) : NULL;
+    const command_def *def = keyspace ? find(args[0], keyspace->settings->kind) : NULL;
     if (forwarded && (!keyspace || keyspace->refused))
         on_reply(ctx, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
     else if (!keyspace)
         on_reply(ctx, (fc_slice){NO_SPACE, sizeof NO_SPACE - 1});
-    else if (!v)
+    else if (!def)
         reply_unsupported(keyspace->settings, args[0], on_reply, ctx);
-    else if (v->arity >= 0 ? argc != (uint32_t)v->arity : argc < (uint32_t)-v->arity)
-        reply_wrong_arity(v, on_reply, ctx);
-    else if (!single_key && (v->flags & CMD_GATHER || (v->flags & CMD_SUM && argc > 2)))
-        leaderless_multi_key_begin(a, v, args, argc, protocol, on_reply, ctx);
-    else if (v->run)
-        leaderless_command_begin(a, leaderless_partition_of(keyspace, args[1]), v, args, argc, protocol, forwarded,
+    else if (!accepts_argc(def, argc))
+        reply_wrong_arity(def, on_reply, ctx);
+    else if (!single_key && needs_splitting(def, argc))
+        leaderless_multi_key_begin(a, def, args, argc, protocol, on_reply, ctx);
+    else if (def->run)
+        leaderless_command_begin(a, leaderless_partition_of(keyspace, args[1]), def, args, argc, protocol, forwarded,
                                  on_reply, ctx);
     else
-        reply_wrong_arity(v, on_reply, ctx);
+        reply_wrong_arity(def, on_reply, ctx);
 }
 
 void leaderless_dispatch(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,

@@ -23,18 +23,21 @@ command *leaderless_find_command(leaderless *a, uint64_t id)
  * client already has the reply; replicas that have not acknowledged it get the write by hinted handoff. */
 static bool has_capacity(leaderless *a)
 {
-    command *c = a->oldest;
-    if (a->commands_count == a->options.commands_max && !c->on_reply && !c->replying)
-        leaderless_command_end(a, c);
+    command *oldest = a->oldest;
+    if (a->commands_count == a->options.commands_max && !oldest->on_reply && !oldest->replying)
+        leaderless_command_end(a, oldest);
     return a->commands_count < a->options.commands_max;
 }
 
+/* Create a command with a copy of its arguments and an unused ID. Returns NULL at the limit or if out of memory. */
 static command *command_new(leaderless *a, const fc_slice *args, uint32_t argc)
 {
     size_t bytes = 0;
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
-    command *c = has_capacity(a) ? calloc(1, sizeof *c + argc * sizeof *args + bytes) : NULL;
+    if (!has_capacity(a))
+        return NULL;
+    command *c = calloc(1, sizeof *c + argc * sizeof *args + bytes);
     if (!c)
         return NULL;
     char *p = (char *)&c->args[argc];
@@ -48,12 +51,16 @@ static command *command_new(leaderless *a, const fc_slice *args, uint32_t argc)
     while (*slot_of(a, c->id));
     *slot_of(a, c->id) = c;
     c->older = a->newest;
-    *(a->newest ? &a->newest->newer : &a->oldest) = c;
+    if (a->newest)
+        a->newest->newer = c;
+    else
+        a->oldest = c;
     a->newest = c;
     a->commands_count++;
     return c;
 }
 
+/* Queue the write for each replica that has not acknowledged it (hinted handoff). */
 static void hint_others(leaderless *a, const command *c)
 {
     for (uint32_t i = 0; i < c->replicas_count; i++)
@@ -66,8 +73,14 @@ void leaderless_command_end(leaderless *a, command *c)
     if (c->phase == PHASE_WRITE)
         hint_others(a, c);
     *slot_of(a, c->id) = NULL;
-    *(c->older ? &c->older->newer : &a->oldest) = c->newer;
-    *(c->newer ? &c->newer->older : &a->newest) = c->older;
+    if (c->older)
+        c->older->newer = c->newer;
+    else
+        a->oldest = c->newer;
+    if (c->newer)
+        c->newer->older = c->older;
+    else
+        a->newest = c->older;
     a->commands_count--;
     for (uint32_t i = 0; i < FC_QUORUM_REPLICAS; i++)
         fc_grow_reset(&c->states[i], 0);
@@ -82,7 +95,8 @@ void leaderless_command_reply(leaderless *a, command *c, fc_slice reply)
 {
     fc_leaderless_reply_fn on_reply = c->on_reply;
     c->on_reply = NULL;
-    a->stats.errors += reply.n && reply.p[0] == FC_RESP_ERROR;
+    if (reply.n && reply.p[0] == FC_RESP_ERROR)
+        a->stats.errors++;
     c->replying = true;
     if (on_reply)
         on_reply(c->ctx, reply);
@@ -126,6 +140,7 @@ static void begin_phase(command *c, phase next)
     memcpy(c->replicas, c->partition->replicas, c->replicas_count * sizeof *c->replicas);
 }
 
+/* Return the bit that stands for node `id` in c->acked and c->nacked, or 0 if that node is not a replica. */
 static uint32_t bit_of(const command *c, uint64_t id)
 {
     for (uint32_t i = 0; i < c->replicas_count; i++)
@@ -134,6 +149,7 @@ static uint32_t bit_of(const command *c, uint64_t id)
     return 0;
 }
 
+/* Return a bitmask of the partition's connected replicas. */
 static uint32_t reachable(const leaderless *a, const partition *p)
 {
     uint32_t bits = 0;
@@ -182,6 +198,7 @@ static void on_durable(leaderless *a, const wait *w)
     check_write_quorum(a, c);
 }
 
+/* Apply the command's delta locally, and send it to the connected replicas. The others count as having failed. */
 static void write_value(leaderless *a, command *c)
 {
     int error = leaderless_merge(a, c->partition, c->args[1], (fc_crdt_side){slice_of(&c->delta), 0});
@@ -222,7 +239,8 @@ static void execute(leaderless *a, command *c, fc_slice local)
 
 static void check_read_quorum(leaderless *a, command *c)
 {
-    uint32_t connected = count(reachable(a, c->partition)), needed = leaderless_quorum_of(c->partition, true);
+    uint32_t connected = count(reachable(a, c->partition));
+    uint32_t needed = leaderless_quorum_of(c->partition, true);
     fc_quorum_status status = quorum_status(c, false);
     if (status == FC_QUORUM_WAIT)
         return;
@@ -230,7 +248,7 @@ static void check_read_quorum(leaderless *a, command *c)
         fail_no_quorum(a, c, count(c->acked), leaderless_quorum_of(c->partition, false));
         return;
     }
-    if (c->def->flags & CMD_WRITE && connected < needed) {
+    if ((c->def->flags & CMD_WRITE) && connected < needed) {
         fail_no_quorum(a, c, connected, needed);
         return;
     }
@@ -246,11 +264,15 @@ static void check_read_quorum(leaderless *a, command *c)
     fc_grow_reset(&local, 0);
 }
 
+/* Start the read phase. With a read quorum of 1, the local state is enough and no other replica is asked. */
 static void read_value(leaderless *a, command *c)
 {
     partition *p = c->partition;
     begin_phase(c, PHASE_READ);
-    uint32_t me = bit_of(c, a->options.id), others = leaderless_quorum_of(p, false) > 1 ? reachable(a, p) & ~me : 0;
+    uint32_t me = bit_of(c, a->options.id);
+    uint32_t others = 0;
+    if (leaderless_quorum_of(p, false) > 1)
+        others = reachable(a, p) & ~me;
     uint32_t i = (uint32_t)__builtin_ctz(me);
     fc_grow_init(&c->states[i], a->options.value_bytes);
     int error = others ? leaderless_get(a, p, c->args[1], &c->states[i]) : 0;
@@ -276,16 +298,17 @@ static void read_value(leaderless *a, command *c)
 
 static void begin(leaderless *a, command *c)
 {
-    if (c->partition->is_replica && c->partition->joined)
+    if (c->partition->is_replica && c->partition->joined) {
         read_value(a, c);
-    else if (c->forwarded) {
+    } else if (c->forwarded) {
         leaderless_command_reply(a, c, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
         leaderless_command_end(a, c);
-    } else
+    } else {
         leaderless_forward(a, c);
+    }
 }
 
-void leaderless_command_begin(leaderless *a, partition *p, const command_def *v, const fc_slice *args, uint32_t argc,
+void leaderless_command_begin(leaderless *a, partition *p, const command_def *def, const fc_slice *args, uint32_t argc,
                               uint8_t protocol, bool forwarded, fc_leaderless_reply_fn on_reply, void *ctx)
 {
     static const char FULL[] = "-BUSY Too many commands are in flight; try again\r\n";
@@ -295,9 +318,10 @@ void leaderless_command_begin(leaderless *a, partition *p, const command_def *v,
         on_reply(ctx, (fc_slice){FULL, sizeof FULL - 1});
         return;
     }
-    c->until_ms = (a->now_ms > a->ready_ms ? a->now_ms : a->ready_ms) + a->options.timeout_ms;
+    uint64_t start_ms = a->now_ms > a->ready_ms ? a->now_ms : a->ready_ms;
+    c->until_ms = start_ms + a->options.timeout_ms;
     c->partition = p;
-    c->def = v;
+    c->def = def;
     c->protocol = protocol;
     c->forwarded = forwarded;
     c->on_reply = on_reply;
@@ -311,14 +335,15 @@ void leaderless_command_begin(leaderless *a, partition *p, const command_def *v,
 static void on_timeout(leaderless *a, command *c)
 {
     bool outcome_unknown = (c->def->flags & CMD_WRITE) && (c->phase == PHASE_FORWARDED || c->phase == PHASE_WRITE);
-    if (c->on_reply) {
-        a->stats.unknown += outcome_unknown;
-        leaderless_command_fail(
-            a, c,
-            outcome_unknown ? "UNKNOWN Timed out waiting for a write quorum; the write may or may not have been applied"
-                            : "CLUSTERDOWN Timed out waiting for replicas to respond; the command was not executed");
-    } else {
+    if (!c->on_reply) {
         leaderless_command_end(a, c);
+    } else if (outcome_unknown) {
+        a->stats.unknown++;
+        leaderless_command_fail(
+            a, c, "UNKNOWN Timed out waiting for a write quorum; the write may or may not have been applied");
+    } else {
+        leaderless_command_fail(a, c,
+                                "CLUSTERDOWN Timed out waiting for replicas to respond; the command was not executed");
     }
 }
 
@@ -359,10 +384,14 @@ void leaderless_on_read(leaderless *a, uint64_t from, fc_slice text)
 void leaderless_on_read_response(leaderless *a, uint64_t from, fc_slice text)
 {
     command *c = leaderless_find_command(a, leaderless_get_varint(&text));
-    uint64_t valid = leaderless_get_varint(&text), horizon = leaderless_get_varint(&text);
+    uint64_t valid = leaderless_get_varint(&text);
+    uint64_t horizon = leaderless_get_varint(&text);
     fc_slice state = leaderless_get_bytes(&text);
-    uint32_t bit = c && c->phase == PHASE_READ ? bit_of(c, from) : 0;
-    if (!bit || (c->acked | c->nacked) & bit || !fully_consumed(&text))
+    if (!c || c->phase != PHASE_READ || !fully_consumed(&text))
+        return;
+    uint32_t bit = bit_of(c, from);
+    bool has_responded = (c->acked | c->nacked) & bit;
+    if (!bit || has_responded)
         return;
     if (!c->partition->is_replica) { /* The partition has moved, and its local data may already be dropped. */
         begin(a, c);
@@ -390,9 +419,11 @@ void leaderless_on_merge(leaderless *a, uint64_t from, fc_slice text)
 {
     uint64_t id = leaderless_get_varint(&text);
     partition *p = leaderless_get_partition(a, &text);
-    fc_slice key = leaderless_get_bytes(&text), delta = leaderless_get_bytes(&text);
-    if (!p || !fully_consumed(&text) || !p->is_replica || !leaderless_validate_state(a, p, delta) ||
-        leaderless_merge(a, p, key, (fc_crdt_side){delta, 0}) < 0)
+    fc_slice key = leaderless_get_bytes(&text);
+    fc_slice delta = leaderless_get_bytes(&text);
+    if (!p || !fully_consumed(&text) || !p->is_replica || !leaderless_validate_state(a, p, delta))
+        return;
+    if (leaderless_merge(a, p, key, (fc_crdt_side){delta, 0}) < 0)
         return;
     if (id)
         leaderless_when_durable(a, (wait){.done = send_merge_ack, .node = from, .id = id});

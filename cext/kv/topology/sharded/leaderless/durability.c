@@ -16,7 +16,8 @@ void leaderless_when_durable(leaderless *a, wait w)
 void leaderless_durability_tick(leaderless *a)
 {
     fc_wal_pos durable = fc_wal_durable(fc_store_log(a->store));
-    for (wait *w; (w = a->waits) && w->pos <= durable;) {
+    while (a->waits && a->waits->pos <= durable) {
+        wait *w = a->waits;
         a->waits = w->next;
         if (!a->waits)
             a->waits_end = &a->waits;

@@ -45,35 +45,45 @@ typedef struct sender {
 
 static void send_reply(void *ctx, fc_slice reply)
 {
-    sender *s = ctx;
-    leaderless_message_begin(s->a, MSG_FORWARD_REPLY);
-    leaderless_put_varint(s->a, s->id);
-    leaderless_put_bytes(s->a, reply);
-    leaderless_message_send(s->a, s->node);
-    free(s);
+    sender *origin = ctx;
+    leaderless_message_begin(origin->a, MSG_FORWARD_REPLY);
+    leaderless_put_varint(origin->a, origin->id);
+    leaderless_put_bytes(origin->a, reply);
+    leaderless_message_send(origin->a, origin->node);
+    free(origin);
 }
 
 /* Decode a forwarded command's arguments into a new array. Returns NULL on malformed input or if out of memory. */
 static fc_slice *take_args(fc_slice text, uint32_t *argc)
 {
     fc_slice rest = text;
-    for (*argc = 0; rest.n; ++*argc)
+    *argc = 0;
+    while (rest.n > 0) {
         leaderless_get_bytes(&rest);
-    fc_slice *args = *argc > 1 && rest.p ? malloc(*argc * sizeof *args) : NULL;
-    for (uint32_t i = 0; args && i < *argc; i++)
+        *argc += 1;
+    }
+    if (*argc < 2 || !rest.p)
+        return NULL;
+    fc_slice *args = malloc(*argc * sizeof *args);
+    if (!args)
+        return NULL;
+    for (uint32_t i = 0; i < *argc; i++)
         args[i] = leaderless_get_bytes(&text);
     return args;
 }
 
 void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text)
 {
-    uint64_t id = leaderless_get_varint(&text), protocol = leaderless_get_varint(&text);
+    uint64_t id = leaderless_get_varint(&text);
+    uint64_t protocol = leaderless_get_varint(&text);
     uint32_t argc;
     fc_slice *args = take_args(text, &argc);
-    sender *s = args ? malloc(sizeof *s) : NULL;
-    if (s) {
-        *s = (sender){a, from, id};
-        leaderless_dispatch(a, args, argc, protocol == 3 ? 3 : 2, true, send_reply, s);
+    if (!args)
+        return;
+    sender *origin = malloc(sizeof *origin);
+    if (origin) {
+        *origin = (sender){a, from, id};
+        leaderless_dispatch(a, args, argc, protocol == 3 ? 3 : 2, true, send_reply, origin);
     }
     free(args);
 }

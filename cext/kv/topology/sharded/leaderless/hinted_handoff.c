@@ -6,41 +6,49 @@
 
 void leaderless_add_hint(leaderless *a, uint64_t id, const partition *p, fc_slice key, fc_slice delta)
 {
-    node *n = leaderless_find_node(a, id);
-    if (!n)
+    node *target = leaderless_find_node(a, id);
+    if (!target)
         return;
-    if (!n->hints)
-        n->hints = fc_hints_new(&(fc_hints_options){a->options.hint_bytes, a->options.hint_age_ms, a->options.secret});
+    if (!target->hints)
+        target->hints =
+            fc_hints_new(&(fc_hints_options){a->options.hint_bytes, a->options.hint_age_ms, a->options.secret});
+    if (!target->hints)
+        return;
+    char space_index = (char)(p->keyspace - a->spaces);
     a->key_buffer.len = 0;
-    if (n->hints && fc_grow_add(&a->key_buffer, &(char){(char)(p->keyspace - a->spaces)}, HEAD) &&
-        fc_grow_add(&a->key_buffer, key.p, key.n))
-        fc_hints_add(n->hints, a->now_ms, slice_of(&a->key_buffer), delta);
+    if (fc_grow_add(&a->key_buffer, &space_index, HEAD) && fc_grow_add(&a->key_buffer, key.p, key.n))
+        fc_hints_add(target->hints, a->now_ms, slice_of(&a->key_buffer), delta);
 }
 
-static void send_hint(leaderless *a, node *n, fc_hint *hint)
+static void send_hint(leaderless *a, node *target, fc_hint *hint)
 {
     const fc_slice key = {hint->key.p + HEAD, hint->key.n - HEAD};
-    const partition *p = leaderless_partition_of(&a->spaces[(uint8_t)hint->key.p[0]], key);
+    uint8_t space_index = (uint8_t)hint->key.p[0];
+    const partition *p = leaderless_partition_of(&a->spaces[space_index], key);
     /* Drop the hint if its target no longer replicates the key. Anti-entropy updates the new replicas. */
-    if (!leaderless_is_replica(p, n->id)) {
+    if (!leaderless_is_replica(p, target->id)) {
         fc_hint_free(hint);
         return;
     }
     uint64_t id = ++a->last_id;
-    n->sent[n->sent_count++] = (hint_sent){hint, id, a->now_ms + a->options.timeout_ms};
-    leaderless_send_merge(a, n->id, id, p, key, hint->state);
+    target->sent[target->sent_count++] = (hint_sent){hint, id, a->now_ms + a->options.timeout_ms};
+    leaderless_send_merge(a, target->id, id, p, key, hint->state);
 }
 
-static void send_hints(leaderless *a, node *n)
+/* Requeue the hints that the node has not acknowledged in time, and send as many as may be in flight. */
+static void send_hints(leaderless *a, node *target)
 {
-    fc_hint *hint;
-    for (uint32_t i = n->sent_count; i-- > 0;)
-        if (n->sent[i].until_ms <= a->now_ms) {
-            fc_hints_requeue(n->hints, n->sent[i].hint);
-            n->sent[i] = n->sent[--n->sent_count];
+    for (uint32_t i = target->sent_count; i-- > 0;)
+        if (target->sent[i].until_ms <= a->now_ms) {
+            fc_hints_requeue(target->hints, target->sent[i].hint);
+            target->sent[i] = target->sent[--target->sent_count];
         }
-    while (n->connected && n->sent_count < HINTS_IN_FLIGHT && (hint = fc_hints_pop(n->hints, a->now_ms)))
-        send_hint(a, n, hint);
+    while (target->connected && target->sent_count < HINTS_IN_FLIGHT) {
+        fc_hint *hint = fc_hints_pop(target->hints, a->now_ms);
+        if (!hint)
+            break;
+        send_hint(a, target, hint);
+    }
 }
 
 void leaderless_hints_tick(leaderless *a)
@@ -52,21 +60,23 @@ void leaderless_hints_tick(leaderless *a)
 
 bool leaderless_ack_hint(leaderless *a, uint64_t from, uint64_t id)
 {
-    node *n = leaderless_find_node(a, from);
-    for (uint32_t i = 0; n && i < n->sent_count; i++)
-        if (n->sent[i].id == id) {
-            fc_hint_free(n->sent[i].hint);
-            n->sent[i] = n->sent[--n->sent_count];
+    node *target = leaderless_find_node(a, from);
+    if (!target)
+        return false;
+    for (uint32_t i = 0; i < target->sent_count; i++)
+        if (target->sent[i].id == id) {
+            fc_hint_free(target->sent[i].hint);
+            target->sent[i] = target->sent[--target->sent_count];
             a->stats.hints_delivered++;
             return true;
         }
     return false;
 }
 
-void leaderless_free_hints(node *n)
+void leaderless_free_hints(node *target)
 {
-    while (n->sent_count)
-        fc_hint_free(n->sent[--n->sent_count].hint);
-    fc_hints_free(n->hints);
-    n->hints = NULL;
+    while (target->sent_count)
+        fc_hint_free(target->sent[--target->sent_count].hint);
+    fc_hints_free(target->hints);
+    target->hints = NULL;
 }

@@ -222,7 +222,7 @@ struct command {
     fc_slice args[]; /* The command's arguments. Their bytes are stored after this array, in the same allocation. */
 };
 
-void leaderless_command_begin(leaderless *a, partition *p, const command_def *v, const fc_slice *args, uint32_t argc,
+void leaderless_command_begin(leaderless *a, partition *p, const command_def *def, const fc_slice *args, uint32_t argc,
                               uint8_t protocol, bool forwarded, fc_leaderless_reply_fn on_reply, void *ctx);
 command *leaderless_find_command(leaderless *a, uint64_t id);
 /* Send the client's reply. The command stays in flight to collect the remaining acknowledgements. */
@@ -286,7 +286,7 @@ struct command_def {
     uint8_t kinds;
     uint8_t flags;
     int8_t arity; /* Argument count including the name; -N means at least N. */
-    void (*run)(command_call *t);
+    void (*run)(command_call *call);
 };
 
 /* Command tables, each terminated by an entry with a NULL name. */
@@ -297,15 +297,15 @@ extern const command_def leaderless_key_commands[], leaderless_register_commands
 void leaderless_dispatch(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
                          fc_leaderless_reply_fn on_reply, void *ctx);
 /* Allocate `count` consecutive hybrid clock timestamps, and return the first together with this node's writer ID. */
-fc_stamp leaderless_next_stamp(command_call *t, uint32_t count);
+fc_stamp leaderless_next_stamp(command_call *call, uint32_t count);
 /* If `error` is a nonzero FC_CRDT_E* code, write the matching error reply and return true. */
-bool leaderless_reply_if_error(command_call *t, int error);
+bool leaderless_reply_if_error(command_call *call, int error);
 #define PUT_ERROR(out, literal) fc_resp_put_error((out), (literal), sizeof(literal) - 1)
 #define PUT_OK(out) fc_resp_put_simple((out), "OK", 2)
 
 /* --- multi_key.c -------------------------------------------------------------------------------------------------- */
 
-void leaderless_multi_key_begin(leaderless *a, const command_def *v, const fc_slice *args, uint32_t argc,
+void leaderless_multi_key_begin(leaderless *a, const command_def *def, const fc_slice *args, uint32_t argc,
                                 uint8_t protocol, fc_leaderless_reply_fn on_reply, void *ctx);
 
 /* --- hinted_handoff.c --------------------------------------------------------------------------------------------- */
@@ -330,7 +330,7 @@ void leaderless_hints_tick(leaderless *a);
 /* Handle the acknowledgement of a hinted handoff write: free the hint that was sent to node `from` as request `id`.
  * Returns false if that request was not a hint. */
 bool leaderless_ack_hint(leaderless *a, uint64_t from, uint64_t id);
-void leaderless_free_hints(node *n);
+void leaderless_free_hints(node *target);
 
 /* --- anti_entropy.c ----------------------------------------------------------------------------------------------- */
 

@@ -19,50 +19,57 @@ static const fc_leaderless_options DEFAULTS = {
 
 /* --- options ------------------------------------------------------------------------------------------------------ */
 
-#define DEFAULT(o, field) ((o)->field = (o)->field ? (o)->field : DEFAULTS.field)
+#define DEFAULT(options, field) ((options)->field = (options)->field ? (options)->field : DEFAULTS.field)
 
-static void set_defaults(fc_leaderless_options *o)
+static void set_defaults(fc_leaderless_options *options)
 {
-    DEFAULT(o, timeout_ms);
-    DEFAULT(o, anti_entropy_ms);
-    DEFAULT(o, ahead_ms);
-    DEFAULT(o, hint_bytes);
-    DEFAULT(o, hint_age_ms);
-    DEFAULT(o, value_bytes);
-    DEFAULT(o, commands_max);
-    for (uint32_t i = 0; i < o->spaces_count && i < FC_LEADERLESS_SPACES; i++)
-        if (!o->spaces[i].siblings_max)
-            o->spaces[i].siblings_max = 16;
+    DEFAULT(options, timeout_ms);
+    DEFAULT(options, anti_entropy_ms);
+    DEFAULT(options, ahead_ms);
+    DEFAULT(options, hint_bytes);
+    DEFAULT(options, hint_age_ms);
+    DEFAULT(options, value_bytes);
+    DEFAULT(options, commands_max);
+    for (uint32_t i = 0; i < options->spaces_count && i < FC_LEADERLESS_SPACES; i++)
+        if (!options->spaces[i].siblings_max)
+            options->spaces[i].siblings_max = 16;
 }
 
 static bool begins_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
 
 /* Validate the settings of the leaderless key prefix at index `i`. Returns an error message, or NULL if they are
  * valid. */
-static const char *validate_space(const fc_leaderless_options *o, uint32_t i)
+static const char *validate_space(const fc_leaderless_options *options, uint32_t i)
 {
-    const fc_leaderless_space *s = &o->spaces[i];
+    const fc_leaderless_space *s = &options->spaces[i];
     if (!s->prefix[0] || !memchr(s->prefix, 0, sizeof s->prefix))
         return "the prefix must be 1 to 63 bytes long";
     if (s->kind < FC_CRDT_REGISTER || s->kind > FC_CRDT_COUNTER)
         return "the kind must be register, siblings, set or counter";
     for (uint32_t k = 0; k < i; k++)
-        if (begins_with(s->prefix, o->spaces[k].prefix) || begins_with(o->spaces[k].prefix, s->prefix))
+        if (begins_with(s->prefix, options->spaces[k].prefix) || begins_with(options->spaces[k].prefix, s->prefix))
             return "prefixes must not overlap, but one starts with another";
     return fc_quorum_validate(s->quorum);
 }
 
-static int check(const fc_leaderless_options *o, fc_leaderless_error *detail)
+static int check(const fc_leaderless_options *options, fc_leaderless_error *detail)
 {
-    const char *problem = !o->id                                   ? "the node ID must be positive"
-                          : o->spaces_count > FC_LEADERLESS_SPACES ? "`leaderless` must have at most 16 prefixes"
-                                                                   : NULL;
-    if (problem)
-        snprintf(detail->text, sizeof detail->text, "%s", problem);
-    for (uint32_t i = 0; !problem && i < o->spaces_count; i++)
-        if ((problem = validate_space(o, i)))
-            snprintf(detail->text, sizeof detail->text, "'%.63s': %s", o->spaces[i].prefix, problem);
-    return problem ? -EINVAL : 0;
+    if (!options->id) {
+        snprintf(detail->text, sizeof detail->text, "the node ID must be positive");
+        return -EINVAL;
+    }
+    if (options->spaces_count > FC_LEADERLESS_SPACES) {
+        snprintf(detail->text, sizeof detail->text, "`leaderless` must have at most 16 prefixes");
+        return -EINVAL;
+    }
+    for (uint32_t i = 0; i < options->spaces_count; i++) {
+        const char *problem = validate_space(options, i);
+        if (problem) {
+            snprintf(detail->text, sizeof detail->text, "'%.63s': %s", options->spaces[i].prefix, problem);
+            return -EINVAL;
+        }
+    }
+    return 0;
 }
 
 void fc_leaderless_adjust(fc_leaderless *a, const char *prefix, uint32_t r, uint32_t w, bool refused)
@@ -98,7 +105,8 @@ static int make_spaces(leaderless *a)
         space *s = &a->spaces[i];
         s->settings = &a->options.spaces[i];
         s->name = name_of(&a->options.secret, s->settings);
-        s->alternate_name = alternate->k0 || alternate->k1 ? name_of(alternate, s->settings) : s->name;
+        bool has_alternate = alternate->k0 || alternate->k1;
+        s->alternate_name = has_alternate ? name_of(alternate, s->settings) : s->name;
         fc_grow_init(&s->purge_cursor, FC_KEY_MAX);
         for (uint32_t k = 0; k < PARTITIONS; k++) {
             s->partitions[k].keyspace = s;
@@ -129,12 +137,13 @@ static int open_store(leaderless *a, fc_disk *disk, fc_leaderless_error *detail)
     options.log.segment_bytes = 16u << 20; /* Keep segments small, because the WAL preallocates three of them. */
     options.log.record_bytes_max = 8u << 20;
     options.log.buffer_bytes_max = 16u << 20;
-    const fc_store_options *o = a->options.store ? a->options.store : &options;
-    uint32_t limit = o->log.record_bytes_max / 2;
-    a->options.value_bytes = a->options.value_bytes < limit ? a->options.value_bytes : limit;
+    const fc_store_options *chosen = a->options.store ? a->options.store : &options;
+    uint32_t limit = chosen->log.record_bytes_max / 2;
+    if (a->options.value_bytes > limit)
+        a->options.value_bytes = limit;
     fc_grow_init(&a->message, 2ull * a->options.value_bytes + MESSAGE_OVERHEAD);
     fc_grow_init(&a->key_buffer, FC_KEY_MAX);
-    int error = fc_store_open(disk, o, &damage, &a->store);
+    int error = fc_store_open(disk, chosen, &damage, &a->store);
     if (error == FC_STORE_ECORRUPT && damage.what)
         snprintf(detail->text, sizeof detail->text, "leaderless keys: %.80s (available/%.24s, byte %llu)", damage.what,
                  damage.name, (unsigned long long)damage.offset);
@@ -196,7 +205,8 @@ int fc_leaderless_close(fc_leaderless *a)
         else
             leaderless_command_end(a, a->oldest);
     }
-    for (wait *w; (w = a->waits);) {
+    while (a->waits) {
+        wait *w = a->waits;
         a->waits = w->next;
         free(w);
     }
@@ -246,16 +256,17 @@ fc_leaderless_stats fc_leaderless_stats_of(const fc_leaderless *a)
     s.error = fc_store_error(a->store);
     for (uint32_t i = 0; i < a->nodes_count; i++) {
         const node *n = &a->nodes[i];
-        fc_hints_stats h = n->hints ? fc_hints_stats_of(n->hints) : (fc_hints_stats){0};
-        s.hints += h.count + n->sent_count;
-        s.hint_bytes += h.bytes;
-        s.hints_missed += h.missed;
+        fc_hints_stats hints = n->hints ? fc_hints_stats_of(n->hints) : (fc_hints_stats){0};
+        s.hints += hints.count + n->sent_count;
+        s.hint_bytes += hints.bytes;
+        s.hints_missed += hints.missed;
     }
     for (uint32_t i = 0; i < a->options.spaces_count; i++)
         for (uint32_t k = 0; k < PARTITIONS; k++) {
             const partition *p = &a->spaces[i].partitions[k];
             s.keys += p->keys;
-            s.leaving += p->tree && !p->is_replica;
+            if (p->tree && !p->is_replica)
+                s.leaving++;
             s.joining += !p->replicas_count || (p->is_replica && !p->joined);
         }
     return s;

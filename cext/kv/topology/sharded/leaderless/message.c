@@ -39,10 +39,15 @@ void leaderless_message_send(leaderless *a, uint64_t to)
 
 uint64_t leaderless_get_varint(fc_slice *text)
 {
-    uint64_t v = 0;
-    const char *end = text->p + text->n, *p = text->n ? fc_get_varint(text->p, end, &v) : NULL;
-    *text = p ? (fc_slice){p, (size_t)(end - p)} : (fc_slice){0};
-    return p ? v : 0;
+    uint64_t value = 0;
+    const char *end = text->p + text->n;
+    const char *p = text->n ? fc_get_varint(text->p, end, &value) : NULL;
+    if (!p) {
+        *text = (fc_slice){0};
+        return 0;
+    }
+    *text = (fc_slice){p, (size_t)(end - p)};
+    return value;
 }
 
 fc_slice leaderless_get_bytes(fc_slice *text)
@@ -59,10 +64,13 @@ fc_slice leaderless_get_bytes(fc_slice *text)
 
 partition *leaderless_get_partition(leaderless *a, fc_slice *text)
 {
-    uint64_t name = leaderless_get_varint(text), number = leaderless_get_varint(text);
-    for (uint32_t i = 0; text->p && number < PARTITIONS && i < a->options.spaces_count; i++)
-        if (a->spaces[i].name == name || a->spaces[i].alternate_name == name)
-            return &a->spaces[i].partitions[number];
+    uint64_t name = leaderless_get_varint(text);
+    uint64_t number = leaderless_get_varint(text);
+    if (text->p && number < PARTITIONS) {
+        for (uint32_t i = 0; i < a->options.spaces_count; i++)
+            if (a->spaces[i].name == name || a->spaces[i].alternate_name == name)
+                return &a->spaces[i].partitions[number];
+    }
     a->stats.rejected_messages++;
     return NULL;
 }
@@ -71,14 +79,18 @@ partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text)
 {
     fc_slice front = *text;
     partition *p = leaderless_get_partition(a, text);
-    return p && p->keyspace->name == leaderless_get_varint(&front) ? p : NULL;
+    if (!p)
+        return NULL;
+    uint64_t name = leaderless_get_varint(&front);
+    return name == p->keyspace->name ? p : NULL;
 }
 
 bool leaderless_validate_state(leaderless *a, const partition *p, fc_slice state)
 {
     uint64_t latest = fc_hlc_latest(&a->clock, a->wall_ms);
     bool valid = state.n == 0 || fc_crdt_check(state, p->keyspace->settings->kind, latest) == 0;
-    a->stats.rejected_messages += !valid;
+    if (!valid)
+        a->stats.rejected_messages++;
     return valid;
 }
 

@@ -56,15 +56,16 @@ enum { IS_REPLICA = 1, JOINED = 2 };
 
 void leaderless_encode_partition(fc_batch *b, const partition *p)
 {
-    char key[FC_LEADERLESS_PREFIX + 1], text[(FC_HORIZON_PEERS + 2) * FC_VARINT64_MAX];
-    size_t n = strlen(p->keyspace->settings->prefix);
-    memcpy(key, p->keyspace->settings->prefix, n);
-    key[n] = (char)p->number;
+    char key[FC_LEADERLESS_PREFIX + 1];
+    char text[(FC_HORIZON_PEERS + 2) * FC_VARINT64_MAX];
+    size_t prefix_length = strlen(p->keyspace->settings->prefix);
+    memcpy(key, p->keyspace->settings->prefix, prefix_length);
+    key[prefix_length] = (char)p->number;
     char *end = fc_put_varint(text, p->horizon.horizon);
     end = fc_put_varint(end, (p->is_replica ? IS_REPLICA : 0) | (p->joined ? JOINED : 0));
     for (uint32_t i = 0; i < p->peers_count; i++)
         end = fc_put_varint(end, p->peers[i].id);
-    fc_batch_put(b, 0, (fc_slice){key, n + 1}, (fc_slice){text, (size_t)(end - text)}, 0);
+    fc_batch_put(b, 0, (fc_slice){key, prefix_length + 1}, (fc_slice){text, (size_t)(end - text)}, 0);
 }
 
 static void update_horizon_peers(partition *p)
@@ -77,31 +78,37 @@ static void update_horizon_peers(partition *p)
 
 bool leaderless_decode_partition(partition *p, fc_slice text)
 {
-    uint64_t horizon = leaderless_get_varint(&text), flags = leaderless_get_varint(&text), id;
+    uint64_t horizon = leaderless_get_varint(&text);
+    uint64_t flags = leaderless_get_varint(&text);
     fc_horizon_init(&p->horizon, horizon);
     p->saved_horizon = horizon;
     p->is_replica = flags & IS_REPLICA;
     p->joined = flags & JOINED;
-    while (text.n && (id = leaderless_get_varint(&text)) && p->peers_count < FC_HORIZON_PEERS)
+    while (text.n > 0) {
+        uint64_t id = leaderless_get_varint(&text);
+        if (id == 0 || p->peers_count >= FC_HORIZON_PEERS)
+            break;
         p->peers[p->peers_count++] = (sync_peer){.id = id};
+    }
     update_horizon_peers(p);
-    return text.p && text.n == 0;
+    return fully_consumed(&text);
 }
 
 /* --- replica assignment ------------------------------------------------------------------------------------------- */
 
+/* Choose the partition's replicas by rendezvous hashing among the nodes that are not leaving. */
 static void choose_replicas(const leaderless *a, partition *p)
 {
     uint64_t hashes[FC_LEADERLESS_NODES], ids[FC_LEADERLESS_NODES];
-    fc_rendezvous_nodes all = {.id = hashes, .equal = true};
+    fc_rendezvous_nodes candidates = {.id = hashes, .equal = true};
     fc_rendezvous_pick order[FC_QUORUM_REPLICAS];
     for (uint32_t i = 0; i < a->nodes_count; i++)
         if (!a->nodes[i].leaves) {
-            ids[all.n] = a->nodes[i].id;
-            hashes[all.n++] = fc_hash_mix(a->nodes[i].id);
+            ids[candidates.n] = a->nodes[i].id;
+            hashes[candidates.n++] = fc_hash_mix(a->nodes[i].id);
         }
-    p->replicas_count =
-        fc_rendezvous_find_n(&all, fc_hash_mix(p->number + 1), all.n, order, p->keyspace->settings->quorum.n);
+    p->replicas_count = fc_rendezvous_find_n(&candidates, fc_hash_mix(p->number + 1), candidates.n, order,
+                                             p->keyspace->settings->quorum.n);
     for (uint32_t i = 0; i < p->replicas_count; i++)
         p->replicas[i] = ids[order[i].node];
 }
@@ -130,9 +137,10 @@ static void choose_peers(leaderless *a, partition *p, bool reset)
     update_horizon_peers(p);
 }
 
+/* Recompute the partition's replicas and anti-entropy peers after a membership change. */
 static void assign(leaderless *a, partition *p)
 {
-    bool held = p->is_replica;
+    bool was_replica = p->is_replica;
     choose_replicas(a, p);
     p->is_replica = leaderless_is_replica(p, a->options.id);
     if (!p->is_replica && !p->tree)
@@ -143,9 +151,9 @@ static void assign(leaderless *a, partition *p)
         p->is_replica = false;
         return;
     }
-    if (p->is_replica && !(held && p->joined))
+    if (p->is_replica && !(was_replica && p->joined))
         p->joined = a->nodes_count == 1;
-    choose_peers(a, p, held != p->is_replica);
+    choose_peers(a, p, was_replica != p->is_replica);
     leaderless_save_partition(a, p);
 }
 
@@ -153,9 +161,9 @@ static void schedule_anti_entropy(leaderless *a, uint64_t peer)
 {
     for (uint32_t s = 0; s < a->options.spaces_count; s++)
         for (uint32_t i = 0; i < PARTITIONS; i++) {
-            sync_peer *q = leaderless_find_peer(&a->spaces[s].partitions[i], peer);
-            if (q)
-                q->next_sync_ms = a->now_ms;
+            sync_peer *found = leaderless_find_peer(&a->spaces[s].partitions[i], peer);
+            if (found)
+                found->next_sync_ms = a->now_ms;
         }
 }
 
@@ -163,7 +171,8 @@ static void schedule_anti_entropy(leaderless *a, uint64_t peer)
  * empty state. */
 static node take_node(leaderless *a, uint64_t id)
 {
-    node *old = leaderless_find_node(a, id), n = {.id = id};
+    node n = {.id = id};
+    node *old = leaderless_find_node(a, id);
     if (old) {
         n = *old;
         old->hints = NULL;
@@ -187,7 +196,8 @@ void fc_leaderless_set_nodes(leaderless *a, const fc_leaderless_node *nodes, uin
         next[i].leaves = nodes[i].leaves;
         if (next[i].connected && !was_connected)
             schedule_anti_entropy(a, next[i].id);
-        if (!a->wall_checked_ms && next[i].connected && (next[i].id != a->options.id || count == 1))
+        bool is_peer_or_alone = next[i].id != a->options.id || count == 1;
+        if (!a->wall_checked_ms && next[i].connected && is_peer_or_alone)
             a->wall_checked_ms = a->now_ms + a->options.ahead_ms;
     }
     for (uint32_t i = 0; i < a->nodes_count; i++)
@@ -213,22 +223,25 @@ static bool all_synced(const partition *p)
 
 void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handing_off)
 {
-    sync_peer *q = leaderless_find_peer(p, id);
-    if (!q || !p->is_replica)
+    sync_peer *peer = leaderless_find_peer(p, id);
+    if (!peer || !p->is_replica)
         return;
-    q->synced = true;
+    peer->synced = true;
     bool joins = !p->joined && all_synced(p);
-    p->joined |= joins;
+    if (joins)
+        p->joined = true;
     if (handing_off && !leaderless_is_replica(p, id)) {
         leaderless_message_begin(a, MSG_HANDOFF_DONE);
         leaderless_put_partition(a, p);
         leaderless_message_send(a, id);
         if (p->joined && !joins)
-            *q = p->peers[--p->peers_count];
+            *peer = p->peers[--p->peers_count];
     }
-    for (uint32_t i = p->peers_count; joins && i-- > 0;)
-        if (!leaderless_is_replica(p, p->peers[i].id))
-            p->peers[i] = p->peers[--p->peers_count];
+    if (joins) { /* Only the current replicas remain peers, because the data of all other nodes has been fetched. */
+        for (uint32_t i = p->peers_count; i-- > 0;)
+            if (!leaderless_is_replica(p, p->peers[i].id))
+                p->peers[i] = p->peers[--p->peers_count];
+    }
     if (joins || handing_off) {
         update_horizon_peers(p);
         leaderless_save_partition(a, p);
@@ -238,17 +251,20 @@ void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handi
 void leaderless_on_handoff_done(leaderless *a, uint64_t from, fc_slice text)
 {
     partition *p = leaderless_get_partition(a, &text);
-    sync_peer *q = p && !p->is_replica ? leaderless_find_peer(p, from) : NULL;
-    if (q)
-        q->synced = true;
+    if (!p || p->is_replica)
+        return;
+    sync_peer *peer = leaderless_find_peer(p, from);
+    if (peer)
+        peer->synced = true;
 }
 
 /* Add a previously unknown former replica as an anti-entropy peer, so that its data is fetched. */
 void leaderless_on_handoff_offer(leaderless *a, uint64_t from, fc_slice text)
 {
     partition *p = leaderless_get_partition(a, &text);
-    if (!p || !p->is_replica || !leaderless_find_node(a, from) || leaderless_find_peer(p, from) ||
-        p->peers_count == FC_HORIZON_PEERS)
+    if (!p || !p->is_replica || !leaderless_find_node(a, from))
+        return;
+    if (leaderless_find_peer(p, from) || p->peers_count == FC_HORIZON_PEERS)
         return;
     p->peers[p->peers_count++] = (sync_peer){.id = from};
     update_horizon_peers(p);

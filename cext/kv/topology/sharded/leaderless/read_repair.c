@@ -5,7 +5,8 @@ int leaderless_read_repair(leaderless *a, command *c)
 {
     fc_crdt_side responses[FC_QUORUM_REPLICAS];
     uint64_t ids[FC_QUORUM_REPLICAS];
-    uint32_t n = 0, stale;
+    uint32_t n = 0;
+    uint32_t stale; /* A bitmask of the responses that differ from the merged state. */
     fc_grow merged;
     for (uint32_t i = 0; i < c->replicas_count; i++)
         if (c->acked >> i & 1) {
