@@ -23,25 +23,34 @@ static void put_levels(client *c)
     put_text_field(out, "write", l.write == FC_KV_MEMORY ? "memory" : WRITE_LEVELS[l.write]);
 }
 
+/* Parses the level after READ or WRITE. DEFAULT gives -1. Returns false if the word is not a level. */
+static bool parse_level(const char *const *names, size_t count, fc_slice word, int8_t *level)
+{
+    *level = find_name(names, count, word);
+    return *level >= 0 || arg_is(word, "default");
+}
+
 static void consistency(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    int8_t read = c->read, write = c->write;
+    int8_t read = c->read;
+    int8_t write = c->write;
     if (argc == 1) {
         put_levels(c);
         return;
     }
     for (uint32_t i = 1; i < argc; i += 2) {
-        bool reads = arg_is(args[i], "read"), is_default = i + 1 < argc && arg_is(args[i + 1], "default");
-        int8_t level = i + 1 == argc ? (int8_t)-1
-                       : reads       ? find_name(READ_LEVELS, FC_ARRAY_LEN(READ_LEVELS), args[i + 1])
-                                     : find_name(WRITE_LEVELS, FC_ARRAY_LEN(WRITE_LEVELS), args[i + 1]);
-        if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !is_default)) {
+        bool has_level = i + 1 < argc;
+        bool valid = false;
+        if (has_level && arg_is(args[i], "read"))
+            valid = parse_level(READ_LEVELS, FC_ARRAY_LEN(READ_LEVELS), args[i + 1], &read);
+        else if (has_level && arg_is(args[i], "write"))
+            valid = parse_level(WRITE_LEVELS, FC_ARRAY_LEN(WRITE_LEVELS), args[i + 1], &write);
+        if (!valid) {
             PUT_ERROR(out, "ERR syntax error: expected CONSISTENCY [READ linearizable|lease|any|default] "
                            "[WRITE flushed|quorum|default]");
             return;
         }
-        *(reads ? &read : &write) = level;
     }
     if (c->s->settings.write == FC_KV_MEMORY && write >= 0) {
         PUT_ERROR(out, "ERR cannot set a write consistency level, because this server has no write-ahead log (it is "

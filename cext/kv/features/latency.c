@@ -33,18 +33,24 @@ static uint64_t threshold_us(const server *s)
 static void add_spike(server *s, const fc_command *command, uint64_t ms)
 {
     const fc_command *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
-    if (!latency_of(s)->events &&
-        !(latency_of(s)->events = calloc(FC_ARRAY_LEN(EVENTS), sizeof *latency_of(s)->events)))
+    latency_state *state = latency_of(s);
+    if (!state->events)
+        state->events = calloc(FC_ARRAY_LEN(EVENTS), sizeof *state->events);
+    if (!state->events)
         return;
-    latency_event *e = &latency_of(s)->events[spec && (spec->flags & FC_COMMAND_FAST)];
+    bool is_fast = spec && (spec->flags & FC_COMMAND_FAST);
+    latency_event *e = &state->events[is_fast ? 1 : 0];
     uint64_t now_s = kvs_clock_ms(s) / 1000;
     if (!e->count || e->samples[e->count - 1].at_s != now_s) {
-        if (e->count == SAMPLES_MAX)
-            memmove(e->samples, e->samples + 1, --e->count * sizeof *e->samples);
+        if (e->count == SAMPLES_MAX) {
+            e->count--;
+            memmove(e->samples, e->samples + 1, e->count * sizeof *e->samples);
+        }
         e->samples[e->count++] = (struct latency_sample){now_s, 0};
     }
-    if (e->samples[e->count - 1].ms < ms)
-        e->samples[e->count - 1].ms = ms;
+    struct latency_sample *latest = &e->samples[e->count - 1];
+    if (latest->ms < ms)
+        latest->ms = ms;
     if (e->max_ms < ms)
         e->max_ms = ms;
 }
@@ -54,14 +60,17 @@ static void record(client *c, const fc_command *command, const fc_slice *args, u
     server *s = c->s;
     if (latency_of(s)->threshold_ms && took_us / 1000 >= latency_of(s)->threshold_ms)
         add_spike(s, command, took_us / 1000);
-    command_count *n = count_of(&s->counts, command);
-    if (!latency_of(s)->tracking ||
-        (!n->histogram && !(n->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *n->histogram))))
+    command_count *counts = count_of(&s->counts, command);
+    if (!latency_of(s)->tracking)
+        return;
+    if (!counts->histogram)
+        counts->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *counts->histogram);
+    if (!counts->histogram)
         return;
     uint32_t bucket = 0;
     while (bucket < HISTOGRAM_BUCKETS - 1 && took_us > 1ull << bucket)
         bucket++;
-    n->histogram[bucket]++;
+    counts->histogram[bucket]++;
 }
 
 /* --- histograms --------------------------------------------------------------------------------------------------- */
@@ -79,41 +88,47 @@ static double percentile_us(const uint64_t *histogram, double fraction)
 {
     double wanted = fraction * (double)total_of(histogram);
     uint32_t bucket = 0;
-    for (uint64_t seen = histogram[0]; (double)seen < wanted;)
-        seen += histogram[++bucket];
+    uint64_t seen = histogram[0];
+    while ((double)seen < wanted) {
+        bucket++;
+        seen += histogram[bucket];
+    }
     return (double)(1ull << bucket);
 }
 
 void kvs_info_latencystats(server *s, info_buffer *t)
 {
-    for (const command_count *n = s->counts.commands; n < s->counts.commands + COUNTED_COMMANDS; n++)
-        if (n->histogram)
-            kvs_info_append(t, "latency_percentiles_usec_%s:p50=%.3f,p99=%.3f,p99.9=%.3f\r\n", n->command->name,
-                            percentile_us(n->histogram, 0.5), percentile_us(n->histogram, 0.99),
-                            percentile_us(n->histogram, 0.999));
+    for (const command_count *counts = s->counts.commands; counts < s->counts.commands + COUNTED_COMMANDS; counts++)
+        if (counts->histogram)
+            kvs_info_append(t, "latency_percentiles_usec_%s:p50=%.3f,p99=%.3f,p99.9=%.3f\r\n", counts->command->name,
+                            percentile_us(counts->histogram, 0.5), percentile_us(counts->histogram, 0.99),
+                            percentile_us(counts->histogram, 0.999));
 }
 
+/* Returns whether `name` is among `names`. An empty list stands for all names. */
 static bool is_named(const char *name, const fc_slice *names, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++)
         if (arg_is(names[i], name))
             return true;
-    return !count;
+    return count == 0;
 }
 
 static void put_histogram(fc_resp_out *out, const uint64_t *histogram)
 {
-    uint64_t used = 0, seen = 0;
+    uint64_t used = 0;
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
         used += histogram[i] > 0;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     put_integer_field(out, "calls", (int64_t)total_of(histogram));
     PUT_TEXT(out, "histogram_usec");
     fc_resp_put_aggregate(out, FC_RESP_MAP, used);
+    uint64_t seen = 0; /* The counts in the reply are cumulative. */
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
         if (histogram[i]) {
+            seen += histogram[i];
             fc_resp_put_integer(out, (int64_t)1 << i);
-            fc_resp_put_integer(out, (int64_t)(seen += histogram[i]));
+            fc_resp_put_integer(out, (int64_t)seen);
         }
 }
 
@@ -121,9 +136,9 @@ static void put_histograms(server *s, const fc_slice *names, uint32_t count)
 {
     const command_count *chosen[COUNTED_COMMANDS];
     uint32_t found = 0;
-    for (const command_count *n = s->counts.commands; n < s->counts.commands + COUNTED_COMMANDS; n++)
-        if (n->histogram && is_named(n->command->name, names, count))
-            chosen[found++] = n;
+    for (const command_count *counts = s->counts.commands; counts < s->counts.commands + COUNTED_COMMANDS; counts++)
+        if (counts->histogram && is_named(counts->command->name, names, count))
+            chosen[found++] = counts;
     fc_resp_put_aggregate(&s->out, FC_RESP_MAP, found);
     for (uint32_t i = 0; i < found; i++) {
         kvs_reply_text(&s->out, chosen[i]->command->name);
@@ -136,9 +151,10 @@ static void put_histograms(server *s, const fc_slice *names, uint32_t count)
 /* Returns the event with this position in EVENTS, or NULL if it has no samples. */
 static latency_event *event_at(const server *s, size_t i)
 {
-    return latency_of(s)->events && i < FC_ARRAY_LEN(EVENTS) && latency_of(s)->events[i].count
-               ? &latency_of(s)->events[i]
-               : NULL;
+    latency_event *events = latency_of(s)->events;
+    if (!events || i >= FC_ARRAY_LEN(EVENTS) || events[i].count == 0)
+        return NULL;
+    return &events[i];
 }
 
 static const latency_event *find_event(const server *s, fc_slice name)
@@ -189,41 +205,50 @@ static void put_graph(server *s, fc_slice name)
                         name.p);
         return;
     }
-    info_buffer t;
+    info_buffer text;
     char bar[GRAPH_WIDTH];
-    t.n = 0;
+    text.n = 0;
     memset(bar, '#', sizeof bar);
-    kvs_info_append(&t, "%.*s (all time high %" PRIu64 " ms)\n", (int)name.n, name.p, e->max_ms);
-    for (const struct latency_sample *x = e->samples; x < e->samples + e->count; x++)
-        kvs_info_append(&t, "%8" PRId64 " s ago %8" PRIu64 " ms %.*s\n", (int64_t)(kvs_clock_ms(s) / 1000 - x->at_s),
-                        x->ms, (int)(x->ms * GRAPH_WIDTH / e->max_ms), bar);
-    fc_resp_put_verbatim(&s->out, "txt", t.p, t.n);
+    kvs_info_append(&text, "%.*s (all time high %" PRIu64 " ms)\n", (int)name.n, name.p, e->max_ms);
+    for (uint32_t i = 0; i < e->count; i++) {
+        const struct latency_sample *sample = &e->samples[i];
+        int64_t age_s = (int64_t)(kvs_clock_ms(s) / 1000 - sample->at_s);
+        int width = (int)(sample->ms * GRAPH_WIDTH / e->max_ms);
+        kvs_info_append(&text, "%8" PRId64 " s ago %8" PRIu64 " ms %.*s\n", age_s, sample->ms, width, bar);
+    }
+    fc_resp_put_verbatim(&s->out, "txt", text.p, text.n);
 }
 
 static void put_advice(server *s)
 {
-    info_buffer t;
-    t.n = 0;
+    info_buffer text;
+    text.n = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
         if (event_at(s, i))
-            kvs_info_append(&t, "%s: %u latency spikes, the longest of %" PRIu64 " ms.\n", EVENTS[i],
+            kvs_info_append(&text, "%s: %u latency spikes, the longest of %" PRIu64 " ms.\n", EVENTS[i],
                             latency_of(s)->events[i].count, latency_of(s)->events[i].max_ms);
-    kvs_info_append(&t, "%s\n",
-                    t.n ? "SLOWLOG GET shows the slow commands. The control plane's /metrics show the disk's latency."
-                    : latency_of(s)->threshold_ms
-                        ? "No latency spike was observed."
-                        : "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <ms>.");
-    fc_resp_put_verbatim(&s->out, "txt", t.p, t.n);
+    const char *advice;
+    if (text.n > 0)
+        advice = "SLOWLOG GET shows the slow commands. The control plane's /metrics show the disk's latency.";
+    else if (latency_of(s)->threshold_ms)
+        advice = "No latency spike was observed.";
+    else
+        advice = "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <ms>.";
+    kvs_info_append(&text, "%s\n", advice);
+    fc_resp_put_verbatim(&s->out, "txt", text.p, text.n);
 }
 
 static void reset(server *s, const fc_slice *names, uint32_t count)
 {
     int64_t cleared = 0;
-    for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
-        if (event_at(s, i) && is_named(EVENTS[i], names, count)) {
-            latency_of(s)->events[i].max_ms = latency_of(s)->events[i].count = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++) {
+        latency_event *e = event_at(s, i);
+        if (e && is_named(EVENTS[i], names, count)) {
+            e->count = 0;
+            e->max_ms = 0;
             cleared++;
         }
+    }
     fc_resp_put_integer(&s->out, cleared);
 }
 

@@ -17,10 +17,11 @@ memory_usage kvs_memory_usage(server *s)
     unsigned long long pages = 0;
     uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE);
     FILE *f = fopen("/proc/self/statm", "r");
-    if (f && fscanf(f, "%*u %llu", &pages) != 1)
-        pages = 0;
-    if (f)
+    if (f) {
+        if (fscanf(f, "%*u %llu", &pages) != 1)
+            pages = 0;
         fclose(f);
+    }
     uint64_t used = kvs_measure_memory(s);
     return (memory_usage){.used = used,
                           .peak = s->bytes_peak,
@@ -57,8 +58,13 @@ static void put_allocator_stats(fc_resp_out *out)
     char *text = NULL;
     size_t n = 0;
     FILE *f = open_memstream(&text, &n);
-    bool written = f && malloc_info(0, f) == 0;
-    if (f && fclose(f) == 0 && written)
+    bool written = false;
+    if (f) {
+        written = malloc_info(0, f) == 0;
+        if (fclose(f) != 0)
+            written = false;
+    }
+    if (written)
         fc_resp_put_verbatim(out, "txt", text, n);
     else
         PUT_ERROR(out, "OOM not enough memory for the allocator's statistics");

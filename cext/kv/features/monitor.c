@@ -27,7 +27,8 @@ static bool has_monitors(const server *s) { return s->registries[MONITORS].count
  */
 static bool add_quoted(fc_grow *line, fc_slice arg)
 {
-    static const char special[] = "\\\"\n\r\t\a\b", letters[] = "\\\"nrtab";
+    static const char special[] = "\\\"\n\r\t\a\b";
+    static const char letters[] = "\\\"nrtab";
     bool fits = fc_grow_add(line, " \"", 2);
     for (size_t i = 0; fits && i < arg.n; i++) {
         const char *found = memchr(special, arg.p[i], sizeof special - 1);
@@ -38,7 +39,12 @@ static bool add_quoted(fc_grow *line, fc_slice arg)
             snprintf(text, sizeof text, "\\x%02x", (uint8_t)arg.p[i]);
         fits = line->len < MONITOR_LINE_MAX && fc_grow_add(line, text, strlen(text));
     }
-    return (fits || fc_grow_add(line, "...", 3)) && fc_grow_add(line, "\"", 1) && fits && line->len < MONITOR_LINE_MAX;
+    if (!fits) {
+        if (fc_grow_add(line, "...", 3))
+            fc_grow_add(line, "\"", 1);
+        return false;
+    }
+    return fc_grow_add(line, "\"", 1) && line->len < MONITOR_LINE_MAX;
 }
 
 static void send_line(server *s, fc_slice line)

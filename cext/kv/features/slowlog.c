@@ -10,6 +10,7 @@
 
 #define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
 #define ARG_BYTES_MAX 128u
+#define SUFFIX_BYTES 40u /* Room for the note that says how much of an argument was left out. */
 
 typedef struct slowlog_entry {
     uint64_t id, at_s, took_us;
@@ -29,25 +30,27 @@ extern feature kvs_slowlog_feature;
 
 static slowlog_state *slowlog_of(const server *s) { return server_state(s, &kvs_slowlog_feature); }
 
-static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
+static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + SUFFIX_BYTES])
 {
     if (arg.n <= ARG_BYTES_MAX)
         return arg;
     memcpy(buffer, arg.p, ARG_BYTES_MAX);
-    int more = snprintf(buffer + ARG_BYTES_MAX, 40, "... (%zu more bytes)", arg.n - ARG_BYTES_MAX);
-    return (fc_slice){buffer, ARG_BYTES_MAX + (size_t)more};
+    int suffix = snprintf(buffer + ARG_BYTES_MAX, SUFFIX_BYTES, "... (%zu more bytes)", arg.n - ARG_BYTES_MAX);
+    return (fc_slice){buffer, ARG_BYTES_MAX + (size_t)suffix};
 }
 
 static void add_entry(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
-
-    if (!s->settings.slowlog_max_len || took_us < s->settings.slowlog_threshold_us)
+    uint32_t max_len = s->settings.slowlog_max_len;
+    if (!max_len || took_us < s->settings.slowlog_threshold_us)
         return;
-    if (!slowlog_of(s)->entries &&
-        !(slowlog_of(s)->entries = calloc(s->settings.slowlog_max_len, sizeof *slowlog_of(s)->entries)))
+    slowlog_state *log = slowlog_of(s);
+    if (!log->entries)
+        log->entries = calloc(max_len, sizeof *log->entries);
+    if (!log->entries)
         return;
-    char buffers[ARGS_MAX][ARG_BYTES_MAX + 40];
+    char buffers[ARGS_MAX][ARG_BYTES_MAX + SUFFIX_BYTES];
     fc_slice stored[ARGS_MAX];
     uint32_t count = argc < ARGS_MAX ? argc : ARGS_MAX;
     for (uint32_t i = 0; i < count; i++)
@@ -56,47 +59,55 @@ static void add_entry(client *c, const fc_command *command, const fc_slice *args
         int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
         stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};
     }
-    slowlog_entry *e = &slowlog_of(s)->entries[slowlog_of(s)->next];
+    slowlog_entry *e = &log->entries[log->next];
     free(e->args.p);
     *e = (slowlog_entry){
-        .id = slowlog_of(s)->id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
+        .id = log->id, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
+    log->id++;
     fc_grow_init(&e->args, UINT32_MAX);
     kvs_args_pack(&e->args, 0, stored, count);
     if (c->info.name)
         strncpy(e->name, c->info.name, sizeof e->name - 1);
-    slowlog_of(s)->next = (slowlog_of(s)->next + 1) % s->settings.slowlog_max_len;
-    slowlog_of(s)->count += slowlog_of(s)->count < s->settings.slowlog_max_len;
+    log->next = (log->next + 1) % max_len;
+    if (log->count < max_len)
+        log->count++;
 }
 
 static void clear(server *s)
 {
-    for (uint32_t i = 0; slowlog_of(s)->entries && i < s->settings.slowlog_max_len; i++)
-        free(slowlog_of(s)->entries[i].args.p);
-    free(slowlog_of(s)->entries);
-    slowlog_of(s)->entries = NULL;
-    slowlog_of(s)->count = slowlog_of(s)->next = 0;
+    slowlog_state *log = slowlog_of(s);
+    for (uint32_t i = 0; log->entries && i < s->settings.slowlog_max_len; i++)
+        free(log->entries[i].args.p);
+    free(log->entries);
+    log->entries = NULL;
+    log->count = 0;
+    log->next = 0;
 }
 
 /* Returns the entry that has `age` newer ones. */
 static slowlog_entry *entry_at(const server *s, uint32_t age)
 {
-    return &slowlog_of(s)
-                ->entries[(slowlog_of(s)->next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
+    const slowlog_state *log = slowlog_of(s);
+    uint32_t max_len = s->settings.slowlog_max_len;
+    return &log->entries[(log->next + max_len - 1 - age) % max_len];
 }
 
 void kvs_slowlog_resize(server *s, uint32_t max_len)
 {
+    slowlog_state *log = slowlog_of(s);
     slowlog_entry *resized = max_len ? calloc(max_len, sizeof *resized) : NULL;
-    uint32_t kept = !resized ? 0 : slowlog_of(s)->count < max_len ? slowlog_of(s)->count : max_len;
+    uint32_t kept = 0;
+    if (resized)
+        kept = log->count < max_len ? log->count : max_len;
     for (uint32_t age = 0; age < kept; age++) {
         resized[kept - 1 - age] = *entry_at(s, age);
-        entry_at(s, age)->args.p = NULL;
+        entry_at(s, age)->args.p = NULL; /* The copy now owns the arguments. */
     }
     clear(s);
-    slowlog_of(s)->entries = resized;
     s->settings.slowlog_max_len = max_len;
-    slowlog_of(s)->count = kept;
-    slowlog_of(s)->next = kept < max_len ? kept : 0;
+    log->entries = resized;
+    log->count = kept;
+    log->next = kept < max_len ? kept : 0;
 }
 
 static void put_entry(fc_resp_out *out, const slowlog_entry *e)
@@ -109,13 +120,15 @@ static void put_entry(fc_resp_out *out, const slowlog_entry *e)
     fc_resp_put_integer(out, (int64_t)e->at_s);
     fc_resp_put_integer(out, (int64_t)e->took_us);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, e->count);
-    const char *p = e->args.p, *end = p + e->args.len;
-    uint32_t count = 0, n = 0;
+    const char *p = e->args.p;
+    const char *end = p + e->args.len;
+    uint32_t count = 0;
     p = fc_get_varint32(p, end, &count);
     for (uint32_t i = 0; i < count; i++) {
-        p = fc_get_varint32(p, end, &n);
-        fc_resp_put_blob(out, p, n);
-        p += n;
+        uint32_t length = 0;
+        p = fc_get_varint32(p, end, &length);
+        fc_resp_put_blob(out, p, length);
+        p += length;
     }
     kvs_reply_text(out, address);
     kvs_reply_text(out, e->name);
@@ -135,7 +148,9 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
             PUT_ERROR(&s->out, "ERR count should be greater than or equal to -1");
             return;
         }
-        uint32_t wanted = count < 0 || count > slowlog_of(s)->count ? slowlog_of(s)->count : (uint32_t)count;
+        uint32_t wanted = slowlog_of(s)->count;
+        if (count >= 0 && count < wanted)
+            wanted = (uint32_t)count;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
         for (uint32_t age = 0; age < wanted; age++)
             put_entry(&s->out, entry_at(s, age));

@@ -56,7 +56,12 @@ static void update_flags(client *c)
 {
     const tracking_state *t = tracking_of(c);
     c->is_tracking = t != NULL;
-    c->caches_reads = t && t->mode != TRACK_BROADCAST && t->caching == (t->mode == TRACK_OPT_IN);
+    if (!t || t->mode == TRACK_BROADCAST)
+        c->caches_reads = false;
+    else if (t->mode == TRACK_OPT_IN)
+        c->caches_reads = t->caching;
+    else
+        c->caches_reads = !t->caching;
 }
 
 /* --- invalidation ------------------------------------------------------------------------------------------------- */
@@ -82,6 +87,7 @@ static void report_broken_redirect(client *c)
     send_and_free(c, &message);
 }
 
+/* Tells the client, or its redirect target, that `key` has changed. If key.p is NULL, all keys have. */
 static void send_invalidation(client *c, fc_slice key)
 {
     client *to = tracking_of(c)->redirect_id ? tracking_of(c)->redirect : c;
@@ -93,10 +99,14 @@ static void send_invalidation(client *c, fc_slice key)
     if (to->protocol < 3 && (to == c || !subscription_count(to)))
         return;
     fc_resp_out message = fc_resp_out_growing(SIZE_MAX / 2, to->protocol);
-    fc_resp_put_aggregate(&message, FC_RESP_PUSH, to->protocol < 3 ? 3 : 2);
-    if (to->protocol < 3)
+    if (to->protocol < 3) {
+        fc_resp_put_aggregate(&message, FC_RESP_PUSH, 3);
         PUT_TEXT(&message, "message");
-    kvs_reply_text(&message, to->protocol < 3 ? CHANNEL : "invalidate");
+        kvs_reply_text(&message, CHANNEL);
+    } else {
+        fc_resp_put_aggregate(&message, FC_RESP_PUSH, 2);
+        kvs_reply_text(&message, "invalidate");
+    }
     if (key.p) {
         fc_resp_put_aggregate(&message, FC_RESP_ARRAY, 1);
         fc_resp_put_blob(&message, key.p, key.n);
@@ -107,19 +117,19 @@ static void send_invalidation(client *c, fc_slice key)
 }
 
 /* `writer` is the client that changed the key, or NULL. */
-static void notify_clients(const registry_entry *p, fc_slice key, const client *writer)
+static void notify_clients(const registry_entry *entry, fc_slice key, const client *writer)
 {
-    for (const membership *m = p->first; m; m = m->next)
+    for (const membership *m = entry->first; m; m = m->next)
         if (m->client != writer || !tracking_of(writer)->no_loop)
             send_invalidation(m->client, key);
 }
 
 /* A tracked key is reported once, and is tracked again when the client next reads it. */
-static void invalidate_tracked(registry_entry *p, const client *writer)
+static void invalidate_tracked(registry_entry *entry, const client *writer)
 {
-    notify_clients(p, registry_entry_name(p), writer);
-    for (uint32_t left = p->count; left > 0; left--) /* Removing the last client frees `p`. */
-        kvs_registry_remove(p->first->client, TRACKED_KEYS, registry_entry_name(p));
+    notify_clients(entry, registry_entry_name(entry), writer);
+    for (uint32_t left = entry->count; left > 0; left--) /* Removing the last client frees the entry. */
+        kvs_registry_remove(entry->first->client, TRACKED_KEYS, registry_entry_name(entry));
 }
 
 /* Tells the tracking clients to discard everything that they have cached. */
@@ -144,12 +154,12 @@ static void on_key_changed(shard *sh, fc_slice key, bool by_command)
     }
     const registry *prefixes = &s->registries[TRACKED_PREFIXES];
     for (uint32_t i = 0; i < prefixes->capacity; i++)
-        for (const registry_entry *p = prefixes->slots[i]; p; p = p->next)
-            if (key.n >= p->n && !memcmp(key.p, p->name, p->n))
-                notify_clients(p, key, writer);
-    registry_entry *p = kvs_registry_find(s, TRACKED_KEYS, key);
-    if (p)
-        invalidate_tracked(p, writer);
+        for (const registry_entry *entry = prefixes->slots[i]; entry; entry = entry->next)
+            if (key.n >= entry->n && !memcmp(key.p, entry->name, entry->n))
+                notify_clients(entry, key, writer);
+    registry_entry *entry = kvs_registry_find(s, TRACKED_KEYS, key);
+    if (entry)
+        invalidate_tracked(entry, writer);
 }
 
 /* --- tracking reads ----------------------------------------------------------------------------------------------- */
@@ -170,18 +180,24 @@ static admission end_caching(client *c, const fc_command *command, fc_slice *arg
     return ADMIT;
 }
 
+/* Returns a random entry of a registry that is not empty. */
+static registry_entry *random_entry(server *s, const registry *r)
+{
+    uint32_t mask = r->capacity - 1;
+    uint32_t slot = (uint32_t)fc_hash_next(&s->rng) & mask;
+    while (!r->slots[slot])
+        slot = (slot + 1) & mask;
+    return r->slots[slot];
+}
+
 /* Arranges for the client to be told about the next change of `key`, in any database, if it tracks reads. */
 static void track_key(client *c, fc_slice key)
 {
     const registry *r = &c->s->registries[TRACKED_KEYS];
     if (!c->caches_reads)
         return;
-    while (r->count >= TRACKED_KEYS_MAX || r->bytes > TRACKED_BYTES_MAX) {
-        uint32_t i = (uint32_t)fc_hash_next(&c->s->rng);
-        while (!r->slots[i & (r->capacity - 1)])
-            i++;
-        invalidate_tracked(r->slots[i & (r->capacity - 1)], NULL);
-    }
+    while (r->count >= TRACKED_KEYS_MAX || r->bytes > TRACKED_BYTES_MAX)
+        invalidate_tracked(random_entry(c->s, r), NULL);
     if (kvs_registry_add(c, TRACKED_KEYS, key) < 0)
         send_invalidation(c, key);
 }
@@ -236,14 +252,17 @@ static const char *parse_options(const server *s, const fc_slice *args, uint32_t
         if (arg_is(args[i], "redirect") && i + 1 < argc) {
             if (r->redirect)
                 return "ERR A client can only redirect to a single other client";
-            if (!arg_number(args[++i], &id))
+            i++;
+            if (!arg_number(args[i], &id))
                 return "ERR value is not an integer or out of range";
-            if (!(r->redirect = kvs_client_find(s, (uint64_t)id)))
+            r->redirect = kvs_client_find(s, (uint64_t)id);
+            if (!r->redirect)
                 return "ERR The client ID you want redirect to does not exist";
         } else if (arg_is(args[i], "prefix") && i + 1 < argc) {
             if (r->prefix_count == PREFIXES_MAX)
                 return "ERR A client must not track more than 1024 prefixes";
-            r->prefixes[r->prefix_count++] = args[++i];
+            i++;
+            r->prefixes[r->prefix_count++] = args[i];
         } else if (arg_is(args[i], "bcast")) {
             r->broadcast = true;
         } else if (arg_is(args[i], "optin")) {
@@ -285,11 +304,14 @@ static const char *check_mode(const client *c, const tracking_request *r)
 /* Replies with an error and returns true if one prefix starts with the other. */
 static bool reject_overlap(client *c, fc_slice prefix, fc_slice other, const char *description)
 {
-    if (memcmp(prefix.p, other.p, prefix.n < other.n ? prefix.n : other.n))
+    size_t shorter = prefix.n < other.n ? prefix.n : other.n;
+    if (memcmp(prefix.p, other.p, shorter) != 0)
         return false;
-    kvs_reply_error(
-        &c->s->out, "ERR Prefix '%.*s' overlaps with %s prefix '%.*s'. Prefixes for a single client must not overlap.",
-        (int)(prefix.n < 128 ? prefix.n : 128), prefix.p, description, (int)(other.n < 128 ? other.n : 128), other.p);
+    int prefix_shown = (int)(prefix.n < 128 ? prefix.n : 128);
+    int other_shown = (int)(other.n < 128 ? other.n : 128);
+    kvs_reply_error(&c->s->out,
+                    "ERR Prefix '%.*s' overlaps with %s prefix '%.*s'. Prefixes for a single client must not overlap.",
+                    prefix_shown, prefix.p, description, other_shown, other.p);
     return true;
 }
 
@@ -351,8 +373,10 @@ void kvs_client_tracking(client *c, const fc_slice *args, uint32_t argc)
     tracking_request r = {0};
     bool on = arg_is(args[2], "on");
     const char *error = parse_options(c->s, args, argc, &r);
-    if (!error)
-        error = on ? check_mode(c, &r) : arg_is(args[2], "off") ? NULL : "ERR syntax error";
+    if (!error && on)
+        error = check_mode(c, &r);
+    else if (!error && !arg_is(args[2], "off"))
+        error = "ERR syntax error";
     /* Leaderless keys are not in a keyspace, so their changes would go unreported. */
     if (!error && on && c->s->settings.spaces_count)
         error = "ERR CLIENT TRACKING is not available in a cluster with leaderless prefixes";
@@ -394,18 +418,22 @@ void kvs_client_tracking_info(client *c)
     static const char *const MODES[] = {NULL, "optin", "optout", "bcast"};
     fc_resp_out *out = &c->s->out;
     const tracking_state *t = tracking_of(c) ? tracking_of(c) : &(tracking_state){0};
-    const char *caching = t->mode == TRACK_OPT_IN ? "caching-yes" : "caching-no";
-    const char *flags[] = {tracking_of(c) ? "on" : "off", MODES[t->mode], t->caching ? caching : NULL,
-                           t->no_loop ? "noloop" : NULL, t->redirect_broken ? "broken_redirect" : NULL};
-    uint64_t count = 0;
-    for (size_t i = 0; i < FC_ARRAY_LEN(flags); i++)
-        count += flags[i] != NULL;
+    const char *flags[5];
+    size_t count = 0;
+    flags[count++] = tracking_of(c) ? "on" : "off";
+    if (MODES[t->mode])
+        flags[count++] = MODES[t->mode];
+    if (t->caching)
+        flags[count++] = t->mode == TRACK_OPT_IN ? "caching-yes" : "caching-no";
+    if (t->no_loop)
+        flags[count++] = "noloop";
+    if (t->redirect_broken)
+        flags[count++] = "broken_redirect";
     fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
     PUT_TEXT(out, "flags");
     fc_resp_put_aggregate(out, FC_RESP_SET, count);
-    for (size_t i = 0; i < FC_ARRAY_LEN(flags); i++)
-        if (flags[i])
-            kvs_reply_text(out, flags[i]);
+    for (size_t i = 0; i < count; i++)
+        kvs_reply_text(out, flags[i]);
     put_integer_field(out, "redirect", kvs_tracking_redirect_id(c));
     PUT_TEXT(out, "prefixes");
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, c->memberships[TRACKED_PREFIXES].count);

@@ -10,8 +10,9 @@
 static bool is_harmless(const fc_slice *args, uint32_t argc)
 {
     const fc_command *spec = kvs_spec_of(args, argc);
-    return !spec || (kvs_spec_categories(spec) & (CAT_CONNECTION | CAT_ADMIN)) == CAT_CONNECTION ||
-           arg_is(args[0], "info") || arg_is(args[0], "role") || arg_is(args[0], "sentinel");
+    if (!spec || (kvs_spec_categories(spec) & (CAT_CONNECTION | CAT_ADMIN)) == CAT_CONNECTION)
+        return true;
+    return arg_is(args[0], "info") || arg_is(args[0], "role") || arg_is(args[0], "sentinel");
 }
 
 /* Holds a request until this node knows the current users, or rejects it if the node is cut off. */

@@ -11,20 +11,38 @@ static fc_slice slice_of(const char *text) { return (fc_slice){text, strlen(text
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
+static bool has_command(const command_set *set, uint32_t id) { return set->bits[id / 64] & (1ull << (id % 64)); }
+
+static void set_command(command_set *set, uint32_t id, bool allowed)
+{
+    uint64_t bit = 1ull << (id % 64);
+    if (allowed)
+        set->bits[id / 64] |= bit;
+    else
+        set->bits[id / 64] &= ~bit;
+}
+
 /* Stores whether a rule such as "+get", "-config" or "+@read" allows the commands that it names. Returns false if it
  * names none. */
 static bool apply_rule(fc_slice rule, command_set *set)
 {
-    bool is_category = rule.n > 1 && rule.p[1] == '@';
-    uint32_t category = is_category ? kvs_category_find(tail(tail(rule))) : 0;
-    const fc_command *named = is_category ? NULL : kvs_spec_find(tail(rule)), *spec;
-    if (!category && !named)
-        return false;
-    uint32_t id = named ? kvs_spec_id(named) : 0, last = named ? id + kvs_spec_subcommands(named) : SPECS_MAX;
-    for (; id <= last && (spec = kvs_spec_at(id)); id++) {
-        uint64_t bit = named || (kvs_spec_categories(spec) & category) ? 1ull << id % 64 : 0;
-        set->bits[id / 64] = rule.p[0] == '+' ? set->bits[id / 64] | bit : set->bits[id / 64] & ~bit;
+    bool allowed = rule.p[0] == '+';
+    if (rule.n > 1 && rule.p[1] == '@') {
+        uint32_t category = kvs_category_find(tail(tail(rule)));
+        if (!category)
+            return false;
+        for (uint32_t id = 0; id <= SPECS_MAX && kvs_spec_at(id); id++)
+            if (kvs_spec_categories(kvs_spec_at(id)) & category)
+                set_command(set, id, allowed);
+        return true;
     }
+    const fc_command *named = kvs_spec_find(tail(rule));
+    if (!named)
+        return false;
+    uint32_t first = kvs_spec_id(named);
+    uint32_t last = first + kvs_spec_subcommands(named); /* The IDs of subcommands follow that of their command. */
+    for (uint32_t id = first; id <= last && kvs_spec_at(id); id++)
+        set_command(set, id, allowed);
     return true;
 }
 
@@ -32,17 +50,25 @@ void kvs_acl_compile(const acl_selector *sel, command_set *set)
 {
     memset(set->bits, sel->all_commands ? 0xFF : 0, sizeof set->bits);
     for (fc_slice rest = list_text(&sel->commands), rule; kvs_next_word(&rest, &rule);)
-        set->has_first_arguments |= !apply_rule(rule, set);
+        if (!apply_rule(rule, set))
+            set->has_first_arguments = true;
+}
+
+/* Returns whether `name`, such as "select|0", consists of this command and this first argument. */
+static bool names_first_argument(fc_slice name, const fc_command *spec, fc_slice argument)
+{
+    size_t bar_at = strlen(spec->name);
+    if (name.n <= bar_at + 1 || memcmp(name.p, spec->name, bar_at) != 0 || name.p[bar_at] != '|')
+        return false;
+    return fc_slice_equal_nocase((fc_slice){name.p + bar_at + 1, name.n - bar_at - 1}, argument);
 }
 
 /* Returns whether a rule such as "+select|0" allows the request, and no later rule revokes it. */
 static bool allows_first_argument(const acl_selector *sel, const fc_command *spec, fc_slice argument)
 {
-    size_t n = strlen(spec->name);
     bool allowed = false;
     for (fc_slice rest = list_text(&sel->commands), rule; kvs_next_word(&rest, &rule);) {
-        if (rule.n > n + 2 && !memcmp(rule.p + 1, spec->name, n) && rule.p[n + 1] == '|' &&
-            fc_slice_equal_nocase((fc_slice){rule.p + n + 2, rule.n - n - 2}, argument))
+        if (names_first_argument(tail(rule), spec, argument))
             allowed = rule.p[0] == '+';
         else if (fc_arg_starts_with(rule, "-@") && (kvs_category_find(tail(tail(rule))) & kvs_spec_categories(spec)))
             allowed = false;
@@ -60,33 +86,44 @@ typedef struct key_check {
 
 static void check_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
-    key_check *x = FC_CONTAINER_OF(v, key_check, visitor);
-    uint8_t access,
-        needed = (flags & KEY_ACCESS ? KEY_READ : 0) | (flags & (KEY_UPDATE | KEY_INSERT | KEY_DELETE) ? KEY_WRITE : 0);
-    if (x->denied)
+    key_check *check = FC_CONTAINER_OF(v, key_check, visitor);
+    if (check->denied)
         return;
-    for (fc_slice rest = list_text(&x->sel->keys), word; kvs_next_word(&rest, &word);) {
+    uint8_t needed = 0;
+    if (flags & KEY_ACCESS)
+        needed |= KEY_READ;
+    if (flags & (KEY_UPDATE | KEY_INSERT | KEY_DELETE))
+        needed |= KEY_WRITE;
+    for (fc_slice rest = list_text(&check->sel->keys), word; kvs_next_word(&rest, &word);) {
+        uint8_t access;
         fc_slice pattern = kvs_key_pattern(word, &access);
         if ((access & needed) == needed && (arg_is(pattern, "*") || fc_glob(pattern, *key, false)))
             return;
     }
-    x->denied = key;
+    check->denied = key;
 }
 
 static bool reads_all_keys(const acl_selector *sel)
 {
-    uint8_t access;
-    for (fc_slice rest = list_text(&sel->keys), word; kvs_next_word(&rest, &word);)
-        if (arg_is(kvs_key_pattern(word, &access), "*") && (access & KEY_READ))
+    for (fc_slice rest = list_text(&sel->keys), word; kvs_next_word(&rest, &word);) {
+        uint8_t access;
+        fc_slice pattern = kvs_key_pattern(word, &access);
+        if (arg_is(pattern, "*") && (access & KEY_READ))
             return true;
+    }
     return false;
 }
 
+/* As in Redis, the pattern of a PSUBSCRIBE is allowed only if the selector has that very pattern. */
 static bool allows_channel(const acl_selector *sel, fc_slice name, bool is_pattern)
 {
-    for (fc_slice rest = list_text(&sel->channels), word; kvs_next_word(&rest, &word);)
-        if (arg_is(word, "&*") || (is_pattern ? fc_slice_equal(tail(word), name) : fc_glob(tail(word), name, false)))
+    for (fc_slice rest = list_text(&sel->channels), word; kvs_next_word(&rest, &word);) {
+        if (arg_is(word, "&*"))
             return true;
+        bool matches = is_pattern ? fc_slice_equal(tail(word), name) : fc_glob(tail(word), name, false);
+        if (matches)
+            return true;
+    }
     return false;
 }
 
@@ -103,24 +140,33 @@ static uint32_t count_channels(const fc_command *spec, uint32_t argc)
 {
     if (!(spec->flags & FC_COMMAND_PUBSUB) || argc < 2 || strstr(spec->name, "unsubscribe"))
         return 0;
-    return strstr(spec->name, "subscribe") ? argc - 1 : strstr(spec->name, "publish") != NULL;
+    if (strstr(spec->name, "subscribe"))
+        return argc - 1;
+    return strstr(spec->name, "publish") ? 1 : 0;
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
+static bool allows_command(const acl_selector *sel, const command_set *set, const fc_command *spec,
+                           const fc_slice *args, uint32_t argc)
+{
+    if (has_command(set, kvs_spec_id(spec)) || (spec->flags & FC_COMMAND_NO_AUTH))
+        return true;
+    return set->has_first_arguments && argc > 1 && allows_first_argument(sel, spec, args[1]);
+}
+
 static denial check_selector(const acl_selector *sel, const command_set *set, const fc_command *spec,
                              const fc_slice *args, uint32_t argc)
 {
-    uint32_t id = kvs_spec_id(spec);
-    if (!(set->bits[id / 64] >> id % 64 & 1) && !(spec->flags & FC_COMMAND_NO_AUTH) &&
-        !(set->has_first_arguments && argc > 1 && allows_first_argument(sel, spec, args[1])))
+    if (!allows_command(sel, set, spec, args, argc))
         return (denial){DENIED_COMMAND, slice_of(spec->name)};
     if ((spec->flags & FC_COMMAND_READS_ANY_KEY) && !reads_all_keys(sel))
         return (denial){DENIED_KEY, {"*", 1}};
     if (is_wrapper(spec) && argc > WRAPPED_AT) {
         const fc_command *inner = kvs_spec_of(args + WRAPPED_AT, argc - WRAPPED_AT);
-        return inner && inner != spec ? check_selector(sel, set, inner, args + WRAPPED_AT, argc - WRAPPED_AT)
-                                      : (denial){DENIED_COMMAND, args[WRAPPED_AT]};
+        if (!inner || inner == spec)
+            return (denial){DENIED_COMMAND, args[WRAPPED_AT]};
+        return check_selector(sel, set, inner, args + WRAPPED_AT, argc - WRAPPED_AT);
     }
     /* A request with an invalid number of keys passes, because the command fails with a more helpful error. */
     key_check keys = {.visitor.visit = check_key, .sel = sel};
@@ -128,9 +174,12 @@ static denial check_selector(const acl_selector *sel, const command_set *set, co
         return (denial){DENIED_KEY, *keys.denied};
     if (keys.visitor.pattern_option && !reads_all_keys(sel))
         return (denial){DENIED_PATTERN, slice_of(keys.visitor.pattern_option)};
-    for (uint32_t i = count_channels(spec, argc), at = 1; at <= i; at++)
-        if (!allows_channel(sel, args[at], !strcmp(spec->name, "psubscribe")))
-            return (denial){DENIED_CHANNEL, args[at]};
+    uint32_t channels = count_channels(spec, argc);
+    for (uint32_t i = 1; i <= channels; i++) {
+        bool is_pattern = strcmp(spec->name, "psubscribe") == 0;
+        if (!allows_channel(sel, args[i], is_pattern))
+            return (denial){DENIED_CHANNEL, args[i]};
+    }
     return (denial){DENIED_NOTHING, {NULL, 0}};
 }
 
@@ -141,30 +190,53 @@ denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
     if (argc == 4 && arg_is(args[0], kvs_change_command.name))
         return kvs_acl_check(u, args + 2, 2);
     const fc_command *spec = kvs_spec_of(args, argc);
-    denial worst = {DENIED_COMMAND, spec ? slice_of(spec->name) : args[0]};
-    for (uint32_t i = 0; spec && i < u->rules.count; i++) {
+    if (!spec)
+        return (denial){DENIED_COMMAND, args[0]};
+    denial worst = {DENIED_COMMAND, slice_of(spec->name)};
+    for (uint32_t i = 0; i < u->rules.count; i++) {
         denial d = check_selector(&u->rules.selectors[i], &u->commands[i], spec, args, argc);
         if (!d.reason)
             return d;
-        if (!i || d.reason > worst.reason || (d.reason == worst.reason && d.object.p > worst.object.p))
+        /* As in Redis, the denial that is reported comes from the selector that allowed the most. */
+        bool got_further = d.reason > worst.reason || (d.reason == worst.reason && d.object.p > worst.object.p);
+        if (i == 0 || got_further)
             worst = d;
     }
     return worst;
+}
+
+static const char *denied_action_in_exec(denial_reason reason)
+{
+    if (reason == DENIED_COMMAND)
+        return "execute the command or subcommand";
+    if (reason == DENIED_KEY)
+        return "touch the specified keys";
+    return "access one of the channels used as arguments";
+}
+
+static const char *denied_action_in_script(denial_reason reason)
+{
+    if (reason == DENIED_COMMAND)
+        return "run this command or subcommand";
+    if (reason == DENIED_KEY)
+        return "access at least one of the keys mentioned in the command arguments";
+    return "publish to the channel mentioned in the command";
 }
 
 const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_context context)
 {
     acl_state *a = acl_of(c->s);
     denial d = kvs_acl_check(user_of(c), args, argc);
-    int n = (int)(d.object.n < 64 ? d.object.n : 64);
+    int shown = (int)(d.object.n < 64 ? d.object.n : 64);
     if (!d.reason)
         return NULL;
     if (d.reason == DENIED_PATTERN) {
-        snprintf(a->error, sizeof a->error, "ERR %.*s option of SORT denied due to insufficient ACL permissions.", n,
-                 d.object.p);
+        snprintf(a->error, sizeof a->error, "ERR %.*s option of SORT denied due to insufficient ACL permissions.",
+                 shown, d.object.p);
         return a->error;
     }
-    if (argc > 1 && !kvs_spec_of(args, argc) && kvs_spec_of(args, 1)) {
+    bool is_unknown_subcommand = argc > 1 && !kvs_spec_of(args, argc) && kvs_spec_of(args, 1);
+    if (is_unknown_subcommand) {
         char upper[16] = {0};
         for (size_t i = 0; i < args[0].n && i < sizeof upper - 1; i++)
             upper[i] = fc_ascii_upper(args[0].p[i]);
@@ -177,16 +249,12 @@ const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_co
         snprintf(a->error, sizeof a->error,
                  "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This "
                  "command is no longer allowed for the following reason: no permission to %s",
-                 d.reason == DENIED_COMMAND ? "execute the command or subcommand"
-                 : d.reason == DENIED_KEY   ? "touch the specified keys"
-                                            : "access one of the channels used as arguments");
+                 denied_action_in_exec(d.reason));
     else if (context == IN_SCRIPT)
         snprintf(a->error, sizeof a->error, "ERR The user executing the script can't %s",
-                 d.reason == DENIED_COMMAND ? "run this command or subcommand"
-                 : d.reason == DENIED_KEY   ? "access at least one of the keys mentioned in the command arguments"
-                                            : "publish to the channel mentioned in the command");
+                 denied_action_in_script(d.reason));
     else if (d.reason == DENIED_COMMAND)
-        snprintf(a->error, sizeof a->error, "NOPERM this user has no permissions to run the '%.*s' command", n,
+        snprintf(a->error, sizeof a->error, "NOPERM this user has no permissions to run the '%.*s' command", shown,
                  d.object.p);
     else
         snprintf(a->error, sizeof a->error,
@@ -199,9 +267,12 @@ bool kvs_acl_is_outdated(server *s, const batch *b, const item *it)
 {
     if (!s->topology->users_may_lag || (it->kind != ITEM_COMMAND && it->kind != ITEM_RETRY))
         return false;
-    bool revoked = kvs_acl_is_revoked(it->client);
+    if (kvs_acl_is_revoked(it->client))
+        return true;
+    if (!it->client->user->restricted)
+        return false;
     uint32_t argc;
-    const fc_slice *args = !revoked && it->client->user->restricted ? kvs_batch_args(s, b, it, &argc) : NULL;
+    const fc_slice *args = kvs_batch_args(s, b, it, &argc);
     bool is_request = args && (it->command == &kvs_change_command || kvs_spec_of(args, 1));
-    return revoked || (is_request && kvs_acl_check(user_of(it->client), args, argc).reason);
+    return is_request && kvs_acl_check(user_of(it->client), args, argc).reason != DENIED_NOTHING;
 }

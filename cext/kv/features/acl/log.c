@@ -26,35 +26,48 @@ static fc_slice copy_to(char **to, fc_slice text)
     return (fc_slice){*to - text.n, text.n};
 }
 
-void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice user)
+/* Removes a recent entry for the same denial from the log, and lets the new entry `e` continue its count. */
+static void absorb_equal_entry(acl_state *a, acl_log_entry *e)
 {
-    acl_state *a = acl_of(c->s);
-    char line[CLIENT_LINE_MAX];
-    fc_slice object = truncated(d.object), info = {line, kvs_client_describe(c, line) - 1};
-    user = truncated(user);
-    acl_log_entry *e = malloc(sizeof *e + object.n + user.n + info.n), **at = &a->log;
-    if (!e)
-        return;
-    char *to = e->text;
-    *e = (acl_log_entry){.count = 1, .at_ms = fc_loop_now_ms(c->s->loop), .reason = d.reason, .context = context};
-    e->id = a->log_next_id;
-    e->created_ms = e->updated_ms = fc_wall_ns() / FC_NS_PER_MS;
-    e->object = copy_to(&to, object);
-    e->user = copy_to(&to, user);
-    e->client_info = copy_to(&to, info);
-    for (uint32_t i = 0; *at && i < MERGED_ENTRIES; i++, at = &(*at)->next) {
+    acl_log_entry **at = &a->log;
+    for (uint32_t i = 0; *at && i < MERGED_ENTRIES; i++) {
         acl_log_entry *old = *at;
-        if (old->reason == e->reason && old->context == context && old->at_ms + MERGED_MS > e->at_ms &&
-            fc_slice_equal(old->object, object) && fc_slice_equal(old->user, user)) {
+        bool is_recent = old->at_ms + MERGED_MS > e->at_ms;
+        bool is_equal = old->reason == e->reason && old->context == e->context &&
+                        fc_slice_equal(old->object, e->object) && fc_slice_equal(old->user, e->user);
+        if (is_recent && is_equal) {
             e->count += old->count;
             e->id = old->id;
             e->created_ms = old->created_ms;
             *at = old->next;
             free(old);
-            break;
+            return;
         }
+        at = &old->next;
     }
-    a->log_next_id += e->count == 1;
+}
+
+void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice user)
+{
+    acl_state *a = acl_of(c->s);
+    char line[CLIENT_LINE_MAX];
+    fc_slice info = {line, kvs_client_describe(c, line) - 1};
+    fc_slice object = truncated(d.object);
+    user = truncated(user);
+    acl_log_entry *e = malloc(sizeof *e + object.n + user.n + info.n);
+    if (!e)
+        return;
+    char *to = e->text;
+    *e = (acl_log_entry){.count = 1, .at_ms = fc_loop_now_ms(c->s->loop), .reason = d.reason, .context = context};
+    e->id = a->log_next_id;
+    e->created_ms = fc_wall_ns() / FC_NS_PER_MS;
+    e->updated_ms = e->created_ms;
+    e->object = copy_to(&to, object);
+    e->user = copy_to(&to, user);
+    e->client_info = copy_to(&to, info);
+    absorb_equal_entry(a, e);
+    if (e->count == 1)
+        a->log_next_id++;
     e->next = a->log;
     a->log = e;
     kvs_acl_log_trim(c->s, a->log_max);
@@ -63,10 +76,13 @@ void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice us
 void kvs_acl_log_trim(server *s, uint32_t count)
 {
     acl_log_entry **at = &acl_of(s)->log;
-    while (*at && count--)
+    for (uint32_t kept = 0; *at && kept < count; kept++)
         at = &(*at)->next;
-    for (acl_log_entry *e; (e = *at); free(e))
+    while (*at) {
+        acl_log_entry *e = *at;
         *at = e->next;
+        free(e);
+    }
 }
 
 static void put_field(fc_resp_out *out, const char *name, fc_slice value)
@@ -85,7 +101,7 @@ void kvs_acl_log_put(server *s, int64_t count)
     for (const acl_log_entry *e = acl_of(s)->log; e && found < count; e = e->next)
         found++;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)found);
-    for (const acl_log_entry *e = acl_of(s)->log; found--; e = e->next) {
+    for (const acl_log_entry *e = acl_of(s)->log; found > 0; e = e->next, found--) {
         fc_resp_put_aggregate(out, FC_RESP_MAP, 10);
         put_integer_field(out, "count", (int64_t)e->count);
         put_text_field(out, "reason", reasons[e->reason]);

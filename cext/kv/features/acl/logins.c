@@ -37,7 +37,9 @@ void kvs_acl_confirm_logins(server *s)
     client *c = kvs_client_for_call(s, &a->confirmation);
     if (!c)
         return;
-    batch *b = exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG ? kvs_shard_batch_for(sh, c, true) : NULL;
+    batch *b = NULL;
+    if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG)
+        b = kvs_shard_batch_for(sh, c, true);
     if (!b || !kvs_batch_add(b, c, &catch_up, ITEM_COMMAND, &(fc_slice){"auth", 4}, 1)) {
         kvs_client_complete_pending(c, 0);
         return;
@@ -53,7 +55,8 @@ void kvs_acl_doubt_login(client *c)
     if (!c->s->topology->users_may_lag)
         return;
     uint64_t now_ms = kvs_clock_ms(c->s);
-    c->login.at_ms = a->login_ms = now_ms > a->login_ms ? now_ms : a->login_ms + 1; /* The clock may be set back. */
+    a->login_ms = now_ms > a->login_ms ? now_ms : a->login_ms + 1; /* The clock may be set back. */
+    c->login.at_ms = a->login_ms;
     kvs_acl_confirm_logins(c->s);
 }
 

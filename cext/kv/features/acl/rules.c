@@ -27,7 +27,10 @@ bool kvs_next_rule(fc_slice *text, fc_slice *rule)
 {
     if (!kvs_next_word(text, rule))
         return false;
-    for (fc_slice word; rule->p[0] == '(' && rule->p[rule->n - 1] != ')' && kvs_next_word(text, &word);)
+    if (rule->p[0] != '(')
+        return true;
+    fc_slice word;
+    while (rule->p[rule->n - 1] != ')' && kvs_next_word(text, &word))
         rule->n = (size_t)(word.p + word.n - rule->p);
     return true;
 }
@@ -37,8 +40,11 @@ void kvs_hash_password(fc_slice password, char hash[PASSWORD_HASH_BYTES])
     uint8_t digest[SHA256_DIGEST_LENGTH];
     if (!SHA256((const uint8_t *)password.p, password.n, digest))
         fc_out_of_memory(0);
-    for (size_t i = 0; i < PASSWORD_HASH_BYTES; i++)
-        hash[i] = "0123456789abcdef"[i % 2 ? digest[i / 2] & 15 : digest[i / 2] >> 4];
+    static const char DIGITS[] = "0123456789abcdef";
+    for (size_t i = 0; i < PASSWORD_HASH_BYTES / 2; i++) {
+        hash[2 * i] = DIGITS[digest[i] >> 4];
+        hash[2 * i + 1] = DIGITS[digest[i] & 0x0F];
+    }
 }
 
 /* --- word lists --------------------------------------------------------------------------------------------------- */
@@ -88,10 +94,18 @@ static bool is_word(fc_slice text)
 
 fc_slice kvs_key_pattern(fc_slice word, uint8_t *access)
 {
-    size_t i = word.p[0] == '%';
-    *access = i ? 0 : KEY_READ | KEY_WRITE;
-    for (; i < word.n && (fc_ascii_upper(word.p[i]) == 'R' || fc_ascii_upper(word.p[i]) == 'W'); i++)
-        *access |= fc_ascii_upper(word.p[i]) == 'R' ? KEY_READ : KEY_WRITE;
+    bool has_flags = word.p[0] == '%';
+    *access = has_flags ? 0 : KEY_READ | KEY_WRITE;
+    size_t i = has_flags ? 1 : 0;
+    for (; i < word.n; i++) {
+        char flag = fc_ascii_upper(word.p[i]);
+        if (flag == 'R')
+            *access |= KEY_READ;
+        else if (flag == 'W')
+            *access |= KEY_WRITE;
+        else
+            break;
+    }
     if (i < word.n && word.p[i] == '~')
         return after(word, i + 1);
     *access = 0;
@@ -116,7 +130,12 @@ static const char *add_key_pattern(fc_grow *keys, fc_slice rule)
             remove_bytes(keys, word.p, 2);
         return NULL;
     }
-    add_word(keys, access == KEY_READ ? "%R~" : access == KEY_WRITE ? "%W~" : "~", pattern);
+    if (access == KEY_READ)
+        add_word(keys, "%R~", pattern);
+    else if (access == KEY_WRITE)
+        add_word(keys, "%W~", pattern);
+    else
+        add_word(keys, "~", pattern);
     return NULL;
 }
 
@@ -130,15 +149,22 @@ static const char *add_channel_pattern(fc_grow *channels, fc_slice rule)
     return NULL;
 }
 
+/* Returns whether the rule `earlier` names the same command as `rule`, or one of its subcommands. */
+static bool overrides(fc_slice rule, fc_slice earlier)
+{
+    bool name_ends = earlier.n == rule.n || (earlier.n > rule.n && earlier.p[rule.n] == '|');
+    return name_ends && fc_slice_equal_nocase((fc_slice){earlier.p + 1, rule.n - 1}, after(rule, 1));
+}
+
 /* Appends a command rule, after removing the earlier rules that it overrides. */
 static void add_command_rule(acl_selector *sel, fc_slice rule)
 {
     fc_grow *list = &sel->commands;
+    /* The rule is redundant if it agrees with the selector's default and with all rules that are kept. */
     bool matters = sel->all_commands != (rule.p[0] == '+');
     size_t kept = 0;
     for (fc_slice rest = list_text(list), word; kvs_next_word(&rest, &word);) {
-        if ((word.n == rule.n || (word.n > rule.n && word.p[rule.n] == '|')) &&
-            fc_slice_equal_nocase((fc_slice){word.p + 1, rule.n - 1}, after(rule, 1)))
+        if (overrides(rule, word))
             continue;
         matters |= word.p[0] != rule.p[0];
         memmove(list->p + kept, word.p, word.n + 1);
@@ -147,8 +173,8 @@ static void add_command_rule(acl_selector *sel, fc_slice rule)
     list->len = kept;
     if (matters)
         add_word(list, "", rule);
-    for (; kept < list->len; kept++)
-        list->p[kept] = fc_ascii_lower(list->p[kept]);
+    for (size_t i = kept; i < list->len; i++)
+        list->p[i] = fc_ascii_lower(list->p[i]);
 }
 
 static void replace_list(fc_grow *list, const char *words)
@@ -188,11 +214,15 @@ static const char *apply_to_selector(acl_selector *sel, fc_slice rule)
 
 static acl_selector *add_selector(acl_rules *r, bool all_channels)
 {
-    if (!(r->selectors = realloc(r->selectors, (r->count + 1) * sizeof *r->selectors)))
+    r->selectors = realloc(r->selectors, (r->count + 1) * sizeof *r->selectors);
+    if (!r->selectors)
         fc_out_of_memory(0);
     acl_selector *sel = &r->selectors[r->count++];
+    const fc_grow empty = {.max = SIZE_MAX / 2};
     sel->all_commands = false;
-    sel->commands = sel->keys = sel->channels = (fc_grow){.max = SIZE_MAX / 2};
+    sel->commands = empty;
+    sel->keys = empty;
+    sel->channels = empty;
     replace_list(&sel->channels, all_channels ? "&* " : "");
     return sel;
 }
@@ -212,11 +242,16 @@ static const char *apply_selector(acl_rules *r, fc_slice rule, bool all_channels
     if (r->count > SELECTORS_MAX)
         return "A user must have at most 64 selectors";
     acl_selector *sel = add_selector(r, all_channels);
-    const char *reason = NULL;
-    /* A word that ends with a parenthesis would end the selector when its description is parsed. */
-    for (fc_slice rest = {rule.p + 1, rule.n - 2}, word; !reason && kvs_next_word(&rest, &word);)
-        reason = word.p[word.n - 1] == ')' ? SYNTAX : apply_to_selector(sel, word);
-    return reason;
+    fc_slice rest = {rule.p + 1, rule.n - 2};
+    for (fc_slice word; kvs_next_word(&rest, &word);) {
+        /* A word that ends with a parenthesis would end the selector when its description is parsed. */
+        if (word.p[word.n - 1] == ')')
+            return SYNTAX;
+        const char *reason = apply_to_selector(sel, word);
+        if (reason)
+            return reason;
+    }
+    return NULL;
 }
 
 /* --- users -------------------------------------------------------------------------------------------------------- */
@@ -234,6 +269,7 @@ void kvs_rules_free(acl_rules *r)
     free(r->passwords.p);
 }
 
+/* Applies ">password" or "#hash", which add a password, or "<password" or "!hash", which remove one. */
 static const char *apply_password(acl_rules *r, fc_slice rule)
 {
     char buffer[PASSWORD_HASH_BYTES];
@@ -274,7 +310,8 @@ static const char *apply_to_user(acl_rules *r, fc_slice rule, bool all_channels)
     } else if (fc_arg_is(rule, "clearselectors")) {
         keep_selectors(r, 1);
     } else if (fc_arg_is(rule, "reset")) {
-        r->enabled = r->nopass = false;
+        r->enabled = false;
+        r->nopass = false;
         r->sanitize = "sanitize-payload";
         r->passwords.len = 0;
         keep_selectors(r, 0);
@@ -291,6 +328,7 @@ static const char *apply_to_user(acl_rules *r, fc_slice rule, bool all_channels)
 
 static int shown(fc_slice rule) { return (int)(rule.n < 128 ? rule.n : 128); }
 
+/* Returns true if `reason` is NULL. Otherwise, writes the error for the invalid rule. */
 static bool report(const char *reason, fc_slice rule, char error[RULE_ERROR_MAX])
 {
     if (reason)
@@ -319,31 +357,41 @@ bool kvs_rules_apply_text(acl_rules *r, fc_slice text, bool all_channels, char e
     return true;
 }
 
+/* Returns the reason why a command rule does not name a known command or category, or NULL. */
 static const char *check_name(fc_slice rule)
 {
     static const char UNKNOWN[] = "Unknown command or category name in ACL";
     if (rule.p[0] != '+' && rule.p[0] != '-')
         return NULL;
     fc_slice name = after(rule, 1);
-    if (name.n && name.p[0] == '@')
-        return fc_arg_is(name, "@all") || kvs_category_find(after(name, 1)) ? NULL : UNKNOWN;
+    if (name.n && name.p[0] == '@') {
+        bool is_known = fc_arg_is(name, "@all") || kvs_category_find(after(name, 1));
+        return is_known ? NULL : UNKNOWN;
+    }
     if (kvs_spec_find(name))
         return NULL;
     /* "+select|0" allows a command only with that first argument. */
-    size_t n = name.n;
-    while (n && name.p[n - 1] != '|')
-        n--;
-    const fc_command *spec = n && rule.p[0] == '+' ? kvs_spec_find((fc_slice){name.p, n - 1}) : NULL;
-    if (spec && is_subcommand(spec))
+    size_t argument_at = name.n;
+    while (argument_at > 0 && name.p[argument_at - 1] != '|')
+        argument_at--;
+    if (argument_at == 0 || rule.p[0] != '+')
+        return UNKNOWN;
+    const fc_command *spec = kvs_spec_find((fc_slice){name.p, argument_at - 1});
+    if (!spec)
+        return UNKNOWN;
+    if (is_subcommand(spec))
         return "Allowing first-arg of a subcommand is not supported";
-    return spec && n == name.n ? SYNTAX : spec && !kvs_spec_subcommands(spec) ? NULL : UNKNOWN;
+    if (argument_at == name.n)
+        return SYNTAX;
+    return kvs_spec_subcommands(spec) ? UNKNOWN : NULL;
 }
 
 bool kvs_rules_check_names(fc_slice text, char error[RULE_ERROR_MAX])
 {
-    for (fc_slice rule, word; kvs_next_rule(&text, &rule);) {
+    for (fc_slice rule; kvs_next_rule(&text, &rule);) {
         bool is_selector = rule.p[0] == '(' && rule.p[rule.n - 1] == ')';
-        for (fc_slice rest = is_selector ? (fc_slice){rule.p + 1, rule.n - 2} : rule; kvs_next_word(&rest, &word);)
+        fc_slice rest = is_selector ? (fc_slice){rule.p + 1, rule.n - 2} : rule;
+        for (fc_slice word; kvs_next_word(&rest, &word);)
             if (!report(check_name(word), rule, error))
                 return false;
     }
@@ -357,7 +405,7 @@ static void describe_selector(const acl_selector *sel, fc_grow *to)
     append(to, list_text(&sel->channels));
     append_text(to, sel->all_commands ? "+@all " : "-@all ");
     append(to, list_text(&sel->commands));
-    to->len--;
+    to->len--; /* This removes the last space. */
 }
 
 void kvs_rules_describe(const acl_rules *r, fc_grow *to)

@@ -10,6 +10,7 @@
 
 static fc_slice name_of(const acl_user *u) { return (fc_slice){u->name, strlen(u->name)}; }
 
+/* Replaces the user's rules. An invalid definition leaves the user without permissions. */
 static void define(acl_user *u, fc_slice definition)
 {
     char error[RULE_ERROR_MAX];
@@ -28,8 +29,10 @@ static void define(acl_user *u, fc_slice definition)
     for (uint32_t i = 0; i < u->rules.count; i++)
         kvs_acl_compile(&u->rules.selectors[i], &u->commands[i]);
     const acl_selector *root = u->rules.selectors;
-    u->principal.restricted = !root->all_commands || root->commands.len || !arg_is(list_text(&root->keys), "~* ") ||
-                              !arg_is(list_text(&root->channels), "&* ");
+    bool has_all_commands = root->all_commands && root->commands.len == 0;
+    bool has_all_keys = arg_is(list_text(&root->keys), "~* ");
+    bool has_all_channels = arg_is(list_text(&root->channels), "&* ");
+    u->principal.restricted = !(has_all_commands && has_all_keys && has_all_channels);
 }
 
 static acl_user *new_user(fc_slice name, fc_slice definition)
@@ -46,7 +49,10 @@ static acl_user *new_user(fc_slice name, fc_slice definition)
 
 static void release(acl_user *u)
 {
-    if (!u || --u->references)
+    if (!u)
+        return;
+    u->references--;
+    if (u->references > 0)
         return;
     kvs_rules_free(&u->rules);
     free(u->commands);
@@ -146,14 +152,16 @@ void kvs_acl_release_client(client *c) { release(user_of(c)); }
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
 {
     char text[USER_NAME_MAX + 1 + TOKEN_BYTES_MAX];
-    size_t n = strlen(c->user->name) + 1;
+    size_t name_bytes = strlen(c->user->name) + 1;
     /* The default user's tokens are stored as they are, unless they could be those of another user. */
     if (user_of(c) == acl_of(c->s)->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
         return token;
-    fc_slice_write(fc_slice_write(text, (fc_slice){c->user->name, n}), token);
-    char *hash = fc_slice_write(acl_of(c->s)->token, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
-    kvs_hash_password((fc_slice){text, n + token.n}, hash);
-    return (fc_slice){acl_of(c->s)->token, SCOPED_TOKEN_BYTES};
+    char *token_at = fc_slice_write(text, (fc_slice){c->user->name, name_bytes});
+    fc_slice_write(token_at, token);
+    char *scoped = acl_of(c->s)->token;
+    char *hash = fc_slice_write(scoped, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
+    kvs_hash_password((fc_slice){text, name_bytes + token.n}, hash);
+    return (fc_slice){scoped, SCOPED_TOKEN_BYTES};
 }
 
 bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
@@ -203,16 +211,21 @@ static bool may_keep_listening(const client *c)
 
 static bool may_stay_blocked(const client *c)
 {
-    const char *p = c->blocked->args.p, *end = p + c->blocked->args.len;
-    uint32_t argc = 0, n = 0;
+    const char *p = c->blocked->args.p;
+    const char *end = p + c->blocked->args.len;
+    uint32_t argc = 0;
     uint8_t db;
     p = entry_get_count(p, end, &argc, &db);
     fc_slice *args = calloc(argc, sizeof *args); /* server.args holds the arguments of the running command. */
-    for (uint32_t i = 0; args && i < argc; i++, p += n) {
-        p = fc_get_varint32(p, end, &n);
-        args[i] = (fc_slice){p, n};
+    if (!args)
+        return false;
+    for (uint32_t i = 0; i < argc; i++) {
+        uint32_t length = 0;
+        p = fc_get_varint32(p, end, &length);
+        args[i] = (fc_slice){p, length};
+        p += length;
     }
-    bool allowed = args && !kvs_acl_check(user_of(c), args, argc).reason;
+    bool allowed = kvs_acl_check(user_of(c), args, argc).reason == DENIED_NOTHING;
     free(args);
     return allowed;
 }
@@ -239,6 +252,14 @@ void kvs_acl_enforce(client *c)
     }
 }
 
+/* Redefines a user as part of the change `generation`, after which its connections are checked again. */
+static void redefine(acl_state *a, acl_user *u, fc_slice definition, uint64_t generation)
+{
+    define(u, definition);
+    u->generation = generation;
+    a->generation = generation;
+}
+
 void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t count)
 {
     acl_state *a = acl_of(s);
@@ -247,6 +268,7 @@ void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t c
     uint32_t kept = 0;
     if (!users)
         fc_out_of_memory(0);
+    /* A user counts as deleted unless a definition names it. The default user cannot be deleted. */
     for (uint32_t i = 0; i < a->count; i++)
         a->users[i]->deleted = a->users[i] != a->default_user;
     for (const user_definition *d = definitions; d < definitions + count; d++) {
@@ -259,17 +281,13 @@ void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t c
             u->references++;
             u->deleted = false;
         }
-        if (!fc_slice_equal(d->value, (fc_slice){u->definition, strlen(u->definition)})) {
-            define(u, d->value);
-            u->generation = a->generation = generation;
-        }
+        if (!fc_slice_equal(d->value, (fc_slice){u->definition, strlen(u->definition)}))
+            redefine(a, u, d->value, generation);
         users[kept++] = u;
     }
     for (uint32_t i = 0; i < a->count; i++) {
-        if (a->users[i]->deleted) {
-            define(a->users[i], (fc_slice){"", 0});
-            a->users[i]->generation = a->generation = generation;
-        }
+        if (a->users[i]->deleted)
+            redefine(a, a->users[i], (fc_slice){"", 0}, generation);
         release(a->users[i]);
     }
     free(a->users);

@@ -14,27 +14,33 @@ static fc_slice name_of(const fc_command *spec) { return (fc_slice){spec->name, 
  * which are not reported. */
 static const fc_command *if_listed(const fc_command *spec)
 {
-    return spec && kvs_command_find((fc_slice){spec->name, strcspn(spec->name, "|")}) ? spec : NULL;
+    if (!spec)
+        return NULL;
+    fc_slice parent_name = {spec->name, strcspn(spec->name, "|")};
+    return kvs_command_find(parent_name) ? spec : NULL;
 }
 
 /* Fills `to` with the specifications of all commands, without subcommands, and returns their number. */
 static uint32_t list_specs(const fc_command *to[SPECS_MAX])
 {
-    const fc_command *spec;
     uint32_t count = 0;
-    for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
+    for (uint32_t id = 0; kvs_spec_at(id); id++) {
+        const fc_command *spec = kvs_spec_at(id);
         if (!is_subcommand(spec) && if_listed(spec))
             to[count++] = spec;
+    }
     return count;
 }
 
 void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern)
 {
-    const fc_command *chosen[SPECS_MAX], *spec;
+    const fc_command *chosen[SPECS_MAX];
     uint32_t count = 0;
-    for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
+    for (uint32_t id = 0; kvs_spec_at(id); id++) {
+        const fc_command *spec = kvs_spec_at(id);
         if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), true) && if_listed(spec))
             chosen[count++] = spec;
+    }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
     for (uint32_t i = 0; i < count; i++)
         kvs_reply_text(out, chosen[i]->name);
@@ -47,23 +53,30 @@ static void put_bits(fc_resp_out *out, uint32_t bits, const char *prefix, const 
 {
     uint32_t count = 0;
     for (uint32_t i = 0; names[i]; i++)
-        count += bits >> i & 1;
+        if (bits & (1u << i))
+            count++;
     fc_resp_put_aggregate(out, FC_RESP_SET, count);
     for (uint32_t i = 0; names[i]; i++) {
+        if (!(bits & (1u << i)))
+            continue;
         char text[32];
-        if (bits >> i & 1)
-            fc_resp_put_simple(out, text, (size_t)snprintf(text, sizeof text, "%s%s", prefix, names[i]));
+        int length = snprintf(text, sizeof text, "%s%s", prefix, names[i]);
+        fc_resp_put_simple(out, text, (size_t)length);
     }
 }
 
+/* Writes a set of the words in `tips`, each of which ends with a space. */
 static void put_tips(fc_resp_out *out, const char *tips)
 {
     uint32_t count = 0;
     for (const char *p = tips; *p; p++)
         count += *p == ' ';
     fc_resp_put_aggregate(out, FC_RESP_SET, count);
-    for (; *tips; tips += strcspn(tips, " ") + 1)
-        fc_resp_put_blob(out, tips, strcspn(tips, " "));
+    while (*tips) {
+        size_t length = strcspn(tips, " ");
+        fc_resp_put_blob(out, tips, length);
+        tips += length + 1;
+    }
 }
 
 /* Starts one of the two steps of a key specification, whose details have `fields` entries. */
@@ -86,10 +99,14 @@ static void put_key_spec(fc_resp_out *out, const fc_key_spec *k)
         begin_step(out, "find_keys", "unknown", 0);
         return;
     }
-    begin_step(out, "begin_search", k->keyword ? "keyword" : "index", k->keyword ? 2 : 1);
-    if (k->keyword)
+    if (k->keyword) {
+        begin_step(out, "begin_search", "keyword", 2);
         put_text_field(out, "keyword", k->keyword);
-    put_integer_field(out, k->keyword ? "startfrom" : "index", k->index);
+        put_integer_field(out, "startfrom", k->index);
+    } else {
+        begin_step(out, "begin_search", "index", 1);
+        put_integer_field(out, "index", k->index);
+    }
     if (k->search == FC_SEARCH_COUNTED) {
         begin_step(out, "find_keys", "keynum", 3);
         put_integer_field(out, "keynumidx", 0);
@@ -110,17 +127,24 @@ static void put_info(fc_resp_out *out, const fc_command *spec)
         return;
     }
     /* Clients of earlier Redis versions know only one range of keys, which covers the keys at fixed positions. */
-    int first = 0, last = 0, step = 0;
-    uint32_t flags = reported_flags(spec), keys = 0, subcommands = kvs_spec_subcommands(spec);
-    for (const fc_key_spec *k = spec->keys; keys < FC_KEY_SPECS_MAX && k->flags; k++, keys++) {
+    int first = 0;
+    int last = 0;
+    int step = 0;
+    uint32_t flags = reported_flags(spec);
+    uint32_t keys = 0;
+    for (; keys < FC_KEY_SPECS_MAX && spec->keys[keys].flags; keys++) {
+        const fc_key_spec *k = &spec->keys[keys];
         if (k->search != FC_SEARCH_RANGE) {
             flags |= FC_COMMAND_MOVABLEKEYS;
             continue;
         }
-        step = first && k->index > last ? k->index - last : k->step;
-        first = first ? first : k->index;
+        bool extends_range = first != 0 && k->index > last;
+        step = extends_range ? k->index - last : k->step;
+        if (first == 0)
+            first = k->index;
         last = k->last < 0 ? k->last : k->index + k->last;
     }
+    uint32_t subcommands = kvs_spec_subcommands(spec);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
     kvs_reply_text(out, spec->name);
     fc_resp_put_integer(out, spec->arity);
@@ -172,17 +196,22 @@ static void put_docs(fc_resp_out *out, const fc_command *c)
 static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
 {
     const char *bar = memchr(name.p, '|', name.n);
-    size_t n = bar ? (size_t)(bar - name.p) : name.n;
-    const fc_command *c = kvs_command_find((fc_slice){name.p, n});
-    if (!c || !bar) {
-        if (c && out)
+    size_t length = bar ? (size_t)(bar - name.p) : name.n;
+    const fc_command *c = kvs_command_find((fc_slice){name.p, length});
+    if (!c)
+        return false;
+    if (!bar) {
+        if (out)
             put_docs(out, c);
-        return c != NULL;
+        return true;
     }
-    const fc_command *row = kvs_find_subcommand(kvs_spec_find(name_of(c)), (fc_slice){bar + 1, name.n - n - 1});
-    if (out && row && row->syntax)
+    fc_slice subcommand = {bar + 1, name.n - length - 1};
+    const fc_command *row = kvs_find_subcommand(kvs_spec_find(name_of(c)), subcommand);
+    if (!row || !row->syntax)
+        return false;
+    if (out)
         put_doc(out, c, row, false);
-    return row && row->syntax;
+    return true;
 }
 
 void kvs_put_command_docs(fc_resp_out *out)
@@ -226,6 +255,7 @@ static void put_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
         put_bits(w->out, flags, "", kvs_key_flag_names);
 }
 
+/* Replies to COMMAND GETKEYS for the request `args`. The keys are visited twice: to count them, and to write them. */
 static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool with_flags)
 {
     const fc_command *spec = kvs_spec_of(args, argc);

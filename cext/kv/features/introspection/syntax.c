@@ -21,16 +21,29 @@ typedef struct argument {
 static const char *skip_term(const char *p, const char *end)
 {
     int depth = 0;
-    for (; p < end && (depth || !strchr(" |]).", *p)); p++)
-        depth += (*p == '[' || *p == '(') - (*p == ']' || *p == ')');
+    for (; p < end; p++) {
+        if (depth == 0 && strchr(" |]).", *p))
+            break;
+        if (*p == '[' || *p == '(')
+            depth++;
+        else if (*p == ']' || *p == ')')
+            depth--;
+    }
     return p;
 }
 
 static bool consume_ellipsis(const char **p, const char *end)
 {
-    bool dots = end - *p >= 3 && !memcmp(*p, "...", 3);
-    *p += dots ? 3 : 0;
-    return dots;
+    if (end - *p < 3 || memcmp(*p, "...", 3) != 0)
+        return false;
+    *p += 3;
+    return true;
+}
+
+/* Returns whether a value or a group follows the token that ends at `p`. */
+static bool is_followed_by_value(const char *p, const char *end)
+{
+    return p + 1 < end && p[0] == ' ' && (p[1] == '(' || fc_ascii_is_lower(p[1]));
 }
 
 /* Parses the argument at *p and advances *p past it. */
@@ -40,7 +53,8 @@ static argument next_argument(const char **p, const char *end)
     const char *from = *p;
     *p = skip_term(from, end);
     if (*from == '[' || *from == '(') {
-        const char *inner = from + 1, *close = *p - 1;
+        const char *inner = from + 1;
+        const char *close = *p - 1;
         argument only = next_argument(&inner, close);
         /* The brackets hold only one argument, as in "[NX]", so use it directly instead of creating a group. */
         if (inner == close)
@@ -48,15 +62,16 @@ static argument next_argument(const char **p, const char *end)
         else
             a = (argument){.group = true, .value = {from + 1, (size_t)(close - from - 1)}};
         a.optional = *from == '[';
-        a.multiple_token = a.token.n && consume_ellipsis(p, end);
-        a.multiple |= a.multiple_token || consume_ellipsis(p, end);
+        bool repeats = consume_ellipsis(p, end);
+        a.multiple_token = repeats && a.token.n > 0;
+        a.multiple |= repeats;
         return a;
     }
     fc_slice word = {from, (size_t)(*p - from)};
     if (fc_ascii_is_lower(*from)) {
         a.value = word;
-    } else if (*p + 1 < end && **p == ' ' && ((*p)[1] == '(' || fc_ascii_is_lower((*p)[1]))) {
-        ++*p;
+    } else if (is_followed_by_value(*p, end)) {
+        *p += 1;
         a = next_argument(p, end);
         a.token = word;
         return a;
@@ -70,7 +85,8 @@ static argument next_argument(const char **p, const char *end)
 /* Returns whether the text is a list of alternatives rather than a sequence. */
 static bool is_choice(fc_slice text)
 {
-    for (const char *p = text.p, *end = p + text.n; p < end; p++) {
+    const char *end = text.p + text.n;
+    for (const char *p = text.p; p < end; p++) {
         next_argument(&p, end);
         if (p < end && *p == '|')
             return true;
@@ -93,15 +109,16 @@ static void put_argument(fc_resp_out *out, const argument *a)
 {
     char name[32];
     fc_slice label = a->value.n ? a->value : a->token;
-    size_t n = 0;
-    while (n < label.n && n < sizeof name && !strchr(" |.", label.p[n]))
-        n++;
-    for (size_t i = 0; i < n; i++)
+    size_t length = 0;
+    while (length < label.n && length < sizeof name && !strchr(" |.", label.p[length]))
+        length++;
+    for (size_t i = 0; i < length; i++)
         name[i] = fc_ascii_lower(label.p[i]);
     uint32_t flags = a->optional + a->multiple + a->multiple_token;
-    fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + (a->token.n > 0) + (flags > 0) + a->group);
+    uint32_t optional_fields = (a->token.n > 0) + (flags > 0) + a->group;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + optional_fields);
     PUT_TEXT(out, "name");
-    fc_resp_put_blob(out, name, n);
+    fc_resp_put_blob(out, name, length);
     put_text_field(out, "type", type_of(a));
     if (a->token.n) {
         PUT_TEXT(out, "token");

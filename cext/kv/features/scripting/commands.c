@@ -56,18 +56,15 @@ const fc_command kvs_fcall_ro_command =
  * In a sharded cluster, every group stores its own copy of the libraries. */
 static const fc_command *delegate_function(const fc_slice *args, uint32_t argc)
 {
-    static const fc_command read = {.name = "function",
-                                    .arity = -2,
-                                    .flags = FC_COMMAND_SCRIPT | FC_COMMAND_READS,
-                                    .run = eval},
-                            write = {.name = "function",
-                                     .arity = -2,
-                                     .flags = FC_COMMAND_SCRIPT | FC_COMMAND_WRITES | FC_COMMAND_ALL,
-                                     .run = eval};
+    static const fc_command read = {
+        .name = "function", .arity = -2, .flags = FC_COMMAND_SCRIPT | FC_COMMAND_READS, .run = eval};
+    static const fc_command write = {
+        .name = "function", .arity = -2, .flags = FC_COMMAND_SCRIPT | FC_COMMAND_WRITES | FC_COMMAND_ALL, .run = eval};
     if (arg_is(args[1], "list") || (arg_is(args[1], "dump") && argc == 2))
         return &read;
     bool loads = (arg_is(args[1], "load") || arg_is(args[1], "restore")) && argc > 2;
-    return loads || arg_is(args[1], "flush") || (arg_is(args[1], "delete") && argc == 3) ? &write : NULL;
+    bool deletes = arg_is(args[1], "flush") || (arg_is(args[1], "delete") && argc == 3);
+    return loads || deletes ? &write : NULL;
 }
 
 static void function_command(client *c, const fc_slice *args, uint32_t argc)

@@ -15,10 +15,12 @@ typedef struct task {
     bool found, is_new;
 } task;
 
+/* Sets the task's name to the digest in lower case. An invalid digest leaves it empty, which matches no script. */
 static void name_from_digest(task *t, fc_slice digest)
 {
-    bool valid = digest.n == SCRIPT_NAME_BYTES - 1 && !memchr(digest.p, 0, digest.n);
-    for (size_t i = 0; valid && i < digest.n; i++)
+    if (digest.n != SCRIPT_NAME_BYTES - 1 || memchr(digest.p, 0, digest.n))
+        return;
+    for (size_t i = 0; i < digest.n; i++)
         t->name[i] = fc_ascii_lower(digest.p[i]);
 }
 
@@ -39,7 +41,8 @@ static int store_task(lua_State *L)
     task *t = lua_touserdata(L, 1);
     find_task(L);
     if (!t->found) {
-        memcpy(lua_newuserdata(L, t->source.n), t->source.p, t->source.n);
+        void *stored = lua_newuserdata(L, t->source.n);
+        memcpy(stored, t->source.p, t->source.n);
         lua_setfield(L, -3, t->name);
     }
     return 0;
@@ -55,12 +58,12 @@ static int load_task(lua_State *L)
     if (!lua_isfunction(L, -1) && body.p) {
         lua_getfield(L, LUA_REGISTRYINDEX, "compile_script");
         lua_pushlstring(L, body.p, body.n);
-        lua_call(L, 1, 2);
+        lua_call(L, 1, 2); /* It returns the function and its flags. */
         lua_pushvalue(L, -2);
         lua_insert(L, -2);
-        lua_rawset(L, cache);
+        lua_rawset(L, cache); /* cache[function] = flags */
         lua_pushvalue(L, -1);
-        lua_setfield(L, cache, t->name);
+        lua_setfield(L, cache, t->name); /* cache[name] = function */
         t->is_new = !t->found;
         t->found = true;
     }
@@ -88,19 +91,26 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
 {
     task t = {.call = {.command = command, .args = args, .argc = argc, .name = t.name}};
     bool by_digest = command == &kvs_evalsha_command || command == &kvs_evalsha_ro_command;
-    const char *error = x->s->settings.scripting_disabled ? DISABLED : NULL;
-    if (!error && !by_digest && command != &kvs_eval_command && command != &kvs_eval_ro_command)
+    bool by_source = command == &kvs_eval_command || command == &kvs_eval_ro_command;
+    const char *error;
+    if (x->s->settings.scripting_disabled)
+        error = DISABLED;
+    else if (!by_digest && !by_source)
         return kvs_function_run(x, &t.call);
-    if (!error)
-        error = by_digest && args[1].n != SCRIPT_NAME_BYTES - 1 ? NO_SCRIPT : kvs_script_parse_keys(&t.call);
+    else if (by_digest && args[1].n != SCRIPT_NAME_BYTES - 1)
+        error = NO_SCRIPT;
+    else
+        error = kvs_script_parse_keys(&t.call);
     if (error) {
         fc_resp_put_error(&x->s->out, error, strlen(error));
         return false;
     }
-    if (by_digest)
+    if (by_digest) {
         name_from_digest(&t, args[1]);
-    else
-        kvs_script_name(t.source = args[1], t.name);
+    } else {
+        t.source = args[1];
+        kvs_script_name(t.source, t.name);
+    }
     kvs_script_protect(x->s, run_task, &t);
     if (t.is_new)
         kvs_script_broadcast(x, (fc_slice[]){{"script", 6}, {"load", 4}, args[1]}, 3);
@@ -128,6 +138,20 @@ static void script_debug(fc_resp_out *out, fc_slice mode)
         PUT_ERROR(out, "ERR Use SCRIPT DEBUG YES/SYNC/NO");
 }
 
+static void script_flush(server *s, const fc_slice *args, uint32_t argc)
+{
+    bool has_mode = argc == 3 && (arg_is(args[2], "sync") || arg_is(args[2], "async"));
+    if (argc > 2 && !has_mode) {
+        PUT_ERROR(&s->out, "ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+        return;
+    }
+    bool has_interpreter = existing_scripts(s) && existing_scripts(s)->L;
+    if (has_interpreter && !kvs_script_protect(s, kvs_script_flush_cache, NULL))
+        return;
+    kvs_script_broadcast(existing_scripts(s), args, argc);
+    PUT_OK(&s->out);
+}
+
 void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -148,14 +172,7 @@ void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
         for (uint32_t i = 2; i < argc; i++)
             fc_resp_put_integer(&s->out, is_cached(existing_scripts(s), args[i]));
     } else if (arg_is(args[1], "flush")) {
-        if (argc > 3 || (argc == 3 && !arg_is(args[2], "sync") && !arg_is(args[2], "async"))) {
-            PUT_ERROR(&s->out, "ERR SCRIPT FLUSH only support SYNC|ASYNC option");
-            return;
-        }
-        if (existing_scripts(s) && existing_scripts(s)->L && !kvs_script_protect(s, kvs_script_flush_cache, NULL))
-            return;
-        kvs_script_broadcast(existing_scripts(s), args, argc);
-        PUT_OK(&s->out);
+        script_flush(s, args, argc);
     } else if (arg_is(args[1], "kill") && argc == 2) {
         kvs_script_kill(s, false);
     } else if (arg_is(args[1], "debug") && argc == 3) {

@@ -100,15 +100,15 @@ bool leaderless_decode_partition(partition *p, fc_slice text)
 static void choose_replicas(const leaderless *a, partition *p)
 {
     uint64_t hashes[FC_LEADERLESS_NODES], ids[FC_LEADERLESS_NODES];
-    fc_rendezvous_nodes candidates = {.id = hashes, .equal = true};
+    fc_rendezvous_nodes all = {.id = hashes, .equal = true};
     fc_rendezvous_pick order[FC_QUORUM_REPLICAS];
     for (uint32_t i = 0; i < a->nodes_count; i++)
         if (!a->nodes[i].leaves) {
-            ids[candidates.n] = a->nodes[i].id;
-            hashes[candidates.n++] = fc_hash_mix(a->nodes[i].id);
+            ids[all.n] = a->nodes[i].id;
+            hashes[all.n++] = fc_hash_mix(a->nodes[i].id);
         }
-    p->replicas_count = fc_rendezvous_find_n(&candidates, fc_hash_mix(p->number + 1), candidates.n, order,
-                                             p->keyspace->settings->quorum.n);
+    p->replicas_count =
+        fc_rendezvous_find_n(&all, fc_hash_mix(p->number + 1), all.n, order, p->keyspace->settings->quorum.n);
     for (uint32_t i = 0; i < p->replicas_count; i++)
         p->replicas[i] = ids[order[i].node];
 }

@@ -18,6 +18,7 @@
 #define KEY_HEADER 3u
 #define PURGE_INDEX 0x80u
 #define SWEEP_MS 100u
+#define METADATA 0u /* The ID of the store's "default" keyspace. */
 #define SWEEP_KEYS 128u
 /* Metadata key of the persisted clock. It starts with NUL, so it cannot collide with a configured key prefix. */
 #define CLOCK_KEY ((fc_slice){"\0clock", 6})
@@ -42,6 +43,12 @@ static bool build_key(leaderless *a, const partition *p, fc_slice key, uint32_t 
     return build_leaf_key(a, p, fc_hash_tree_leaf(p->tree, key), key, family);
 }
 
+/* Return the user's key within a storage key. */
+static fc_slice without_header(fc_slice stored) { return (fc_slice){stored.p + KEY_HEADER, stored.n - KEY_HEADER}; }
+
+static uint32_t partition_number_of(fc_slice stored) { return (uint8_t)stored.p[0] & ~PURGE_INDEX; }
+
+/* Return whether the state is a tombstone or will expire. */
 static bool needs_purge_entry(fc_slice state) { return state.n && !fc_crdt_exists(state, END_OF_TIME); }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
@@ -56,6 +63,7 @@ static int write_batch(leaderless *a, fc_batch *b)
     return error;
 }
 
+/* Add to the batch a write of `value`, or a deletion if it is NULL. */
 static void put_entry(leaderless *a, fc_batch *b, const partition *p, fc_slice key, uint32_t family,
                       const fc_slice *value)
 {
@@ -70,7 +78,8 @@ static void put_entry(leaderless *a, fc_batch *b, const partition *p, fc_slice k
 static void put_clock(const leaderless *a, fc_batch *b)
 {
     char text[FC_VARINT64_MAX];
-    fc_batch_put(b, 0, CLOCK_KEY, (fc_slice){text, (size_t)(fc_put_varint(text, a->clock.last) - text)}, 0);
+    char *end = fc_put_varint(text, a->clock.last);
+    fc_batch_put(b, METADATA, CLOCK_KEY, (fc_slice){text, (size_t)(end - text)}, 0);
 }
 
 static void on_clock_durable(leaderless *a, const wait *w) { a->durable_time = w->time; }
@@ -105,22 +114,26 @@ int leaderless_save_partition(leaderless *a, partition *p)
 static int store_state(leaderless *a, partition *p, fc_slice key, fc_slice before, fc_slice after, bool purge)
 {
     fc_batch b = {0};
-    bool saves = purge && p->saved_horizon < p->horizon.horizon;
+    bool saves_horizon = purge && p->saved_horizon < p->horizon.horizon;
     bool same = before.n == after.n && (after.n == 0 || memcmp(before.p, after.p, after.n) == 0);
-    if (same && !saves)
+    if (same && !saves_horizon)
         return 0;
     if (!same)
         put_entry(a, &b, p, key, 0, after.n ? &after : NULL);
     if (needs_purge_entry(before) != needs_purge_entry(after))
         put_entry(a, &b, p, key, PURGE_INDEX, needs_purge_entry(after) ? &(fc_slice){"", 0} : NULL);
-    if (saves)
+    if (saves_horizon)
         leaderless_encode_partition(&b, p);
     int error = write_batch(a, &b);
     if (error)
         return error;
-    p->saved_horizon = saves ? p->horizon.horizon : p->saved_horizon;
+    if (saves_horizon)
+        p->saved_horizon = p->horizon.horizon;
     fc_hash_tree_change(p->tree, key, before, after);
-    p->keys += (after.n > 0) - (before.n > 0);
+    if (before.n == 0 && after.n > 0)
+        p->keys++;
+    else if (before.n > 0 && after.n == 0)
+        p->keys--;
     return !same;
 }
 
@@ -129,7 +142,9 @@ static int store_state(leaderless *a, partition *p, fc_slice key, fc_slice befor
  * all replicas. */
 static uint64_t earliest_wall_clock(const leaderless *a, const partition *p)
 {
-    uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;
+    if (!a->wall_checked_ms || a->now_ms < a->wall_checked_ms)
+        return 0;
+    uint64_t earliest_ms = a->wall_ms;
     for (uint32_t i = 0; i < p->peers_count; i++)
         if (p->peers[i].wall_ms < earliest_ms)
             earliest_ms = p->peers[i].wall_ms;
@@ -147,7 +162,8 @@ int leaderless_merge(leaderless *a, partition *p, fc_slice key, fc_crdt_side rem
     if (!error) {
         bool purge = fc_crdt_purgeable(slice_of(&after), p->horizon.horizon) &&
                      !fc_crdt_exists(slice_of(&after), earliest_wall_clock(a, p));
-        after.len = purge ? 0 : after.len;
+        if (purge)
+            after.len = 0;
         error = store_state(a, p, key, slice_of(&before), slice_of(&after), purge);
     }
     fc_grow_reset(&before, 0);
@@ -157,28 +173,31 @@ int leaderless_merge(leaderless *a, partition *p, fc_slice key, fc_crdt_side rem
 
 int leaderless_drop_partition(leaderless *a, partition *p)
 {
-    const char first = (char)p->number, next = (char)(first + 1);
-    const char purge_entry = (char)(p->number | PURGE_INDEX), next_purge_entry = (char)(purge_entry + 1);
+    const char first = (char)p->number;
+    const char next = (char)(first + 1);
+    const char purge_entry = (char)(p->number | PURGE_INDEX);
+    const char next_purge_entry = (char)(purge_entry + 1);
     fc_batch b = {0};
-    partition left = *p;
-    left.peers_count = 0;
-    left.horizon.horizon = 0;
+    partition dropped = *p;
+    dropped.peers_count = 0;
+    dropped.horizon.horizon = 0;
     fc_batch_delete_range(&b, p->keyspace->id, (fc_slice){&first, 1}, (fc_slice){&next, 1});
     fc_batch_delete_range(&b, p->keyspace->id, (fc_slice){&purge_entry, 1}, (fc_slice){&next_purge_entry, 1});
-    leaderless_encode_partition(&b, &left);
+    leaderless_encode_partition(&b, &dropped);
     int error = write_batch(a, &b);
     if (error)
         return error;
     fc_hash_tree_free(p->tree);
-    left.tree = NULL;
-    left.saved_horizon = 0;
-    left.keys = 0;
-    *p = left;
+    dropped.tree = NULL;
+    dropped.saved_horizon = 0;
+    dropped.keys = 0;
+    *p = dropped;
     return 0;
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
+/* Append the value that the store has under `key` to `out`. Returns 1 if there is one, 0 if not, or an error. */
 static int read_entry(leaderless *a, uint32_t keyspace, fc_slice key, fc_grow *out)
 {
     fc_read r;
@@ -203,10 +222,13 @@ int leaderless_get(leaderless *a, partition *p, fc_slice key, fc_grow *out)
     return found < 0 ? found : 0;
 }
 
+/* Open an iterator that starts in `leaf` after the key `after`, and ends before the leaf `beyond`. */
 static int leaves_open(leaderless *a, partition *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
 {
     const char end[KEY_HEADER] = {(char)p->number, (char)(beyond >> 8), (char)beyond};
-    if (!build_leaf_key(a, p, leaf, after, 0) || (after.n && !fc_grow_add(&a->key_buffer, "", 1)))
+    if (!build_leaf_key(a, p, leaf, after, 0))
+        return -ENOMEM;
+    if (after.n && !fc_grow_add(&a->key_buffer, "", 1)) /* With a NUL byte appended, it is the next possible key. */
         return -ENOMEM;
     const fc_scan_options options = {.bounded_below = true,
                                      .bounded_above = true,
@@ -224,32 +246,37 @@ int leaderless_leaf_open(leaderless *a, partition *p, uint32_t leaf, fc_slice af
 
 int leaderless_partition_open(leaderless *a, partition *p, fc_slice after, leaf_scan *out)
 {
-    return leaves_open(a, p, after.n ? fc_hash_tree_leaf(p->tree, after) : 0, UINT16_MAX, after, out);
+    uint32_t first_leaf = after.n ? fc_hash_tree_leaf(p->tree, after) : 0;
+    return leaves_open(a, p, first_leaf, UINT16_MAX, after, out);
 }
 
-int leaderless_leaf_next(leaf_scan *l)
+int leaderless_leaf_next(leaf_scan *scan)
 {
-    fc_view *v = fc_scan_view(l->scan);
-    (l->begun ? fc_view_next : fc_view_first)(v);
-    l->begun = true;
-    if (!v->valid)
-        return v->error;
-    l->key = (fc_slice){v->key.p + KEY_HEADER, v->key.n - KEY_HEADER};
-    l->state = v->value;
+    fc_view *view = fc_scan_view(scan->scan);
+    if (scan->begun)
+        fc_view_next(view);
+    else
+        fc_view_first(view);
+    scan->begun = true;
+    if (!view->valid)
+        return view->error;
+    scan->key = without_header(view->key);
+    scan->state = view->value;
     return 1;
 }
 
-void leaderless_leaf_close(leaf_scan *l) { fc_scan_close(l->scan); }
+void leaderless_leaf_close(leaf_scan *scan) { fc_scan_close(scan->scan); }
 
 /* --- tombstone purging -------------------------------------------------------------------------------------------- */
 
+/* Purge the key of an index entry if that has become safe. Merging an empty state makes that check. */
 static void sweep_one(leaderless *a, space *keyspace, fc_slice entry)
 {
-    partition *p = &keyspace->partitions[(uint8_t)entry.p[0] & ~PURGE_INDEX];
+    partition *p = &keyspace->partitions[partition_number_of(entry)];
     if (!p->tree || !p->is_replica)
         return;
     fc_horizon_of(&p->horizon, a->clock.last);
-    leaderless_merge(a, p, (fc_slice){entry.p + KEY_HEADER, entry.n - KEY_HEADER}, (fc_crdt_side){{0}, 0});
+    leaderless_merge(a, p, without_header(entry), (fc_crdt_side){{0}, 0});
 }
 
 /* Check the next batch of tombstones and expiring values, resuming at the cursor and wrapping around at the end. */
@@ -261,13 +288,15 @@ static void sweep(leaderless *a, space *keyspace)
     fc_scan *scan;
     if (fc_scan_open(a->store, keyspace->id, &options, &scan))
         return;
-    fc_view *v = fc_scan_view(scan);
-    uint32_t left = SWEEP_KEYS;
-    for (fc_view_first(v); v->valid && left; fc_view_next(v), left--)
-        sweep_one(a, keyspace, v->key);
+    fc_view *view = fc_scan_view(scan);
+    fc_view_first(view);
+    for (uint32_t visited = 0; view->valid && visited < SWEEP_KEYS; visited++) {
+        sweep_one(a, keyspace, view->key);
+        fc_view_next(view);
+    }
     keyspace->purge_cursor.len = 0;
-    if (v->valid)
-        fc_grow_add(&keyspace->purge_cursor, v->key.p, v->key.n);
+    if (view->valid)
+        fc_grow_add(&keyspace->purge_cursor, view->key.p, view->key.n);
     fc_scan_close(scan);
 }
 
@@ -286,25 +315,33 @@ void leaderless_purge(leaderless *a)
 static int rehash_entry(leaderless *a, space *keyspace, fc_slice old, fc_slice value, bool purge_entry)
 {
     fc_batch b = {0};
-    const partition *p = &keyspace->partitions[(uint8_t)old.p[0] & ~PURGE_INDEX];
+    const partition *p = &keyspace->partitions[partition_number_of(old)];
     fc_batch_delete(&b, keyspace->id, old);
-    put_entry(a, &b, p, (fc_slice){old.p + KEY_HEADER, old.n - KEY_HEADER}, purge_entry ? PURGE_INDEX : 0, &value);
+    put_entry(a, &b, p, without_header(old), purge_entry ? PURGE_INDEX : 0, &value);
     int error;
-    while ((error = fc_store_write(a->store, &b, 0, &(fc_write_result){0})) == FC_STORE_EBUSY)
-        if ((error = fc_store_wait_writable(a->store, UINT64_MAX)))
+    for (;;) {
+        error = fc_store_write(a->store, &b, 0, &(fc_write_result){0});
+        if (error != FC_STORE_EBUSY)
             break;
+        error = fc_store_wait_writable(a->store, UINT64_MAX);
+        if (error)
+            break;
+    }
     fc_batch_free(&b);
     return error;
 }
 
-static int load_entry(leaderless *a, space *keyspace, fc_slice at, fc_slice state)
+/* Add a stored entry to its partition's Merkle tree at startup. Returns 0 or an error. */
+static int load_entry(leaderless *a, space *keyspace, fc_slice stored, fc_slice state)
 {
-    if (at.n < KEY_HEADER || ((uint8_t)at.p[0] & ~PURGE_INDEX) >= PARTITIONS)
+    if (stored.n < KEY_HEADER || partition_number_of(stored) >= PARTITIONS)
         return FC_STORE_EFORMAT;
-    bool purge_entry = (uint8_t)at.p[0] & PURGE_INDEX;
-    partition *p = &keyspace->partitions[(uint8_t)at.p[0] & ~PURGE_INDEX];
-    fc_slice key = {at.p + KEY_HEADER, at.n - KEY_HEADER};
-    if (!p->tree && !(p->tree = fc_hash_tree_new(LEVELS, a->options.secret)))
+    bool purge_entry = (uint8_t)stored.p[0] & PURGE_INDEX;
+    partition *p = &keyspace->partitions[partition_number_of(stored)];
+    fc_slice key = without_header(stored);
+    if (!p->tree)
+        p->tree = fc_hash_tree_new(LEVELS, a->options.secret);
+    if (!p->tree)
         return -ENOMEM;
     if (!purge_entry) {
         fc_hash_tree_change(p->tree, key, (fc_slice){0}, state);
@@ -312,27 +349,32 @@ static int load_entry(leaderless *a, space *keyspace, fc_slice at, fc_slice stat
         /* New writes must get later timestamps than stored ones, even if the wall clock was set back. */
         fc_hlc_advance(&a->clock, fc_crdt_latest(state));
     }
-    uint32_t leaf = (uint32_t)(uint8_t)at.p[1] << 8 | (uint8_t)at.p[2];
-    return leaf == fc_hash_tree_leaf(p->tree, key) ? 0 : rehash_entry(a, keyspace, at, state, purge_entry);
+    uint32_t leaf = (uint32_t)(uint8_t)stored.p[1] << 8 | (uint8_t)stored.p[2];
+    if (leaf != fc_hash_tree_leaf(p->tree, key))
+        return rehash_entry(a, keyspace, stored, state, purge_entry);
+    return 0;
 }
 
-static int load_parts(leaderless *a, space *keyspace)
+static int load_partitions(leaderless *a, space *keyspace)
 {
     char key[FC_LEADERLESS_PREFIX + 1];
-    size_t n = strlen(keyspace->settings->prefix);
-    memcpy(key, keyspace->settings->prefix, n);
+    size_t prefix_length = strlen(keyspace->settings->prefix);
+    memcpy(key, keyspace->settings->prefix, prefix_length);
     for (uint32_t i = 0; i < PARTITIONS; i++) {
+        partition *p = &keyspace->partitions[i];
         fc_grow text;
         fc_grow_init(&text, 4096);
-        key[n] = (char)i;
-        int found = read_entry(a, 0, (fc_slice){key, n + 1}, &text);
-        if (found == 1 && !leaderless_decode_partition(&keyspace->partitions[i], slice_of(&text)))
+        key[prefix_length] = (char)i;
+        int found = read_entry(a, METADATA, (fc_slice){key, prefix_length + 1}, &text);
+        if (found == 1 && !leaderless_decode_partition(p, slice_of(&text)))
             found = FC_STORE_EFORMAT;
-        if (found == 1 && keyspace->partitions[i].is_replica &&
-            !(keyspace->partitions[i].tree = fc_hash_tree_new(LEVELS, a->options.secret)))
-            found = -ENOMEM;
+        if (found == 1 && p->is_replica) {
+            p->tree = fc_hash_tree_new(LEVELS, a->options.secret);
+            if (!p->tree)
+                found = -ENOMEM;
+        }
         fc_grow_reset(&text, 0);
-        fc_hlc_advance(&a->clock, keyspace->partitions[i].horizon.horizon);
+        fc_hlc_advance(&a->clock, p->horizon.horizon);
         if (found < 0)
             return found;
     }
@@ -345,39 +387,44 @@ static int load_parts(leaderless *a, space *keyspace)
 static int record_quorum(leaderless *a, space *keyspace)
 {
     char name[FC_LEADERLESS_PREFIX + 1];
-    const fc_slice key = {name, (size_t)snprintf(name, sizeof name, "%s" QUORUM_SUFFIX, keyspace->settings->prefix)};
-    const char n = (char)keyspace->settings->quorum.n, w = (char)keyspace->settings->quorum.w;
+    int length = snprintf(name, sizeof name, "%s" QUORUM_SUFFIX, keyspace->settings->prefix);
+    const fc_slice key = {name, (size_t)length};
+    const char n = (char)keyspace->settings->quorum.n;
+    const char w = (char)keyspace->settings->quorum.w;
     fc_grow old;
     fc_grow_init(&old, 16);
-    int found = read_entry(a, 0, key, &old);
+    int found = read_entry(a, METADATA, key, &old);
     bool same = old.len == 2 && old.p[0] == n && old.p[1] == w;
     bool rejoin = old.len == 2 && (old.p[0] != n || old.p[1] < w);
     fc_grow_reset(&old, 0);
-    if (found < 0 || same)
-        return same ? 0 : found;
+    if (same)
+        return 0;
+    if (found < 0)
+        return found;
     fc_batch b = {0};
     for (uint32_t i = 0; rejoin && i < PARTITIONS; i++) {
         keyspace->partitions[i].joined = false;
         leaderless_encode_partition(&b, &keyspace->partitions[i]);
     }
-    fc_batch_put(&b, 0, key, (fc_slice){(char[]){n, w}, 2}, 0);
+    fc_batch_put(&b, METADATA, key, (fc_slice){(char[]){n, w}, 2}, 0);
     return write_batch(a, &b);
 }
 
 static int load(leaderless *a, space *keyspace)
 {
     fc_scan *scan;
-    int error = load_parts(a, keyspace);
+    int error = load_partitions(a, keyspace);
     if (!error)
         error = record_quorum(a, keyspace);
     if (!error)
         error = fc_scan_open(a->store, keyspace->id, &(fc_scan_options){0}, &scan);
     if (error)
         return error;
-    fc_view *v = fc_scan_view(scan);
-    for (fc_view_first(v); v->valid && !error; fc_view_next(v))
-        error = load_entry(a, keyspace, v->key, v->value);
-    error = error ? error : v->error;
+    fc_view *view = fc_scan_view(scan);
+    for (fc_view_first(view); view->valid && !error; fc_view_next(view))
+        error = load_entry(a, keyspace, view->key, view->value);
+    if (!error)
+        error = view->error;
     fc_scan_close(scan);
     return error;
 }
@@ -389,9 +436,9 @@ static int has_entries(leaderless *a, const space *keyspace)
     int error = fc_scan_open(a->store, keyspace->id, &(fc_scan_options){0}, &scan);
     if (error)
         return error;
-    fc_view *v = fc_scan_view(scan);
-    fc_view_first(v);
-    int result = v->valid ? 1 : v->error;
+    fc_view *view = fc_scan_view(scan);
+    fc_view_first(view);
+    int result = view->valid ? 1 : view->error;
     fc_scan_close(scan);
     return result;
 }
@@ -405,11 +452,13 @@ static int record_kind(leaderless *a, const space *keyspace, fc_leaderless_error
     fc_slice key = {settings->prefix, strlen(settings->prefix)};
     fc_grow stored;
     fc_grow_init(&stored, 16);
-    int found = read_entry(a, 0, key, &stored);
+    int found = read_entry(a, METADATA, key, &stored);
     uint8_t old = stored.len == 1 ? (uint8_t)stored.p[0] : 0;
     fc_grow_reset(&stored, 0);
-    if (found < 0 || old == settings->kind)
-        return found < 0 ? found : 0;
+    if (found < 0)
+        return found;
+    if (old == settings->kind)
+        return 0;
     if (found && (old < FC_CRDT_REGISTER || old > FC_CRDT_COUNTER))
         return FC_STORE_EFORMAT;
     int used = found ? has_entries(a, keyspace) : 0;
@@ -425,7 +474,8 @@ static int record_kind(leaderless *a, const space *keyspace, fc_leaderless_error
     fc_batch b = {0};
     for (uint32_t i = 0; found && i < PARTITIONS; i++)
         leaderless_encode_partition(&b, &keyspace->partitions[i]);
-    fc_batch_put(&b, 0, key, (fc_slice){&(char){(char)settings->kind}, 1}, 0);
+    const char kind = (char)settings->kind;
+    fc_batch_put(&b, METADATA, key, (fc_slice){&kind, 1}, 0);
     return write_batch(a, &b);
 }
 
@@ -433,7 +483,7 @@ static int load_clock(leaderless *a)
 {
     fc_grow text;
     fc_grow_init(&text, FC_VARINT64_MAX);
-    int found = read_entry(a, 0, CLOCK_KEY, &text);
+    int found = read_entry(a, METADATA, CLOCK_KEY, &text);
     fc_slice rest = slice_of(&text);
     fc_hlc_advance(&a->clock, leaderless_get_varint(&rest));
     fc_grow_reset(&text, 0);
@@ -445,8 +495,8 @@ int leaderless_load(leaderless *a, fc_leaderless_error *detail)
     int error = load_clock(a);
     for (uint32_t i = 0; i < a->options.spaces_count && !error; i++) {
         space *keyspace = &a->spaces[i];
-        error = fc_store_keyspace(a->store, (fc_slice){keyspace->settings->prefix, strlen(keyspace->settings->prefix)},
-                                  NULL, true, &keyspace->id);
+        fc_slice prefix = {keyspace->settings->prefix, strlen(keyspace->settings->prefix)};
+        error = fc_store_keyspace(a->store, prefix, NULL, true, &keyspace->id);
         if (!error)
             error = record_kind(a, keyspace, detail);
         if (!error)

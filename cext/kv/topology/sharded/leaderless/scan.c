@@ -5,18 +5,21 @@
 #define STEP_BYTES (1u << 20)
 
 /* Collect one page of live keys. Returns 1 if more may follow `last`, 0 at the end, or an error. */
-static int walk(const leaderless *a, leaf_scan *l, fc_resp_out *names, uint64_t *count, fc_grow *last)
+static int walk(const leaderless *a, leaf_scan *scan, fc_resp_out *names, uint64_t *count, fc_grow *last)
 {
-    int more;
-    for (size_t seen = 1, bytes = 0; (more = leaderless_leaf_next(l)) == 1; seen++) {
-        if (fc_crdt_exists(l->state, a->wall_ms)) {
-            fc_resp_put_blob(names, l->key.p, l->key.n);
-            ++*count;
+    size_t bytes = 0;
+    for (size_t seen = 1;; seen++) {
+        int more = leaderless_leaf_next(scan);
+        if (more != 1)
+            return more;
+        if (fc_crdt_exists(scan->state, a->wall_ms)) {
+            fc_resp_put_blob(names, scan->key.p, scan->key.n);
+            *count += 1;
         }
-        if (seen == STEP_KEYS || (bytes += l->key.n + l->state.n) >= STEP_BYTES)
-            return fc_grow_add(last, l->key.p, l->key.n) ? 1 : -ENOMEM;
+        bytes += scan->key.n + scan->state.n;
+        if (seen == STEP_KEYS || bytes >= STEP_BYTES)
+            return fc_grow_add(last, scan->key.p, scan->key.n) ? 1 : -ENOMEM;
     }
-    return more;
 }
 
 int fc_leaderless_list(leaderless *a, const fc_leaderless_space *keyspace, uint32_t number, fc_slice after,
@@ -25,17 +28,18 @@ int fc_leaderless_list(leaderless *a, const fc_leaderless_space *keyspace, uint3
     partition *p = &a->spaces[keyspace - a->options.spaces].partitions[number];
     if (!p->is_replica || !p->joined)
         return -EREMOTE;
-    leaf_scan l;
-    int result = leaderless_partition_open(a, p, after, &l);
+    leaf_scan scan;
+    int result = leaderless_partition_open(a, p, after, &scan);
     if (result)
         return result;
     fc_resp_out names = fc_resp_out_growing(2ull * STEP_BYTES + FC_KEY_MAX, 2);
     fc_grow last;
     fc_grow_init(&last, FC_KEY_MAX);
     uint64_t count = 0;
-    result = walk(a, &l, &names, &count, &last);
-    leaderless_leaf_close(&l);
-    result = names.failed ? -ENOMEM : result;
+    result = walk(a, &scan, &names, &count, &last);
+    leaderless_leaf_close(&scan);
+    if (names.failed)
+        result = -ENOMEM;
     if (result >= 0) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
         fc_resp_put_integer(out, leaderless_quorum_of(p, false));
