@@ -46,11 +46,13 @@ static int get(lua_State *L)
 static int store(lua_State *L)
 {
     scripts *x = kvs_script_context(L);
-    const fc_slice args[] = {{lua_gettop(L) == 2 ? "set" : "del", 3}, slice_at(L, 1), slice_at(L, 2)};
+    int argc = lua_gettop(L);
+    const char *name = argc == 2 ? "set" : "del";
+    const fc_slice args[] = {{name, 3}, slice_at(L, 1), slice_at(L, 2)};
     x->db = FC_SYSTEM_DB;
     x->flags = SCRIPT_ALLOW_OOM;
     x->reply.n = 0;
-    kvs_script_execute(x, fc_command_find(args[0]), args, 1 + (uint32_t)lua_gettop(L), &x->reply);
+    kvs_script_execute(x, fc_command_find(args[0]), args, 1 + (uint32_t)argc, &x->reply);
     if (!x->stop && is_oom_error(&x->reply))
         x->stop = FC_KEYSPACE_FULL;
     kvs_script_check(L);
@@ -114,9 +116,13 @@ static int put_dump(lua_State *L)
 {
     rdb_writer *w = &task_of(L)->dump;
     fc_resp_out *out = &kvs_script_context(L)->s->out;
-    for (int i = 1; lua_rawgeti(L, 1, i), !lua_isnil(L, -1); i++, lua_pop(L, 1)) {
+    for (int i = 1;; i++) {
+        lua_rawgeti(L, 1, i);
+        if (lua_isnil(L, -1))
+            break;
         rdb_write_byte(w, RDB_OPCODE_FUNCTION);
         rdb_write_string(w, slice_at(L, -1));
+        lua_pop(L, 1);
     }
     rdb_write_footer(w);
     fc_resp_put_blob(out, w->out.p, w->out.len);
@@ -134,7 +140,8 @@ static int parse_dump(lua_State *L)
         kvs_script_raise(L, "DUMP payload version or checksum are wrong");
     r.fits = fits_request;
     r.owner = kvs_script_context(L)->s;
-    for (lua_newtable(L); r.p < r.end;) {
+    lua_newtable(L);
+    while (r.p < r.end) {
         if (rdb_read_byte(&r) != RDB_OPCODE_FUNCTION)
             kvs_script_raise(L, "given type is not a function");
         fc_slice source = rdb_read_string(&r, &task_of(L)->buffer);
@@ -164,9 +171,11 @@ typedef struct inventory {
 
 static bool count_key(void *ctx, fc_slice key)
 {
-    inventory *v = ctx;
-    v->functions += fc_arg_starts_with(key, "function:");
-    v->libraries += fc_arg_starts_with(key, "library:");
+    inventory *counts = ctx;
+    if (fc_arg_starts_with(key, "function:"))
+        counts->functions++;
+    else if (fc_arg_starts_with(key, "library:"))
+        counts->libraries++;
     return true;
 }
 
@@ -175,9 +184,11 @@ void kvs_function_stats(server *s)
     fc_resp_out *out = &s->out;
     const script_call *running = s->scripting ? existing_scripts(s)->function : NULL;
     shard *sh = any_shard(s);
-    inventory v = {0};
-    if (sh || (sh = shard_next(s, 1)))
-        fc_keyspace_each_key(sh->keyspace, FC_SYSTEM_DB, sh->written_ms, count_key, &v);
+    if (!sh)
+        sh = shard_next(s, 1);
+    inventory counts = {0};
+    if (sh)
+        fc_keyspace_each_key(sh->keyspace, FC_SYSTEM_DB, sh->written_ms, count_key, &counts);
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     PUT_TEXT(out, "running_script");
     if (running && running->started) {
@@ -188,8 +199,8 @@ void kvs_function_stats(server *s)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, running->argc);
         for (uint32_t i = 0; i < running->argc; i++)
             fc_resp_put_blob(out, running->args[i].p, running->args[i].n);
-        put_integer_field(out, "duration_ms",
-                          (int64_t)((kvs_coarse_ns() - existing_scripts(s)->started_ns) / FC_NS_PER_MS));
+        uint64_t duration_ns = kvs_coarse_ns() - existing_scripts(s)->started_ns;
+        put_integer_field(out, "duration_ms", (int64_t)(duration_ns / FC_NS_PER_MS));
     } else {
         fc_resp_put_null(out);
     }
@@ -197,15 +208,16 @@ void kvs_function_stats(server *s)
     fc_resp_put_aggregate(out, FC_RESP_MAP, 1);
     PUT_TEXT(out, "LUA");
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
-    put_integer_field(out, "libraries_count", v.libraries);
-    put_integer_field(out, "functions_count", v.functions);
+    put_integer_field(out, "libraries_count", counts.libraries);
+    put_integer_field(out, "functions_count", counts.functions);
 }
 
 static int run_subcommand(lua_State *L)
 {
     const script_call *call = lua_touserdata(L, 1);
     scripts *x = kvs_script_context(L);
-    if ((arg_is(call->args[1], "load") || arg_is(call->args[1], "restore")) && kvs_script_is_over_memory(x)) {
+    bool adds_library = arg_is(call->args[1], "load") || arg_is(call->args[1], "restore");
+    if (adds_library && kvs_script_is_over_memory(x)) {
         PUT_ERROR(&x->s->out, FC_KEYSPACE_FULL);
         return 0;
     }
@@ -220,7 +232,7 @@ static int call_function(lua_State *L)
     script_call *call = lua_touserdata(L, 1);
     lua_getfield(L, LUA_REGISTRYINDEX, "find_function");
     lua_pushlstring(L, call->args[1].p, call->args[1].n);
-    lua_call(L, 1, 3);
+    lua_call(L, 1, 3); /* It returns the function's name, its flags and the function. */
     call->name = lua_tostring(L, -3);
     call->flags = (uint32_t)lua_tointeger(L, -2);
     const char *error = kvs_script_parse_keys(call);

@@ -24,9 +24,9 @@ static const char HEAP_FULL[] = "OOM The script's Lua values do not fit in the s
 
 scripts *kvs_script_context(lua_State *L)
 {
-    void *x;
-    lua_getallocf(L, &x);
-    return x;
+    void *context;
+    lua_getallocf(L, &context);
+    return context;
 }
 
 /* Each coroutine has a hook of its own, which it inherits from its creator. */
@@ -56,20 +56,22 @@ static bool may_grow(const scripts *x, size_t bytes)
 
 /* Implements lua_Alloc, and enforces the memory limit. It also yields to the event loop, so that garbage collection and
  * C functions that build large values do not block the server. */
-static void *allocate(void *ctx, void *p, size_t before, size_t n)
+static void *allocate(void *ctx, void *p, size_t old_size, size_t new_size)
 {
     scripts *x = ctx;
     x->allocations++;
-    if (n >= LARGE_ALLOCATION_BYTES || x->allocations % ALLOCATIONS_PER_YIELD == 0)
+    if (new_size >= LARGE_ALLOCATION_BYTES || x->allocations % ALLOCATIONS_PER_YIELD == 0)
         kvs_script_yield_if_due(x);
-    if (!n) {
-        kvs_block_free(&x->blocks, p, before);
-        x->used -= before;
+    if (!new_size) {
+        kvs_block_free(&x->blocks, p, old_size);
+        x->used -= old_size;
         return NULL;
     }
-    void *resized = n <= before || may_grow(x, n - before) ? kvs_block_resize(&x->blocks, p, n) : NULL;
+    void *resized = NULL;
+    if (new_size <= old_size || may_grow(x, new_size - old_size))
+        resized = kvs_block_resize(&x->blocks, p, new_size);
     if (resized)
-        x->used += n - before;
+        x->used += new_size - old_size;
     else if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
         x->stop = HEAP_FULL;
     return resized;
@@ -126,8 +128,11 @@ void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
     SHA1_Init(&context);
     SHA1_Update(&context, text.p, text.n);
     SHA1_Final(digest, &context);
-    for (int i = 0; i < 2 * SHA_DIGEST_LENGTH; i++)
-        name[i] = "0123456789abcdef"[i % 2 ? digest[i / 2] & 15 : digest[i / 2] >> 4];
+    static const char DIGITS[] = "0123456789abcdef";
+    for (int i = 0; i < SHA_DIGEST_LENGTH; i++) {
+        name[2 * i] = DIGITS[digest[i] >> 4];
+        name[2 * i + 1] = DIGITS[digest[i] & 0x0F];
+    }
     name[SCRIPT_NAME_BYTES - 1] = 0;
 }
 
@@ -135,7 +140,7 @@ void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
 static int collect_garbage(lua_State *L)
 {
     lua_settop(L, 0);
-    lua_settop(L, 2);
+    lua_settop(L, 2); /* This pushes nil for KEYS and for ARGV. */
     kvs_script_set_arguments(L);
     lua_gc(L, LUA_GCCOLLECT, 0);
     return 0;
@@ -268,7 +273,9 @@ static const char *check_flags(const scripts *x, const script_call *call)
         return NULL;
     if (!(call->command->flags & FC_COMMAND_WRITES))
         return "ERR Can not execute a script with write flag using *_ro command.";
-    return !(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(x) ? FC_KEYSPACE_FULL : NULL;
+    if (!(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(x))
+        return FC_KEYSPACE_FULL;
+    return NULL;
 }
 
 void kvs_script_push_strings(lua_State *L, const fc_slice *strings, uint32_t count)
@@ -294,21 +301,25 @@ void kvs_script_invoke(lua_State *L, script_call *call)
     lua_pushliteral(L, "");
     lua_pushcclosure(L, record_position, 1);
     lua_insert(L, handler);
-    kvs_script_push_strings(L, call->args + 3, call->keys);
-    kvs_script_push_strings(L, call->args + 3 + call->keys, call->argc - 3 - call->keys);
-    if (call->is_function)
+    const fc_slice *keys = call->args + 3; /* They follow the command's name, the script and the number of keys. */
+    kvs_script_push_strings(L, keys, call->keys);
+    kvs_script_push_strings(L, keys + call->keys, call->argc - 3 - call->keys);
+    if (call->is_function) /* A function gets the two tables as arguments, and KEYS and ARGV are nil. */
         lua_settop(L, lua_gettop(L) + 2);
     kvs_script_set_arguments(L);
-    x->flags = call->flags | (call->command->flags & FC_COMMAND_WRITES ? 0 : SCRIPT_NO_WRITES);
+    x->flags = call->flags;
+    if (!(call->command->flags & FC_COMMAND_WRITES))
+        x->flags |= SCRIPT_NO_WRITES;
     x->protocol = 2;
     x->random = fc_hash_next(&x->s->rng);
     call->started = true;
-    if (!lua_pcall(L, call->is_function ? 2 : 0, 1, handler)) {
+    int status = lua_pcall(L, call->is_function ? 2 : 0, 1, handler);
+    if (status == 0) {
         kvs_script_put_value(L, &x->s->out, 0);
         return;
     }
     error = kvs_script_error_text(L);
-    lua_getupvalue(L, handler, 1);
+    lua_getupvalue(L, handler, 1); /* This is the text that record_position() stored. */
     error = lua_pushfstring(L, "%s script: %s%s", error, call->name, lua_tostring(L, -1));
     fc_resp_put_error(&x->s->out, error, strlen(error));
 }

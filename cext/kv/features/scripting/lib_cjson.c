@@ -65,26 +65,38 @@ static int encode_sparse_array(lua_State *L)
 
 static int encode_max_depth(lua_State *L)
 {
-    return update_integer(L, 1, &begin_change(L, 1)->encode_max_depth, 1, INT_MAX);
+    json_settings *settings = begin_change(L, 1);
+    return update_integer(L, 1, &settings->encode_max_depth, 1, INT_MAX);
 }
 
-static int encode_number_precision(lua_State *L) { return update_integer(L, 1, &begin_change(L, 1)->precision, 1, 14); }
+static int encode_number_precision(lua_State *L)
+{
+    json_settings *settings = begin_change(L, 1);
+    return update_integer(L, 1, &settings->precision, 1, 14);
+}
 
-static int encode_keep_buffer(lua_State *L) { return update_choice(L, 1, &begin_change(L, 1)->keep_buffer, SWITCH); }
+static int encode_keep_buffer(lua_State *L)
+{
+    json_settings *settings = begin_change(L, 1);
+    return update_choice(L, 1, &settings->keep_buffer, SWITCH);
+}
 
 static int encode_invalid_numbers(lua_State *L)
 {
-    return update_choice(L, 1, &begin_change(L, 1)->encode_invalid_numbers, SWITCH_OR_NULL);
+    json_settings *settings = begin_change(L, 1);
+    return update_choice(L, 1, &settings->encode_invalid_numbers, SWITCH_OR_NULL);
 }
 
 static int decode_max_depth(lua_State *L)
 {
-    return update_integer(L, 1, &begin_change(L, 1)->decode_max_depth, 1, INT_MAX);
+    json_settings *settings = begin_change(L, 1);
+    return update_integer(L, 1, &settings->decode_max_depth, 1, INT_MAX);
 }
 
 static int decode_invalid_numbers(lua_State *L)
 {
-    return update_choice(L, 1, &begin_change(L, 1)->decode_invalid_numbers, SWITCH);
+    json_settings *settings = begin_change(L, 1);
+    return update_choice(L, 1, &settings->decode_invalid_numbers, SWITCH);
 }
 
 /* Pushes the settings of a new instance, and then the instance. */

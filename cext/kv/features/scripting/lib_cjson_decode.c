@@ -9,6 +9,8 @@ enum { TEXT = 1, BUFFER };
 
 /* A token is one of these characters. The last five stand for the end, a string, a number, a boolean and null. */
 static const char TOKENS[] = "{}[]:,$snb0";
+#define VALUE_TOKENS "{[snb0" /* The tokens with which a value can start. */
+#define ESCAPE_BYTES 6        /* The length of an escape of the form \uXXXX. */
 static const char *const TOKEN_NAMES[] = {"T_OBJ_BEGIN", "T_OBJ_END", "T_ARR_BEGIN", "T_ARR_END", "T_COLON", "T_COMMA",
                                           "T_END",       "T_STRING",  "T_NUMBER",    "T_BOOLEAN", "T_NULL"};
 
@@ -25,44 +27,80 @@ static void fail(decoder *d, const char *at, const char *found)
 /* Returns the UTF-16 code unit of the escape \uXXXX at `p`, or -1. */
 static int parse_code_unit(const char *p)
 {
-    int unit = p[0] == '\\' && p[1] == 'u' ? 0 : -1;
-    for (int i = 2; i < 6 && unit >= 0; i++)
-        unit = fc_hex_value(p[i]) < 0 ? -1 : unit << 4 | fc_hex_value(p[i]);
+    if (p[0] != '\\' || p[1] != 'u')
+        return -1;
+    int unit = 0;
+    for (int i = 2; i < ESCAPE_BYTES; i++) {
+        int digit = fc_hex_value(p[i]);
+        if (digit < 0)
+            return -1;
+        unit = unit << 4 | digit;
+    }
     return unit;
+}
+
+static bool is_high_surrogate(int unit) { return unit >= 0xd800 && unit < 0xdc00; }
+static bool is_low_surrogate(int unit) { return unit >= 0xdc00 && unit < 0xe000; }
+
+static void append_utf8(packer *w, int code)
+{
+    static const uint8_t LEAD_BITS[] = {0x00, 0xc0, 0xe0, 0xf0};
+    int continuations = (code >= 0x80) + (code >= 0x800) + (code >= 0x10000);
+    uint8_t bytes[4];
+    for (int i = continuations; i > 0; i--) {
+        bytes[i] = (uint8_t)(0x80 | (code & 0x3f));
+        code >>= 6;
+    }
+    bytes[0] = (uint8_t)(LEAD_BITS[continuations] | code);
+    kvs_pack_bytes(w, bytes, (size_t)continuations + 1);
 }
 
 /* Appends the character that the escape at `p` stands for, in UTF-8. Returns the end of the escape. */
 static const char *decode_escape(decoder *d, const char *p)
 {
-    static const char LETTERS[] = "\"\\/bfnrt", SPECIAL[] = "\"\\/\b\f\n\r\t";
+    static const char LETTERS[] = "\"\\/bfnrt";
+    static const char SPECIAL[] = "\"\\/\b\f\n\r\t";
     const char *letter = memchr(LETTERS, p[1], sizeof LETTERS - 1);
-    int code = letter ? SPECIAL[letter - LETTERS] : parse_code_unit(p);
-    if (code >> 10 == 0xd800 >> 10 && parse_code_unit(p + 6) >> 10 == 0xdc00 >> 10)
-        code = 0x10000 + ((code & 0x3ff) << 10 | (parse_code_unit(p + 6) & 0x3ff));
-    if (code < 0 || (code >= 0xd800 && code < 0xe000))
+    if (letter) {
+        kvs_pack_bytes(&d->string, &SPECIAL[letter - LETTERS], 1);
+        return p + 2;
+    }
+    int code = parse_code_unit(p);
+    size_t length = ESCAPE_BYTES;
+    if (is_high_surrogate(code)) {
+        int low = parse_code_unit(p + ESCAPE_BYTES);
+        if (is_low_surrogate(low)) {
+            code = 0x10000 + ((code & 0x3ff) << 10 | (low & 0x3ff));
+            length += ESCAPE_BYTES;
+        }
+    }
+    if (code < 0 || is_high_surrogate(code) || is_low_surrogate(code))
         fail(d, p, p[1] == 'u' ? "invalid unicode escape code" : "invalid escape code");
-    int more = (code >= 0x80) + (code >= 0x800) + (code >= 0x10000);
-    uint8_t bytes[4] = {(uint8_t)((more ? 0xff80 >> more : 0) | code >> 6 * more)};
-    for (int i = 1; i <= more; i++)
-        bytes[i] = (uint8_t)(0x80 | (code >> 6 * (more - i) & 0x3f));
-    kvs_pack_bytes(&d->string, bytes, (size_t)more + 1);
-    return p + (letter ? 2 : more == 3 ? 12 : 6);
+    append_utf8(&d->string, code);
+    return p + length;
 }
 
 /* Pushes the string that starts after the quote at `p`, and returns its end. */
 static const char *push_string(decoder *d, const char *p)
 {
-    size_t n = strcspn(++p, "\"\\");
-    for (d->string.n = 0; p[n] == '\\'; n = strcspn(p, "\"\\")) {
-        kvs_pack_bytes(&d->string, p, n);
-        p = decode_escape(d, p + n);
+    p++;
+    d->string.n = 0;
+    size_t plain = strcspn(p, "\"\\");
+    while (p[plain] == '\\') {
+        kvs_pack_bytes(&d->string, p, plain);
+        p = decode_escape(d, p + plain);
+        plain = strcspn(p, "\"\\");
     }
-    if (!p[n])
-        fail(d, p + n, "unexpected end of string");
-    if (d->string.n)
-        kvs_pack_bytes(&d->string, p, n);
-    lua_pushlstring(d->string.L, d->string.n ? d->string.p : p, d->string.n ? d->string.n : n);
-    return p + n + 1;
+    if (!p[plain])
+        fail(d, p + plain, "unexpected end of string");
+    bool has_escapes = d->string.n > 0;
+    if (has_escapes) {
+        kvs_pack_bytes(&d->string, p, plain);
+        lua_pushlstring(d->string.L, d->string.p, d->string.n);
+    } else {
+        lua_pushlstring(d->string.L, p, plain);
+    }
+    return p + plain + 1;
 }
 
 /* Pushes the number at `p`, and returns its end. JSON forbids a plus sign, leading zeros, hex, infinity and NaN. */
@@ -72,8 +110,9 @@ static const char *push_number(decoder *d, const char *p)
     const char *digits = p + (*p == '-');
     bool is_plain = *p == '-' || (*p >= '0' && *p <= '9');
     lua_Number number = strtod(p, &end);
-    bool is_invalid =
-        *p == '+' || (end > p && *digits > '9') || (*digits == '0' && digits[1] && strchr("0123456789xX", digits[1]));
+    bool is_inf_or_nan = end > p && *digits > '9';
+    bool is_padded_or_hex = *digits == '0' && digits[1] && strchr("0123456789xX", digits[1]);
+    bool is_invalid = *p == '+' || is_inf_or_nan || is_padded_or_hex;
     bool allows_invalid = json_settings_of(d->string.L)->decode_invalid_numbers == JSON_ON;
     if (!is_plain && !(is_invalid && allows_invalid))
         fail(d, p, "invalid token");
@@ -87,24 +126,62 @@ static const char *push_number(decoder *d, const char *p)
 static char read_token(decoder *d, const char *allowed, const char *expected)
 {
     const char *p = d->p + strspn(d->p, " \t\r\n");
-    char token = *p ? *p : '$';
+    char token;
     d->expected = expected;
-    if (strchr("{}[]:,", *p)) {
-        d->p = p + (*p != '\0');
+    if (*p == '\0') {
+        token = '$';
+        d->p = p;
+    } else if (strchr("{}[]:,", *p)) {
+        token = *p;
+        d->p = p + 1;
     } else if (*p == '"') {
-        token = 's', d->p = push_string(d, p);
+        token = 's';
+        d->p = push_string(d, p);
     } else if (!strncmp(p, "true", 4) || !strncmp(p, "false", 5)) {
-        token = 'b', d->p = p + (*p == 't' ? 4 : 5);
+        token = 'b';
+        d->p = p + (*p == 't' ? 4 : 5);
         lua_pushboolean(d->string.L, *p == 't');
     } else if (!strncmp(p, "null", 4)) {
-        token = '0', d->p = p + 4;
+        token = '0';
+        d->p = p + 4;
         lua_pushlightuserdata(d->string.L, NULL);
     } else {
-        token = 'n', d->p = push_number(d, p);
+        token = 'n';
+        d->p = push_number(d, p);
     }
     if (!strchr(allowed, token))
         fail(d, p, TOKEN_NAMES[strchr(TOKENS, token) - TOKENS]);
     return token;
+}
+
+static bool push_value(decoder *d, const char *allowed, int depth);
+
+/* Reads the rest of an array into the table on top of the stack. */
+static void fill_array(decoder *d, int depth)
+{
+    for (int i = 1;; i++) {
+        const char *allowed = i == 1 ? "]" VALUE_TOKENS : VALUE_TOKENS;
+        if (!push_value(d, allowed, depth + 1))
+            return;
+        lua_rawseti(d->string.L, -2, i);
+        if (read_token(d, ",]", "comma or array end") == ']')
+            return;
+    }
+}
+
+/* Reads the rest of an object into the table on top of the stack. */
+static void fill_object(decoder *d, int depth)
+{
+    if (read_token(d, "s}", "object key string") == '}')
+        return;
+    for (;;) {
+        read_token(d, ":", "colon");
+        push_value(d, VALUE_TOKENS, depth + 1);
+        lua_rawset(d->string.L, -3);
+        if (read_token(d, ",}", "comma or object end") == '}')
+            return;
+        read_token(d, "s", "object key string");
+    }
 }
 
 /* Pushes the next value and returns true. Returns false for a closing bracket, if `allowed` includes that. */
@@ -118,18 +195,10 @@ static bool push_value(decoder *d, const char *allowed, int depth)
     if (depth > json_settings_of(L)->decode_max_depth || !lua_checkstack(L, 4))
         luaL_error(L, "Found too many nested data structures (%d) at character %d", depth, (int)(d->p - d->text));
     lua_newtable(L);
-    for (int i = 1; token == '[' && push_value(d, i == 1 ? "]{[snb0" : "{[snb0", depth + 1); i++) {
-        lua_rawseti(L, -2, i);
-        if (read_token(d, ",]", "comma or array end") == ']')
-            break;
-    }
-    for (int i = 1; token == '{' && read_token(d, i == 1 ? "s}" : "s", "object key string") == 's'; i++) {
-        read_token(d, ":", "colon");
-        push_value(d, "{[snb0", depth + 1);
-        lua_rawset(L, -3);
-        if (read_token(d, ",}", "comma or object end") == '}')
-            break;
-    }
+    if (token == '[')
+        fill_array(d, depth);
+    else
+        fill_object(d, depth);
     return true;
 }
 
@@ -141,9 +210,9 @@ int kvs_script_decode_json(lua_State *L)
     const char *text = luaL_checklstring(L, TEXT, &n);
     if (n >= 2 && (!text[0] || !text[1]))
         luaL_error(L, "JSON parser does not support UTF-16 or UTF-32");
-    decoder d = {{.L = L, .slot = BUFFER, .p = first, .capacity = sizeof first}, text, text, NULL};
-    lua_pushnil(L);
-    push_value(&d, "{[snb0", 1);
+    decoder d = {.string = {.L = L, .slot = BUFFER, .p = first, .capacity = sizeof first}, .text = text, .p = text};
+    lua_pushnil(L); /* This reserves the slot BUFFER. */
+    push_value(&d, VALUE_TOKENS, 1);
     read_token(&d, "$", "the end");
     return 1;
 }

@@ -16,16 +16,20 @@ static void refuse(lua_State *L, int index, const char *reason)
 
 static void encode_string(packer *w, int index)
 {
-    static const char SPECIAL[] = "\"\\/\b\f\n\r\t", LETTERS[] = "\"\\/bfnrt";
-    size_t n, plain = 0;
+    static const char SPECIAL[] = "\"\\/\b\f\n\r\t";
+    static const char LETTERS[] = "\"\\/bfnrt";
+    size_t n;
+    size_t plain = 0; /* The start of the bytes that need no escape and have not been written yet. */
     const unsigned char *p = (const unsigned char *)lua_tolstring(w->L, index, &n);
     put_text(w, "\"");
     for (size_t i = 0; i < n; i++) {
         if (p[i] >= ' ' && p[i] != 0x7f && p[i] != '"' && p[i] != '\\' && p[i] != '/')
             continue;
         const char *special = memchr(SPECIAL, p[i], sizeof SPECIAL - 1);
-        char escape[8] = {'\\', special ? LETTERS[special - SPECIAL] : 0};
-        if (!special)
+        char escape[8] = "\\";
+        if (special)
+            escape[1] = LETTERS[special - SPECIAL];
+        else
             snprintf(escape, sizeof escape, "\\u%04x", p[i]);
         kvs_pack_bytes(w, p + plain, i - plain);
         put_text(w, escape);
@@ -42,8 +46,12 @@ static void encode_number(packer *w, int index)
     const json_settings *settings = json_settings_of(w->L);
     if (!isfinite(v) && settings->encode_invalid_numbers == JSON_OFF)
         refuse(w->L, index, "must not be NaN or Inf");
-    snprintf(text, sizeof text, "%.*g", settings->precision, isnan(v) ? NAN : v);
-    put_text(w, !isfinite(v) && settings->encode_invalid_numbers == JSON_NULL ? "null" : text);
+    if (!isfinite(v) && settings->encode_invalid_numbers == JSON_NULL) {
+        put_text(w, "null");
+        return;
+    }
+    snprintf(text, sizeof text, "%.*g", settings->precision, isnan(v) ? NAN : v); /* A NaN loses its sign. */
+    put_text(w, text);
 }
 
 static void encode_value(packer *w, int depth);
@@ -64,38 +72,53 @@ static void encode_pair(packer *w, int depth)
     encode_value(w, depth);
 }
 
-/* A table is an array if it has keys, all of them are positive integers, and it is not too sparse. */
+/* Returns the length of the table on top of the stack if it is an array, and otherwise 0. A table is an array if it has
+ * keys, all of them are positive integers, and it is not too sparse. */
+static int array_length(lua_State *L, const json_settings *settings)
+{
+    lua_Number highest = 0;
+    lua_Number count = 0;
+    lua_pushnil(L);
+    while (lua_next(L, -2)) {
+        lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
+        bool is_index = key >= 1 && key <= INT_MAX && key == floor(key);
+        highest = fmax(highest, is_index ? key : HUGE_VAL);
+        count++;
+        lua_pop(L, 1);
+    }
+    if (count == 0 || highest > INT_MAX)
+        return 0;
+    bool is_too_sparse =
+        settings->sparse_ratio && highest > count * settings->sparse_ratio && highest > settings->sparse_safe;
+    if (!is_too_sparse)
+        return (int)highest;
+    if (settings->sparse_convert == JSON_OFF)
+        refuse(L, -1, "excessively sparse array");
+    return 0;
+}
+
 static void encode_table(packer *w, int depth)
 {
     lua_State *L = w->L;
     const json_settings *settings = json_settings_of(L);
-    lua_Number ratio = settings->sparse_ratio;
-    lua_Number highest = 0;
-    lua_Number count = 0;
     kvs_script_check(L);
     if (depth > settings->encode_max_depth || !lua_checkstack(L, 6))
         luaL_error(L, "Cannot serialise, excessive nesting (%d)", depth);
-    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
-        lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
-        highest = fmax(highest, key >= 1 && key <= INT_MAX && key == floor(key) ? key : HUGE_VAL);
-    }
-    bool is_array = count && highest <= INT_MAX;
-    if (is_array && ratio && highest > count * ratio && highest > settings->sparse_safe) {
-        if (settings->sparse_convert == JSON_OFF)
-            refuse(L, -1, "excessively sparse array");
-        is_array = false;
-    }
+    int length = array_length(L, settings);
+    bool is_array = length > 0;
     put_text(w, is_array ? "[" : "{");
     if (is_array) {
-        for (int i = 0; i < highest; i++) {
+        for (int i = 0; i < length; i++) {
             lua_rawgeti(L, -1, i + 1);
             encode_value(w, depth);
         }
     } else {
-        for (lua_pushnil(L); lua_next(L, -2);)
+        lua_pushnil(L);
+        while (lua_next(L, -2))
             encode_pair(w, depth);
     }
-    w->n -= w->p[w->n - 1] == ',';
+    if (w->p[w->n - 1] == ',')
+        w->n--;
     put_text(w, is_array ? "]" : "}");
 }
 
@@ -124,9 +147,9 @@ int kvs_script_encode_json(lua_State *L)
     char first[512];
     packer w = {.L = L, .slot = OUTPUT, .p = first, .capacity = sizeof first};
     luaL_argcheck(L, lua_gettop(L) == VALUE, 1, "expected 1 argument");
-    lua_pushnil(L);
+    lua_pushnil(L); /* This reserves the slot OUTPUT. */
     lua_pushvalue(L, VALUE);
     encode_value(&w, 0);
-    lua_pushlstring(L, w.p, w.n - 1);
+    lua_pushlstring(L, w.p, w.n - 1); /* The last comma is left out. */
     return 1;
 }

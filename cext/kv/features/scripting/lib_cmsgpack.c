@@ -34,8 +34,10 @@ typedef union float_bits {
 void kvs_pack_bytes(packer *w, const void *p, size_t n)
 {
     if (n > w->capacity - w->n) {
-        w->capacity += w->capacity + n;
-        w->p = memcpy(lua_newuserdata(w->L, w->capacity), w->p, w->n);
+        w->capacity = 2 * w->capacity + n;
+        char *larger = lua_newuserdata(w->L, w->capacity);
+        memcpy(larger, w->p, w->n);
+        w->p = larger;
         lua_replace(w->L, w->slot);
     }
     memcpy(w->p + w->n, p, n);
@@ -46,16 +48,20 @@ void kvs_pack_bytes(packer *w, const void *p, size_t n)
 static void put_head(packer *w, unsigned type, uint64_t value, unsigned width)
 {
     uint8_t bytes[9] = {(uint8_t)type};
-    for (unsigned i = width; i > 0; i--, value >>= 8)
+    for (unsigned i = width; i > 0; i--) {
         bytes[i] = (uint8_t)value;
+        value >>= 8;
+    }
     kvs_pack_bytes(w, bytes, 1 + width);
 }
 
 /* Writes `value` in the narrowest variant of `type`, starting at `width` bytes, that can hold `magnitude`. */
 static void put_narrowest(packer *w, unsigned type, unsigned width, uint64_t value, uint64_t magnitude)
 {
-    for (; width < 8 && magnitude >> (8 * width); width *= 2)
+    while (width < 8 && magnitude >> (8 * width) != 0) {
+        width *= 2;
         type++;
+    }
     put_head(w, type, value, width);
 }
 
@@ -68,14 +74,17 @@ static void put_size(packer *w, uint64_t n, unsigned fixed, unsigned fixed_end, 
         put_narrowest(w, type, width, n, n);
 }
 
+/* Packs a number as an integer if it is one, and otherwise as the narrowest float that holds it exactly. */
 static void pack_number(packer *w, double v)
 {
     if (v >= -0x1p63 && v < 0x1p63 && v == floor(v)) {
         uint64_t bits = (uint64_t)(int64_t)v;
         if (v >= -32 && v < 128)
             put_head(w, (uint8_t)bits, 0, 0);
+        else if (v < 0)
+            put_narrowest(w, INT8, 1, bits, ~bits << 1); /* The shift makes room for the sign bit. */
         else
-            put_narrowest(w, v < 0 ? INT8 : UINT8, 1, bits, v < 0 ? ~bits << 1 : bits);
+            put_narrowest(w, UINT8, 1, bits, bits);
     } else if (isinf(v) || (fabs(v) <= FLT_MAX && (double)(float)v == v)) {
         put_head(w, FLOAT32, (float_bits){.single = (float)v}.bits32, 4);
     } else {
@@ -93,9 +102,13 @@ static void pack_table(packer *w, int depth)
     lua_Number highest = 0;
     kvs_script_check(L);
     luaL_checkstack(L, 6, "too many arguments");
-    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
+    lua_pushnil(L);
+    while (lua_next(L, -2)) {
         lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
-        highest = fmax(highest, key >= 1 && key == floor(key) ? key : HUGE_VAL);
+        bool is_index = key >= 1 && key == floor(key);
+        highest = fmax(highest, is_index ? key : HUGE_VAL);
+        count++;
+        lua_pop(L, 1);
     }
     if (highest == count) {
         put_size(w, (uint64_t)count, FIXARRAY, 16, ARRAY16, 2);
@@ -106,10 +119,11 @@ static void pack_table(packer *w, int depth)
         return;
     }
     put_size(w, (uint64_t)count, FIXMAP, 16, MAP16, 2);
-    for (lua_pushnil(L); lua_next(L, -2);) {
+    lua_pushnil(L);
+    while (lua_next(L, -2)) {
         lua_pushvalue(L, -2);
-        pack_value(w, depth + 1);
-        pack_value(w, depth + 1);
+        pack_value(w, depth + 1); /* The copy of the key. */
+        pack_value(w, depth + 1); /* The value. */
     }
 }
 
@@ -127,8 +141,10 @@ static void pack_value(packer *w, int depth)
         pack_number(w, lua_tonumber(L, -1));
     } else if (type == LUA_TTABLE && depth < PACK_DEPTH_MAX) {
         pack_table(w, depth);
+    } else if (type == LUA_TBOOLEAN) {
+        put_head(w, BOOLEAN + (unsigned)lua_toboolean(L, -1), 0, 0);
     } else {
-        put_head(w, type == LUA_TBOOLEAN ? BOOLEAN + (unsigned)lua_toboolean(L, -1) : NIL, 0, 0);
+        put_head(w, NIL, 0, 0);
     }
     lua_pop(L, 1);
 }
@@ -139,7 +155,7 @@ static int msgpack_pack(lua_State *L)
     int argc = lua_gettop(L);
     packer w = {.L = L, .slot = argc + 1, .p = first, .capacity = sizeof first};
     luaL_argcheck(L, argc > 0, 0, "MessagePack pack needs input.");
-    lua_pushnil(L);
+    lua_pushnil(L); /* This reserves the packer's slot. */
     for (int i = 1; i <= argc; i++) {
         lua_pushvalue(L, i);
         pack_value(&w, 0);
@@ -159,15 +175,17 @@ static const char *take(unpacker *r, uint64_t n)
 {
     if (n > (uint64_t)(r->end - r->p))
         luaL_error(r->L, "Missing bytes in input.");
+    const char *taken = r->p;
     r->p += n;
-    return r->p - n;
+    return taken;
 }
 
 static uint64_t take_integer(unpacker *r, unsigned width)
 {
+    const char *bytes = take(r, width);
     uint64_t value = 0;
-    for (const char *p = take(r, width); width > 0; width--)
-        value = value << 8 | (uint8_t)*p++;
+    for (unsigned i = 0; i < width; i++)
+        value = value << 8 | (uint8_t)bytes[i];
     return value;
 }
 
@@ -189,6 +207,18 @@ static void unpack_table(unpacker *r, uint64_t count, bool is_map)
 
 static void unpack_string(unpacker *r, uint64_t n) { lua_pushlstring(r->L, take(r, n), n); }
 
+/* Pushes an integer whose type is one of the four variants of UINT8 or INT8. As in Redis, an unsigned integer wraps at
+ * 2^63. */
+static void unpack_integer(unpacker *r, unsigned type)
+{
+    bool is_signed = type >= INT8;
+    unsigned width = 1u << (type - (is_signed ? INT8 : UINT8));
+    uint64_t bits = take_integer(r, width);
+    unsigned unused_bits = is_signed ? 64 - 8 * width : 0;
+    int64_t value = (int64_t)(bits << unused_bits) >> unused_bits; /* The shifts extend the sign. */
+    lua_pushnumber(r->L, (lua_Number)value);
+}
+
 /* Pushes the next value. Each level of nesting takes space on the Lua stack, whose limit bounds the recursion. */
 static void unpack_value(unpacker *r)
 {
@@ -198,23 +228,26 @@ static void unpack_value(unpacker *r)
     luaL_checkstack(L, 2, "too many return values at once; use unpack_one or unpack_limit instead.");
     if (type < FIXMAP || type >= NEGATIVE_FIXINT) {
         lua_pushnumber(L, (int8_t)type);
+    } else if (type < FIXARRAY) {
+        unpack_table(r, type - FIXMAP, true);
     } else if (type < FIXSTR) {
-        unpack_table(r, type & 15, type < FIXARRAY);
+        unpack_table(r, type - FIXARRAY, false);
     } else if (type < NIL) {
-        unpack_string(r, type & 31);
+        unpack_string(r, type - FIXSTR);
     } else if (type == NIL) {
         lua_pushnil(L);
-    } else if ((type & ~1u) == BOOLEAN) {
-        lua_pushboolean(L, type & 1);
+    } else if (type == BOOLEAN || type == BOOLEAN + 1) {
+        lua_pushboolean(L, type != BOOLEAN);
     } else if (type == FLOAT32) {
         lua_pushnumber(L, (float_bits){.bits32 = (uint32_t)take_integer(r, 4)}.single);
     } else if (type == FLOAT64) {
         lua_pushnumber(L, (float_bits){.bits64 = take_integer(r, 8)}.full);
-    } else if (type >= UINT8 && type < INT8 + 4) { /* As in Redis, an unsigned integer wraps at 2^63. */
-        unsigned width = 1u << (type & 3), unused = type >= INT8 ? 64 - 8 * width : 0;
-        lua_pushnumber(L, (lua_Number)((int64_t)(take_integer(r, width) << unused) >> unused));
+    } else if (type >= UINT8 && type < INT8 + 4) {
+        unpack_integer(r, type);
+    } else if (type >= MAP16) {
+        unpack_table(r, take_integer(r, 2u << (type - MAP16)), true);
     } else if (type >= ARRAY16) {
-        unpack_table(r, take_integer(r, 2u << (type & 1)), type >= MAP16);
+        unpack_table(r, take_integer(r, 2u << (type - ARRAY16)), false);
     } else if (type >= STR8) {
         unpack_string(r, take_integer(r, 1u << (type - STR8)));
     } else {
@@ -235,11 +268,12 @@ static int unpack_values(lua_State *L, int limit, int offset)
         return luaL_error(L, "Start offset %d greater than input length %d.", offset, (int)n);
     unpacker r = {.L = L, .p = text + offset, .end = text + n};
     int count = 0;
-    for (lua_settop(L, 2); r.p < r.end && (all || count < limit); count++)
+    lua_settop(L, 2); /* Slot 2 is for the offset. */
+    for (; r.p < r.end && (all || count < limit); count++)
         unpack_value(&r);
     lua_pushinteger(L, r.p < r.end ? r.p - text : -1);
     lua_replace(L, 2);
-    return count + !all;
+    return all ? count : count + 1;
 }
 
 static int msgpack_unpack(lua_State *L) { return unpack_values(L, 0, 0); }

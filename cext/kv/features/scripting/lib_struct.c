@@ -28,10 +28,26 @@ static int read_count(format *f, int otherwise)
     if (*f->p < '0' || *f->p > '9')
         return otherwise;
     int64_t count = 0;
-    while (*f->p >= '0' && *f->p <= '9')
-        if ((count = count * 10 + (*f->p++ - '0')) > INT_MAX)
+    for (; *f->p >= '0' && *f->p <= '9'; f->p++) {
+        count = count * 10 + (*f->p - '0');
+        if (count > INT_MAX)
             luaL_error(f->L, "integral size overflow");
+    }
     return (int)count;
+}
+
+/* Applies a character of the format that is not a field. */
+static void apply_option(format *f, char option)
+{
+    if (option == '<' || option == '>') {
+        f->big_endian = option == '>';
+    } else if (option == '!') {
+        f->alignment = (size_t)read_count(f, NATIVE_ALIGNMENT);
+        if (!f->alignment || (f->alignment & (f->alignment - 1)))
+            luaL_error(f->L, "alignment %d is not a power of 2", (int)f->alignment);
+    } else if (option != ' ') {
+        luaL_argerror(f->L, 1, lua_pushfstring(f->L, "invalid format option '%c'", option));
+    }
 }
 
 /* Advances to the next field, and applies the options before it. Returns false at the end of the format. */
@@ -39,25 +55,27 @@ static bool next_field(format *f)
 {
     static const char TYPES[] = "sxbBhHfdlLT";
     static const uint8_t SIZES[] = {0, 1, 1, 1, 2, 2, 4, 8, 8, 8, 8};
-    while ((f->type = *f->p++)) {
-        const char *fixed = strchr(TYPES, f->type);
-        if (++f->options % CHECK_OPTIONS == 0)
+    while (*f->p) {
+        f->type = *f->p++;
+        f->options++;
+        if (f->options % CHECK_OPTIONS == 0)
             kvs_script_check(f->L);
-        if (fixed || strchr("ciI", f->type)) {
-            f->size = fixed ? SIZES[fixed - TYPES] : (size_t)read_count(f, f->type == 'c' ? 1 : 4);
-            if (f->type != 'c' && f->size > INTEGER_BYTES_MAX)
+        const char *fixed = strchr(TYPES, f->type);
+        if (fixed) {
+            f->size = SIZES[fixed - TYPES];
+            return true;
+        }
+        if (f->type == 'c') {
+            f->size = (size_t)read_count(f, 1);
+            return true;
+        }
+        if (f->type == 'i' || f->type == 'I') {
+            f->size = (size_t)read_count(f, 4);
+            if (f->size > INTEGER_BYTES_MAX)
                 luaL_error(f->L, "integral size %d is larger than limit of %d", (int)f->size, INTEGER_BYTES_MAX);
             return true;
         }
-        if (f->type == '<' || f->type == '>') {
-            f->big_endian = f->type == '>';
-        } else if (f->type == '!') {
-            f->alignment = (size_t)read_count(f, NATIVE_ALIGNMENT);
-            if (!f->alignment || (f->alignment & (f->alignment - 1)))
-                luaL_error(f->L, "alignment %d is not a power of 2", (int)f->alignment);
-        } else if (f->type != ' ') {
-            luaL_argerror(f->L, 1, lua_pushfstring(f->L, "invalid format option '%c'", f->type));
-        }
+        apply_option(f, f->type);
     }
     return false;
 }
@@ -66,7 +84,10 @@ static bool next_field(format *f)
 static size_t padding_at(const format *f, size_t offset)
 {
     size_t unit = f->size < f->alignment ? f->size : f->alignment;
-    return !unit || f->type == 'c' ? 0 : (unit - (offset & (unit - 1))) & (unit - 1);
+    if (unit == 0 || f->type == 'c')
+        return 0;
+    size_t mask = unit - 1;
+    return (unit - (offset & mask)) & mask;
 }
 
 /* Returns the significance of the number field's byte `i`: 0 for the least significant one. */
@@ -96,13 +117,25 @@ static double decode_number(const format *f, const char *p)
     uint64_t bits = 0;
     for (size_t i = 0; i < f->size; i++)
         if (significance(f, i) < 8)
-            bits |= (uint64_t)(uint8_t)p[i] << 8 * significance(f, i);
+            bits |= (uint64_t)(uint8_t)p[i] << (8 * significance(f, i));
     if (f->type == 'f')
         return (number_bits){.bits32 = (uint32_t)bits}.single;
     if (f->type == 'd')
         return (number_bits){.bits64 = bits}.full;
-    size_t unused = f->size && f->size < 8 ? 64 - 8 * f->size : 0;
-    return f->type >= 'a' ? (double)((int64_t)(bits << unused) >> unused) : (double)bits;
+    bool is_signed = f->type >= 'a'; /* The unsigned types are capital letters. */
+    if (!is_signed)
+        return (double)bits;
+    size_t unused_bits = f->size && f->size < 8 ? 64 - 8 * f->size : 0;
+    return (double)((int64_t)(bits << unused_bits) >> unused_bits); /* The shifts extend the sign. */
+}
+
+static void add_number(const format *f, luaL_Buffer *out, double number)
+{
+    uint64_t bits = encode_number(f, number);
+    for (size_t i = 0; i < f->size; i++) {
+        size_t byte = significance(f, i);
+        luaL_addchar(out, byte < 8 ? bits >> (8 * byte) : 0);
+    }
 }
 
 static int struct_pack(lua_State *L)
@@ -113,20 +146,23 @@ static int struct_pack(lua_State *L)
     lua_pushnil(L); /* Separates the arguments from the buffer's values, so that a missing argument is an error. */
     luaL_buffinit(L, &out);
     for (size_t offset = 0; next_field(&f); offset += f.size) {
-        size_t n = padding_at(&f, offset);
-        for (offset += n; n > 0; n--)
+        size_t padding = padding_at(&f, offset);
+        for (size_t i = 0; i < padding; i++)
             luaL_addchar(&out, 0);
+        offset += padding;
         if (f.type == 'x') {
             luaL_addchar(&out, 0);
         } else if (f.type == 'c' || f.type == 's') {
-            const char *text = luaL_checklstring(L, arg++, &n);
-            luaL_argcheck(L, n >= f.size, arg, "string too short");
-            f.size = f.size ? f.size : n + (f.type == 's'); /* Lua strings end with a NUL. */
+            size_t length;
+            const char *text = luaL_checklstring(L, arg, &length);
+            arg++;
+            luaL_argcheck(L, length >= f.size, arg, "string too short");
+            if (f.size == 0)
+                f.size = f.type == 's' ? length + 1 : length; /* Lua strings end with a NUL. */
             luaL_addlstring(&out, text, f.size);
         } else {
-            uint64_t bits = encode_number(&f, luaL_checknumber(L, arg++));
-            for (size_t i = 0; i < f.size; i++)
-                luaL_addchar(&out, significance(&f, i) < 8 ? bits >> 8 * significance(&f, i) : 0);
+            add_number(&f, &out, luaL_checknumber(L, arg));
+            arg++;
         }
     }
     luaL_pushresult(&out);
@@ -147,20 +183,24 @@ static size_t pop_size(lua_State *L, size_t available)
 static int struct_unpack(lua_State *L)
 {
     format f = open_format(L);
-    size_t n;
-    const char *data = luaL_checklstring(L, 2, &n);
-    size_t offset = (size_t)luaL_optinteger(L, 3, 1);
-    luaL_argcheck(L, offset-- > 0, 3, "offset must be 1 or greater");
-    for (lua_settop(L, 2); next_field(&f); offset += f.size) {
-        offset += offset <= n ? padding_at(&f, offset) : 0;
-        luaL_argcheck(L, f.size <= n && offset <= n - f.size, 2, "data string too short");
+    size_t length;
+    const char *data = luaL_checklstring(L, 2, &length);
+    size_t position = (size_t)luaL_optinteger(L, 3, 1);
+    luaL_argcheck(L, position > 0, 3, "offset must be 1 or greater");
+    size_t offset = position - 1;
+    lua_settop(L, 2);
+    for (; next_field(&f); offset += f.size) {
+        if (offset <= length)
+            offset += padding_at(&f, offset);
+        luaL_argcheck(L, f.size <= length && offset <= length - f.size, 2, "data string too short");
         luaL_checkstack(L, 2, "too many results");
         if (f.type == 'c') {
-            f.size = f.size ? f.size : pop_size(L, n - offset);
+            if (f.size == 0)
+                f.size = pop_size(L, length - offset);
             lua_pushlstring(L, data + offset, f.size);
         } else if (f.type == 's') {
             f.size = strlen(data + offset) + 1;
-            if (f.size > n - offset)
+            if (f.size > length - offset)
                 luaL_error(L, "unfinished string in data");
             lua_pushstring(L, data + offset);
         } else if (f.type != 'x') {
@@ -174,9 +214,11 @@ static int struct_unpack(lua_State *L)
 static int struct_size(lua_State *L)
 {
     size_t offset = 0;
-    for (format f = open_format(L); next_field(&f); offset += padding_at(&f, offset) + f.size) {
+    format f = open_format(L);
+    while (next_field(&f)) {
         luaL_argcheck(L, f.type != 's', 1, "option 's' has no fixed size");
         luaL_argcheck(L, f.type != 'c' || f.size, 1, "option 'c0' has no fixed size");
+        offset += padding_at(&f, offset) + f.size;
     }
     lua_pushnumber(L, (lua_Number)offset);
     return 1;

@@ -22,6 +22,7 @@ typedef struct matcher {
     capture captures[LUA_MAXCAPTURES];
 } matcher;
 
+/* Counts work, so that the script regularly gets the chance to yield or to be killed. */
 static void charge(matcher *m, size_t steps)
 {
     m->steps += steps;
@@ -84,7 +85,9 @@ static bool in_set(unsigned char c, const unsigned char *p, const unsigned char 
 {
     bool negated = *p == '^';
     bool found = false;
-    for (p += negated; p < close && !found;) {
+    if (negated)
+        p++;
+    while (p < close && !found) {
         if (*p == '%') {
             found = in_named_class(c, p[1]);
             p += 2;
@@ -102,18 +105,22 @@ static bool in_set(unsigned char c, const unsigned char *p, const unsigned char 
 /* Returns the class that starts at `p`: a character, ".", an escape or a set. */
 static fc_slice read_class(matcher *m, const char *p)
 {
-    size_t n = *p == '%' ? 2 : 1;
+    size_t length = *p == '%' ? 2 : 1;
     if (*p == '%' && !p[1])
         luaL_error(m->L, "malformed pattern (ends with '%%')");
     if (*p == '[') {
         size_t first = p[1] == '^' ? 2 : 1; /* A "]" that comes first in a set is a literal character. */
-        for (n = first; p[n] != ']' || n == first; n += p[n] == '%' && p[n + 1] ? 2 : 1)
-            if (!p[n])
+        length = first;
+        while (p[length] != ']' || length == first) {
+            if (!p[length])
                 luaL_error(m->L, "malformed pattern (missing ']')");
-        n++;
+            bool is_escape = p[length] == '%' && p[length + 1];
+            length += is_escape ? 2 : 1;
+        }
+        length++;
     }
-    charge(m, n);
-    return (fc_slice){p, n};
+    charge(m, length);
+    return (fc_slice){p, length};
 }
 
 static bool in_class(matcher *m, char c, fc_slice class)
@@ -122,7 +129,9 @@ static bool in_class(matcher *m, char c, fc_slice class)
     charge(m, class.n);
     if (class.n == 1)
         return *p == '.' || *p == (unsigned char)c;
-    return *p == '%' ? in_named_class((unsigned char)c, p[1]) : in_set((unsigned char)c, p + 1, p + class.n - 1);
+    if (*p == '%')
+        return in_named_class((unsigned char)c, p[1]);
+    return in_set((unsigned char)c, p + 1, p + class.n - 1);
 }
 
 static bool accepts(matcher *m, const char *s, fc_slice class) { return s < m->end && in_class(m, *s, class); }
@@ -138,11 +147,16 @@ static const char *match_balanced(matcher *m, const char *s, const char *pair)
         luaL_error(m->L, "unbalanced pattern");
     if (s == m->end || *s != pair[0])
         return NULL;
-    for (size_t open = 1; ++s < m->end; charge(m, 1)) {
-        if (*s != pair[1])
-            open += *s == pair[0];
-        else if (--open == 0)
-            return s + 1;
+    size_t open = 1;
+    for (s++; s < m->end; s++) {
+        if (*s == pair[1]) {
+            open--;
+            if (open == 0)
+                return s + 1;
+        } else if (*s == pair[0]) {
+            open++;
+        }
+        charge(m, 1);
     }
     return NULL;
 }
@@ -159,26 +173,31 @@ static const char *match_repeated_capture(matcher *m, const char *s, int index)
     return memcmp(s, c.p, (size_t)c.n) == 0 ? s + c.n : NULL;
 }
 
-/* Opens or closes the capture whose parenthesis is at `p`, then matches the rest of the pattern. Restores the captures
- * if that fails. */
-static const char *match_from_parenthesis(matcher *m, const char *s, const char *p)
+/* Opens the capture whose "(" is at `p`, then matches the rest of the pattern. Removes the capture if that fails. */
+static const char *open_capture(matcher *m, const char *s, const char *p)
 {
-    const char *end;
-    if (*p == '(') {
-        if (m->count == LUA_MAXCAPTURES)
-            luaL_error(m->L, "too many captures");
-        m->captures[m->count++] = (capture){s, p[1] == ')' ? POSITION : OPEN};
-        end = match(m, s, p + (p[1] == ')' ? 2 : 1));
-        m->count -= !end;
-        return end;
-    }
-    int index = m->count;
-    do
-        if (index-- == 0)
-            luaL_error(m->L, "invalid pattern capture");
-    while (m->captures[index].n != OPEN);
+    if (m->count == LUA_MAXCAPTURES)
+        luaL_error(m->L, "too many captures");
+    bool is_position = p[1] == ')';
+    m->captures[m->count++] = (capture){s, is_position ? POSITION : OPEN};
+    const char *end = match(m, s, p + (is_position ? 2 : 1));
+    if (!end)
+        m->count--;
+    return end;
+}
+
+/* Closes the innermost open capture at the ")" at `p`, then matches the rest of the pattern. Reopens the capture if
+ * that fails. */
+static const char *close_capture(matcher *m, const char *s, const char *p)
+{
+    int index = m->count - 1;
+    while (index >= 0 && m->captures[index].n != OPEN)
+        index--;
+    if (index < 0)
+        luaL_error(m->L, "invalid pattern capture");
     m->captures[index].n = s - m->captures[index].p;
-    if (!(end = match(m, s, p + 1)))
+    const char *end = match(m, s, p + 1);
+    if (!end)
         m->captures[index].n = OPEN;
     return end;
 }
@@ -187,20 +206,25 @@ static const char *match_from_parenthesis(matcher *m, const char *s, const char 
  * match, or NULL. */
 static const char *match_from_repetition(matcher *m, const char *s, fc_slice class)
 {
+    char quantifier = class.p[class.n];
     const char *rest = class.p + class.n + 1;
-    const char *end = NULL;
-    if (rest[-1] == '-') {
-        while (!(end = match(m, s, rest)) && accepts(m, s, class))
-            s++;
-        return end;
+    if (quantifier == '-') { /* The shortest repetition wins. */
+        for (;; s++) {
+            const char *end = match(m, s, rest);
+            if (end || !accepts(m, s, class))
+                return end;
+        }
     }
+    ptrdiff_t least = quantifier == '+' ? 1 : 0;
     ptrdiff_t count = 0;
-    ptrdiff_t least = rest[-1] == '+';
     while (accepts(m, s + count, class))
         count++;
-    for (; count >= least && !end; count--)
-        end = match(m, s + count, rest);
-    return end;
+    for (; count >= least; count--) {
+        const char *end = match(m, s + count, rest);
+        if (end)
+            return end;
+    }
+    return NULL;
 }
 
 /* Matches the frontier pattern %f[set] at `s`. `*p` points at the "[" and is advanced past the set. */
@@ -210,15 +234,20 @@ static const char *match_frontier(matcher *m, const char *s, const char **p)
         luaL_error(m->L, "missing '[' after '%%f' in pattern");
     fc_slice set = read_class(m, *p);
     *p += set.n;
-    return !in_class(m, s > m->begin ? s[-1] : 0, set) && in_class(m, s < m->end ? *s : 0, set) ? s : NULL;
+    char previous = s > m->begin ? s[-1] : 0;
+    char current = s < m->end ? *s : 0;
+    bool enters_set = !in_class(m, previous, set) && in_class(m, current, set);
+    return enters_set ? s : NULL;
 }
 
 static const char *match_items(matcher *m, const char *s, const char *p)
 {
     while (s && *p) {
         char escaped = *p == '%' ? p[1] : 0;
-        if (*p == '(' || *p == ')')
-            return match_from_parenthesis(m, s, p);
+        if (*p == '(')
+            return open_capture(m, s, p);
+        if (*p == ')')
+            return close_capture(m, s, p);
         if (*p == '$' && !p[1])
             return s == m->end ? s : NULL;
         if (escaped == 'b') {
@@ -251,7 +280,8 @@ static const char *match_items(matcher *m, const char *s, const char *p)
 
 static const char *match(matcher *m, const char *s, const char *p)
 {
-    if (++m->depth > DEPTH_MAX)
+    m->depth++;
+    if (m->depth > DEPTH_MAX)
         luaL_error(m->L, "pattern too complex");
     charge(m, 1);
     s = match_items(m, s, p);
@@ -331,8 +361,11 @@ static int find_or_match(lua_State *L, bool find)
     const char *from = locate(&m, luaL_optinteger(L, 3, 1));
     bool anchored = *pattern.p == '^';
     bool plain = find && (lua_toboolean(L, 4) || !strpbrk(pattern.p, "$%(*+-.?[^"));
-    fc_slice found = plain ? (fc_slice){memmem(from, (size_t)(m.end - from), pattern.p, pattern.n), pattern.n}
-                           : search(&m, from, pattern.p + anchored, anchored);
+    fc_slice found;
+    if (plain)
+        found = (fc_slice){memmem(from, (size_t)(m.end - from), pattern.p, pattern.n), pattern.n};
+    else
+        found = search(&m, from, pattern.p + anchored, anchored);
     if (!found.p) {
         lua_pushnil(L);
         return 1;
@@ -353,11 +386,13 @@ static int next_match(lua_State *L)
 {
     matcher m;
     begin(&m, L, lua_upvalueindex(1));
-    fc_slice found =
-        search(&m, m.begin + lua_tointeger(L, lua_upvalueindex(3)), lua_tostring(L, lua_upvalueindex(2)), false);
+    const char *pattern = lua_tostring(L, lua_upvalueindex(2));
+    const char *from = m.begin + lua_tointeger(L, lua_upvalueindex(3));
+    fc_slice found = search(&m, from, pattern, false);
     if (!found.p)
         return 0;
-    lua_pushinteger(L, found.p + (found.n ? found.n : 1) - m.begin);
+    size_t step = found.n ? found.n : 1; /* An empty match must not be found again. */
+    lua_pushinteger(L, found.p + step - m.begin);
     lua_replace(L, lua_upvalueindex(3));
     return push_captures(&m, found, 1);
 }
@@ -375,10 +410,12 @@ static int string_gmatch(lua_State *L)
 /* Appends gsub's replacement string (Lua argument 3) to `result`, expanding %0 to %9. */
 static void add_template(matcher *m, luaL_Buffer *result, fc_slice whole)
 {
-    size_t n;
-    for (const char *p = lua_tolstring(m->L, 3, &n), *end = p + n; p < end; p++) {
+    size_t length;
+    const char *template = lua_tolstring(m->L, 3, &length);
+    for (const char *p = template; p < template + length; p++) {
         bool escaped = *p == '%';
-        p += escaped;
+        if (escaped)
+            p++;
         charge(m, 1);
         if (!escaped || *p < '0' || *p > '9') {
             luaL_addchar(result, *p);
@@ -402,7 +439,8 @@ static void add_looked_up(matcher *m, luaL_Buffer *result, fc_slice whole)
         lua_gettable(L, 3);
     } else {
         lua_pushvalue(L, 3);
-        lua_call(L, push_captures(m, whole, 1), 1);
+        int captures = push_captures(m, whole, 1);
+        lua_call(L, captures, 1);
     }
     if (lua_isstring(L, -1)) {
         luaL_addvalue(result);
@@ -430,14 +468,17 @@ static int string_gsub(lua_State *L)
     if (anchored && limit > 1)
         limit = 1;
     luaL_buffinit(L, &result);
-    for (fc_slice found; count < limit && (found = search(&m, from, pattern + anchored, anchored)).p; count++) {
+    for (; count < limit; count++) {
+        fc_slice found = search(&m, from, pattern + anchored, anchored);
+        if (!found.p)
+            break;
         luaL_addlstring(&result, copied, (size_t)(found.p - copied));
         if (is_template)
             add_template(&m, &result, found);
         else
             add_looked_up(&m, &result, found);
         copied = found.p + found.n;
-        from = copied + (found.n == 0);
+        from = found.n ? copied : copied + 1; /* An empty match must not be found again. */
     }
     luaL_addlstring(&result, copied, (size_t)(m.end - copied));
     luaL_pushresult(&result);

@@ -74,6 +74,7 @@ static bool is_complete(const fc_command *c, const fc_command *spec, uint32_t ar
     return has_arity(c, argc) && has_arity(spec, argc);
 }
 
+/* Runs a command for a script, or refuses it. Either way, x->reply receives the reply. */
 static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->reply;
@@ -116,7 +117,8 @@ static int fail(lua_State *L, const char *message, bool raise)
 static void replace_number_with_text(lua_State *L, int index)
 {
     char text[FC_RESP_DOUBLE_MAX];
-    lua_pushlstring(L, text, fc_resp_format_double(text, lua_tonumber(L, index) + 0.0)); /* The sum turns -0 into 0. */
+    double number = lua_tonumber(L, index) + 0.0; /* The sum turns -0 into 0. */
+    lua_pushlstring(L, text, fc_resp_format_double(text, number));
     lua_replace(L, index);
 }
 
@@ -157,7 +159,9 @@ static int call(lua_State *L, bool raise)
         return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
     lua_settop(L, 0); /* The arguments may have filled the stack. */
     kvs_script_push_reply(L, x->reply.p);
-    return raise && x->reply.p[0] == FC_RESP_ERROR ? lua_error(L) : 1;
+    if (raise && x->reply.p[0] == FC_RESP_ERROR)
+        return lua_error(L);
+    return 1;
 }
 
 static int redis_call(lua_State *L) { return call(L, true); }
@@ -176,8 +180,10 @@ static int redis_acl_check_cmd(lua_State *L)
     if (!c || !spec)
         return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
     const client *caller = kvs_script_context(L)->client;
-    lua_pushboolean(L, is_complete(c, spec, argc) ? caller->s->access->permits(caller, args, argc)
-                                                  : !caller->user->restricted);
+    if (is_complete(c, spec, argc))
+        lua_pushboolean(L, caller->s->access->permits(caller, args, argc));
+    else
+        lua_pushboolean(L, !caller->user->restricted);
     return 1;
 }
 
@@ -224,7 +230,8 @@ static bool may_log(scripts *x)
         x->log_since_ns = kvs_coarse_ns();
         x->log_count = 0;
     }
-    if (++x->log_count == LOG_PER_SECOND + 1)
+    x->log_count++;
+    if (x->log_count == LOG_PER_SECOND + 1)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "scripts called redis.log more than %u times in a second; further messages are dropped",
                      LOG_PER_SECOND);
@@ -249,7 +256,8 @@ static int redis_log(lua_State *L)
             n += (size_t)snprintf(text + n, sizeof text - n, " %.*s", (int)sizeof text, lua_tostring(L, i));
     /* Keep a script from forging log lines, and from writing invalid UTF-8. */
     for (char *p = text; *p; p++)
-        *p = *p >= ' ' && *p <= '~' ? *p : '?';
+        if (*p < ' ' || *p > '~')
+            *p = '?';
     fc_event_log(level == LOG_WARNING ? FC_EVENT_WARNING : FC_EVENT_INFO, FC_EVENT_NO_GROUP, "script:%s", text);
     return 0;
 }

@@ -49,16 +49,17 @@ static const char *push_aggregate(lua_State *L, char type, int count, const char
 /* The reply is not validated, because this server produced it. No command replies with a boolean or a big number. */
 const char *kvs_script_push_reply(lua_State *L, const char *p)
 {
-    const char *line = rawmemchr(p, '\r'), *next = line + 2;
-    long long n = strtoll(p + 1, NULL, 10);
+    const char *line_end = rawmemchr(p, '\r');
+    const char *next = line_end + 2;
+    long long number = strtoll(p + 1, NULL, 10); /* The value of an integer, or the size of another type. */
     luaL_checkstack(L, 4, "the reply is too deeply nested");
     switch (*p) {
     case FC_RESP_INTEGER:
-        lua_pushnumber(L, (lua_Number)n);
+        lua_pushnumber(L, (lua_Number)number);
         return next;
     case FC_RESP_SIMPLE:
     case FC_RESP_ERROR:
-        push_table_of(L, *p == FC_RESP_ERROR ? "err" : "ok", p + 1, (size_t)(line - p - 1));
+        push_table_of(L, *p == FC_RESP_ERROR ? "err" : "ok", p + 1, (size_t)(line_end - p - 1));
         return next;
     case FC_RESP_NULL:
         lua_pushnil(L);
@@ -69,19 +70,19 @@ const char *kvs_script_push_reply(lua_State *L, const char *p)
         return next;
     case FC_RESP_VERBATIM: /* Three letters and a colon precede the text. */
         push_table_of(L, "format", next, 3);
-        lua_pushlstring(L, next + 4, (size_t)n - 4);
+        lua_pushlstring(L, next + 4, (size_t)number - 4);
         lua_setfield(L, -2, "string");
         wrap_in_table(L, "verbatim_string");
-        return next + n + 2;
+        return next + number + 2;
     }
-    if (n < 0) {
+    if (number < 0) {
         lua_pushboolean(L, false);
         return next;
     }
     if (*p != FC_RESP_BLOB)
-        return push_aggregate(L, *p, (int)n, next);
-    lua_pushlstring(L, next, (size_t)n);
-    return next + n + 2;
+        return push_aggregate(L, *p, (int)number, next);
+    lua_pushlstring(L, next, (size_t)number);
+    return next + number + 2;
 }
 
 bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value)
@@ -99,29 +100,36 @@ static bool push_field(lua_State *L, const char *name, int type)
 {
     lua_pushstring(L, name);
     lua_rawget(L, -2);
-    bool found = lua_type(L, -1) == type;
-    lua_pop(L, !found);
-    return found;
+    if (lua_type(L, -1) == type)
+        return true;
+    lua_pop(L, 1);
+    return false;
 }
 
 /* Pops a table, and writes its pairs as a map or its keys as a set. */
 static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
 {
     uint64_t count = 0;
-    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1))
+    lua_pushnil(L);
+    while (lua_next(L, -2)) {
         count++;
+        lua_pop(L, 1);
+    }
     fc_resp_put_aggregate(out, is_map ? FC_RESP_MAP : FC_RESP_SET, count);
     kvs_script_check(L);
     int table = lua_gettop(L);
-    for (lua_pushnil(L); !out->failed && lua_next(L, table); lua_settop(L, table + 1), count--) {
+    lua_pushnil(L);
+    while (!out->failed && lua_next(L, table)) {
         lua_pushvalue(L, -2);
-        kvs_script_put_value(L, out, depth + 1);
+        kvs_script_put_value(L, out, depth + 1); /* The copy of the key. */
         if (is_map)
             kvs_script_put_value(L, out, depth + 1);
+        lua_settop(L, table + 1); /* Only the key stays, for lua_next. */
+        count--;
     }
     /* Pad the reply with nulls to its declared length, because the garbage collector may have removed entries from a
      * weak table after they were counted. */
-    for (count *= is_map ? 2 : 1; count > 0; count--)
+    for (uint64_t missing = is_map ? 2 * count : count; missing > 0; missing--)
         fc_resp_put_null(out);
     lua_settop(L, table - 1);
 }
@@ -141,6 +149,20 @@ static bool put_verbatim(lua_State *L, fc_resp_out *out)
     return valid;
 }
 
+/* Returns the length of the array on top of the stack. As in Redis, it ends at the first nil. */
+static int array_length(lua_State *L)
+{
+    for (int count = 0;; count++) {
+        lua_rawgeti(L, -1, count + 1);
+        bool is_end = lua_isnil(L, -1);
+        lua_pop(L, 1);
+        if (is_end)
+            return count;
+    }
+}
+
+/* Writes the table on top of the stack. A field such as `err` or `map` selects the reply's type; the default is an
+ * array. */
 static void put_table(lua_State *L, fc_resp_out *out, int depth)
 {
     fc_slice text;
@@ -168,12 +190,7 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
         put_pairs(L, out, is_map, depth);
         return;
     }
-    int count = 0;
-    for (bool more = true; more; count += more) { /* As in Redis, an array ends at the first nil. */
-        lua_rawgeti(L, -1, count + 1);
-        more = !lua_isnil(L, -1);
-        lua_pop(L, 1);
-    }
+    int count = array_length(L);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)count);
     /* Let the script yield or abort: nested references to the same table can expand to an exponentially long reply. */
     kvs_script_check(L);
@@ -183,6 +200,9 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
     }
 }
 
+/* Casting an out-of-range double is undefined in C, so this returns INT64_MIN for one, as Redis does on x86-64. */
+static int64_t truncate_number(lua_Number number) { return fabs(number) < 0x1p63 ? (int64_t)number : INT64_MIN; }
+
 void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
 {
     size_t n;
@@ -191,9 +211,8 @@ void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
         luaL_error(L, "the script's result must not nest more than %d tables inside one another", DEPTH_MAX);
     luaL_checkstack(L, 6, "the result is too deeply nested");
     switch (lua_type(L, -1)) {
-    /* Casting an out-of-range double is undefined in C, so return INT64_MIN, as Redis does on x86-64. */
     case LUA_TNUMBER:
-        fc_resp_put_integer(out, fabs(lua_tonumber(L, -1)) < 0x1p63 ? (int64_t)lua_tonumber(L, -1) : INT64_MIN);
+        fc_resp_put_integer(out, truncate_number(lua_tonumber(L, -1)));
         break;
     case LUA_TSTRING:
         p = lua_tolstring(L, -1, &n);

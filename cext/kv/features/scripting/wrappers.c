@@ -204,17 +204,19 @@ static int table_sort(lua_State *L)
 /* Replaces string.rep, which takes seconds to repeat an empty string, and finds out late that a result does not fit. */
 static int string_rep(lua_State *L)
 {
-    size_t n;
-    size_t total = 0;
-    const char *text = luaL_checklstring(L, 1, &n);
+    size_t length;
+    const char *text = luaL_checklstring(L, 1, &length);
     int count = luaL_checkint(L, 2);
-    if (count > 0 && __builtin_mul_overflow(n, (size_t)count, &total))
+    size_t total = 0;
+    if (count > 0 && __builtin_mul_overflow(length, (size_t)count, &total))
         return luaL_error(L, "resulting string too large");
     char *p = lua_newuserdata(L, total);
     if (total)
-        memcpy(p, text, n);
-    for (; n < total; n *= 2)
-        memcpy(p + n, p, n < total - n ? n : total - n);
+        memcpy(p, text, length);
+    for (size_t filled = length; filled < total; filled *= 2) {
+        size_t missing = total - filled;
+        memcpy(p + filled, p, filled < missing ? filled : missing);
+    }
     lua_pushlstring(L, p, total);
     return 1;
 }
@@ -225,17 +227,24 @@ static int math_random(lua_State *L)
 {
     uint64_t *state = &kvs_script_context(L)->random;
     *state = *state * 0x5DEECE66Du + 11;
-    double part = (double)((*state >> 17 & INT32_MAX) % INT32_MAX) / INT32_MAX;
+    uint64_t drawn = (*state >> 17) & INT32_MAX;
+    double fraction = (double)(drawn % INT32_MAX) / INT32_MAX;
     int argc = lua_gettop(L);
     if (argc > 2)
         return luaL_error(L, "wrong number of arguments");
+    if (argc == 0) {
+        lua_pushnumber(L, fraction);
+        return 1;
+    }
     double low = argc == 2 ? luaL_checkint(L, 1) : 1;
-    double high = argc ? luaL_checkint(L, argc) : 1;
+    double high = luaL_checkint(L, argc);
     luaL_argcheck(L, low <= high, argc, "interval is empty");
-    lua_pushnumber(L, argc ? low + (double)(uint64_t)(part * (high - low + 1)) : part);
+    uint64_t offset = (uint64_t)(fraction * (high - low + 1));
+    lua_pushnumber(L, low + (double)offset);
     return 1;
 }
 
+/* Replaces math.randomseed, and sets the state as POSIX srand48 does. */
 static int math_randomseed(lua_State *L)
 {
     kvs_script_context(L)->random = (uint64_t)luaL_checkinteger(L, 1) << 16 | 0x330E;
