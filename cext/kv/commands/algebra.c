@@ -51,18 +51,18 @@ typedef struct source_iter {
 
 static source_iter begin(const source *s)
 {
-    source_iter w = {0};
+    source_iter iter = {0};
     if (s->sorted)
-        w.sorted = zset_from(s->sorted, 0, false);
-    return w;
+        iter.sorted = zset_from(s->sorted, 0, false);
+    return iter;
 }
 
-static bool next(const source *s, source_iter *w, zset_item *item)
+static bool next(const source *s, source_iter *iter, zset_item *item)
 {
     dict_item plain;
     if (s->sorted)
-        return zset_next(&w->sorted, item);
-    if (s->plain == NULL || !dict_next(s->plain, &w->plain, &plain))
+        return zset_next(&iter->sorted, item);
+    if (s->plain == NULL || !dict_next(s->plain, &iter->plain, &plain))
         return false;
     *item = (zset_item){plain.name, 1};
     return true;
@@ -96,11 +96,11 @@ static void put(void *to, const request *r, zset_item item)
 /* Orders the input sets by size, for qsort. Redis adds scores in this order, which affects floating-point sums. */
 static int smaller_first(const void *a, const void *b)
 {
-    const source *x = a;
-    const source *y = b;
-    if (count_of(x) != count_of(y))
-        return count_of(x) < count_of(y) ? -1 : 1;
-    return (x->index > y->index) - (x->index < y->index);
+    const source *left = a;
+    const source *right = b;
+    if (count_of(left) != count_of(right))
+        return count_of(left) < count_of(right) ? -1 : 1;
+    return (left->index > right->index) - (left->index < right->index);
 }
 
 /* Returns whether all other inputs contain an item of the first. If so, its score becomes the aggregate score. */
@@ -120,7 +120,7 @@ static void intersect(void *to, const request *r)
 {
     zset_item item;
     qsort(r->from, r->n, sizeof *r->from, smaller_first);
-    for (source_iter w = begin(r->from); next(r->from, &w, &item);)
+    for (source_iter iter = begin(r->from); next(r->from, &iter, &item);)
         if (is_in_all(r, &item))
             put(to, r, item);
 }
@@ -132,7 +132,7 @@ static void unite(void *to, const request *r)
     if (r->type == KV_ZSET)
         qsort(r->from, r->n, sizeof *r->from, smaller_first);
     for (uint32_t i = 0; i < r->n; i++)
-        for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);) {
+        for (source_iter iter = begin(&r->from[i]); next(&r->from[i], &iter, &item);) {
             item.score = weighted(&r->from[i], item.score);
             if (r->type == KV_ZSET && zset_find(to, item.name, &before))
                 item.score = aggregate_scores(r->aggregate, before, item.score);
@@ -162,13 +162,13 @@ static void subtract(void *to, const request *r)
     zset_item item;
     /* With many small inputs, removing their members is cheaper than looking up each member of the first in them. */
     bool by_removal = r->sizes.first / 16 > r->sizes.distinct / r->n;
-    for (source_iter w = begin(r->from); next(r->from, &w, &item);)
+    for (source_iter iter = begin(r->from); next(r->from, &iter, &item);)
         if (by_removal || !is_in_another(r, item.name))
             put(to, r, item);
     if (!by_removal)
         return;
     for (uint32_t i = 1; i < r->n; i++)
-        for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);)
+        for (source_iter iter = begin(&r->from[i]); next(&r->from[i], &iter, &item);)
             remove_member(to, r, item.name);
 }
 
@@ -220,18 +220,18 @@ static bool read_options(const fc_slice *args, uint32_t argc, request *r, option
 {
     for (uint32_t i = 0; i < argc;) {
         uint32_t remaining = argc - i - 1;
-        if (allowed & WEIGHTS && remaining >= r->n && fc_arg_is(args[i], "weights")) {
+        if ((allowed & WEIGHTS) && remaining >= r->n && fc_arg_is(args[i], "weights")) {
             if (!read_weights(args + i + 1, r, out))
                 return false;
             i += 1 + r->n;
-        } else if (allowed & WEIGHTS && remaining >= 1 && fc_arg_is(args[i], "aggregate")) {
+        } else if ((allowed & WEIGHTS) && remaining >= 1 && fc_arg_is(args[i], "aggregate")) {
             if (!read_aggregate(args[i + 1], r, out))
                 return false;
             i += 2;
-        } else if (allowed & SCORES && fc_arg_is(args[i], "withscores")) {
+        } else if ((allowed & SCORES) && fc_arg_is(args[i], "withscores")) {
             r->scores = true;
             i++;
-        } else if (allowed & LIMIT && remaining >= 1 && fc_arg_is(args[i], "limit")) {
+        } else if ((allowed & LIMIT) && remaining >= 1 && fc_arg_is(args[i], "limit")) {
             if (!ks_read_at_least(args[i + 1], 0, "ERR LIMIT can't be negative", &r->limit, out))
                 return false;
             i += 2;
@@ -246,17 +246,17 @@ static bool read_options(const fc_slice *args, uint32_t argc, request *r, option
 static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, uint32_t at, request *r, options allowed,
                          const fc_call *call, fc_resp_out *out, const char *no_keys)
 {
-    int64_t n;
+    int64_t numkeys;
     *r = (request){.type = KV_ZSET};
-    if (!ks_read_integer_or_reply(args[at], &n, out))
+    if (!ks_read_integer_or_reply(args[at], &numkeys, out))
         return false;
-    if (n < 1)
+    if (numkeys < 1)
         return ks_reply_error(out, no_keys);
-    if (n > argc - at - 1)
+    if (numkeys > argc - at - 1)
         return ks_reply_syntax(out);
-    r->n = (uint32_t)n;
+    r->n = (uint32_t)numkeys;
     const fc_slice *keys = args + at + 1;
-    return find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out);
+    return find_sources(k, keys, r, call, out) && read_options(keys + numkeys, argc - at - 1 - r->n, r, allowed, out);
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
@@ -279,7 +279,7 @@ static void reply_cardinality(const request *r, fc_resp_out *out)
     zset_item item;
     qsort(r->from, r->n, sizeof *r->from, smaller_first);
     int64_t limit = r->limit == 0 ? INT64_MAX : r->limit;
-    for (source_iter w = begin(r->from); count < limit && next(r->from, &w, &item);)
+    for (source_iter iter = begin(r->from); count < limit && next(r->from, &iter, &item);)
         if (is_in_all(r, &item))
             count++;
     fc_resp_put_integer(out, count);
@@ -299,7 +299,7 @@ static int combine_sets(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
             fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, d, event, call));
         } else {
             fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(d));
-            for (dict_iter w = {0}; dict_next(d, &w, &item);)
+            for (dict_iter iter = {0}; dict_next(d, &iter, &item);)
                 ks_reply_text(out, item.name);
             dict_free(d, UINT32_MAX);
         }
@@ -318,13 +318,13 @@ KS_VARIANT(ks_cmd_sdiffstore, combine_sets, subtract, "sdiffstore");
 /* Implements `SINTERCARD numkeys key [key ...] [LIMIT n]`. */
 int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t n;
-    if (!ks_read_at_least(args[1], 1, "ERR numkeys should be greater than 0", &n, out))
+    int64_t numkeys;
+    if (!ks_read_at_least(args[1], 1, "ERR numkeys should be greater than 0", &numkeys, out))
         return 0;
-    if (n > argc - 2)
+    if (numkeys > argc - 2)
         return ks_reply_error(out, "ERR Number of keys can't be greater than number of args");
-    request r = {.type = KV_SET, .n = (uint32_t)n};
-    if (read_options(args + 2 + n, argc - 2 - r.n, &r, LIMIT, out) && find_sources(k, args + 2, &r, call, out))
+    request r = {.type = KV_SET, .n = (uint32_t)numkeys};
+    if (read_options(args + 2 + numkeys, argc - 2 - r.n, &r, LIMIT, out) && find_sources(k, args + 2, &r, call, out))
         reply_cardinality(&r, out);
     free(r.from);
     return 0;
@@ -332,12 +332,15 @@ int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
 
 #define NO_KEYS(name) "ERR at least 1 input key is needed for '" name "' command"
 
+/* Like combine_sets, for the commands on sorted sets. `no_keys` is the error for a numkeys of 0. */
 static int combine_sorted(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                           set_operation *op, options allowed, const char *event, const char *no_keys)
 {
     request r;
-    if (read_request(k, args, argc, event ? 2 : 1, &r, allowed, call, out, no_keys) &&
-        (!event || ks_reserve_memory(k, result_bytes(&r, op), call, out))) {
+    bool may_run = read_request(k, args, argc, event ? 2 : 1, &r, allowed, call, out, no_keys);
+    if (may_run && event)
+        may_run = ks_reserve_memory(k, result_bytes(&r, op), call, out);
+    if (may_run) {
         zset *z = zset_new(ks_hash_key(k));
         zset_item item;
         op(z, &r);
@@ -345,7 +348,7 @@ static int combine_sorted(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
             fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, event, call));
         } else {
             ks_reply_scored_head(zset_count(z), r.scores, out);
-            for (zset_iter w = zset_from(z, 0, false); zset_next(&w, &item);)
+            for (zset_iter iter = zset_from(z, 0, false); zset_next(&iter, &item);)
                 ks_reply_scored(item.name, item.score, r.scores, out);
             zset_free(z, UINT32_MAX);
         }

@@ -39,20 +39,20 @@ uint64_t bitmap_read(fc_slice s, uint64_t offset, uint32_t width)
     return (uint64_t)((bytes >> bits_after_field) & mask_of(width));
 }
 
-static void overwrite(bitmap_edit *x, uint64_t at, fc_slice bytes)
+static void overwrite(bitmap_edit *change, uint64_t at, fc_slice bytes)
 {
-    x->e = ks_overwrite_string(x->k, x->key, x->e, at, bytes, x->call);
-    x->changed = true;
+    change->e = ks_overwrite_string(change->k, change->key, change->e, at, bytes, change->call);
+    change->changed = true;
 }
 
-bool bitmap_edit_begin(bitmap_edit *x, fc_keyspace *k, fc_slice key, uint64_t bits, const fc_call *call,
+bool bitmap_edit_begin(bitmap_edit *change, fc_keyspace *k, fc_slice key, uint64_t bits, const fc_call *call,
                        fc_resp_out *out)
 {
     entry *e = bits > 0 ? ks_find(k, key, call) : ks_find_source(k, key, call);
-    *x = (bitmap_edit){.k = k, .call = call, .key = key, .e = e};
-    if (!ks_check_type(x->e, KV_STRING, out))
+    *change = (bitmap_edit){.k = k, .call = call, .key = key, .e = e};
+    if (!ks_check_type(change->e, KV_STRING, out))
         return false;
-    uint64_t length = x->e != NULL ? string_of(x->e).n : 0;
+    uint64_t length = change->e != NULL ? string_of(change->e).n : 0;
     uint64_t needed = bytes_for(bits);
     if (needed <= length)
         return true;
@@ -60,29 +60,32 @@ bool bitmap_edit_begin(bitmap_edit *x, fc_keyspace *k, fc_slice key, uint64_t bi
         return ks_reply_error(out, BAD_BIT_OFFSET);
     if (!ks_reserve_memory(k, needed - length, call, out))
         return false;
-    overwrite(x, needed - 1, (fc_slice){"", 1});
+    overwrite(change, needed - 1, (fc_slice){"", 1});
     return true;
 }
 
-void bitmap_write(bitmap_edit *x, uint64_t offset, uint32_t width, uint64_t value)
+void bitmap_write(bitmap_edit *change, uint64_t offset, uint32_t width, uint64_t value)
 {
     uint64_t from = offset / 8;
     uint64_t end = bytes_for(offset + width);
     uint64_t shift = end * 8 - offset - width;
-    wide old = read_bytes(string_of(x->e), from, end);
-    wide new = (old & ~(mask_of(width) << shift)) | (value & mask_of(width)) << shift;
+    wide old = read_bytes(string_of(change->e), from, end);
+    wide field_mask = mask_of(width) << shift;
+    wide new = (old & ~field_mask) | ((value & mask_of(width)) << shift);
     if (new == old)
         return;
     char bytes[9];
-    for (uint64_t i = end - from; i-- > 0; new >>= 8)
+    for (uint64_t i = end - from; i-- > 0;) {
         bytes[i] = (char)new;
-    overwrite(x, from, (fc_slice){bytes, end - from});
+        new >>= 8;
+    }
+    overwrite(change, from, (fc_slice){bytes, end - from});
 }
 
-void bitmap_edit_end(const bitmap_edit *x)
+void bitmap_edit_end(const bitmap_edit *change)
 {
-    if (x->changed)
-        ks_notify(x->k, FC_NOTIFY_STRING, "setbit", x->key);
+    if (change->changed)
+        ks_notify(change->k, FC_NOTIFY_STRING, "setbit", change->key);
 }
 
 /* --- BITFIELD ----------------------------------------------------------------------------------------------------- */
@@ -102,66 +105,66 @@ typedef struct field_operation {
     int64_t operand;
 } field_operation;
 
-static bool fail(field_operation *o, const char *error)
+static bool fail(field_operation *op, const char *error)
 {
-    o->error = error;
+    op->error = error;
     return false;
 }
 
 /* Parses a field type: "i1" to "i64", or "u1" to "u63". */
-static bool parse_encoding(field_operation *o, fc_slice text)
+static bool parse_encoding(field_operation *op, fc_slice text)
 {
     if (text.n < 2 || (text.p[0] != 'i' && text.p[0] != 'u'))
         return false;
     int64_t width;
     if (!ks_read_integer((fc_slice){text.p + 1, text.n - 1}, &width))
         return false;
-    o->is_signed = text.p[0] == 'i';
-    o->width = (uint32_t)width;
-    return width >= 1 && width <= (o->is_signed ? 64 : 63);
+    op->is_signed = text.p[0] == 'i';
+    op->width = (uint32_t)width;
+    return width >= 1 && width <= (op->is_signed ? 64 : 63);
 }
 
 /* Consumes the OVERFLOW options before the next operation. The last one applies to all following operations. */
-static bool read_overflow_modes(field_operation *o)
+static bool read_overflow_modes(field_operation *op)
 {
-    for (; o->end - o->next >= 2 && fc_arg_is(o->next[0], "overflow"); o->next += 2) {
-        if (fc_arg_is(o->next[1], "wrap"))
-            o->overflow = OVERFLOW_WRAP;
-        else if (fc_arg_is(o->next[1], "sat"))
-            o->overflow = OVERFLOW_SATURATE;
-        else if (fc_arg_is(o->next[1], "fail"))
-            o->overflow = OVERFLOW_FAIL;
+    for (; op->end - op->next >= 2 && fc_arg_is(op->next[0], "overflow"); op->next += 2) {
+        if (fc_arg_is(op->next[1], "wrap"))
+            op->overflow = OVERFLOW_WRAP;
+        else if (fc_arg_is(op->next[1], "sat"))
+            op->overflow = OVERFLOW_SATURATE;
+        else if (fc_arg_is(op->next[1], "fail"))
+            op->overflow = OVERFLOW_FAIL;
         else
-            return fail(o, "ERR Invalid OVERFLOW type specified");
+            return fail(op, "ERR Invalid OVERFLOW type specified");
     }
     return true;
 }
 
 /* Advances to the next operation. Returns false after the last one, or after setting o->error. */
-static bool next_operation(field_operation *o)
+static bool next_operation(field_operation *op)
 {
-    if (!read_overflow_modes(o) || o->next == o->end)
+    if (!read_overflow_modes(op) || op->next == op->end)
         return false;
-    const fc_slice *args = o->next;
+    const fc_slice *args = op->next;
     if (fc_arg_is(args[0], "set"))
-        o->action = FIELD_SET;
+        op->action = FIELD_SET;
     else if (fc_arg_is(args[0], "incrby"))
-        o->action = FIELD_INCRBY;
+        op->action = FIELD_INCRBY;
     else if (fc_arg_is(args[0], "get"))
-        o->action = FIELD_GET;
+        op->action = FIELD_GET;
     else
-        return fail(o, "ERR syntax error");
-    int count = o->action == FIELD_GET ? 3 : 4;
-    if (o->end - args < count)
-        return fail(o, "ERR syntax error");
-    o->next += count;
-    if (!parse_encoding(o, args[1]))
-        return fail(o, "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 "
-                       "is.");
-    if (!bitmap_parse_offset(args[2], o->width, &o->offset))
-        return fail(o, BAD_BIT_OFFSET);
-    if (o->action != FIELD_GET && !ks_read_integer(args[3], &o->operand))
-        return fail(o, "ERR value is not an integer or out of range");
+        return fail(op, "ERR syntax error");
+    int count = op->action == FIELD_GET ? 3 : 4;
+    if (op->end - args < count)
+        return fail(op, "ERR syntax error");
+    op->next += count;
+    if (!parse_encoding(op, args[1]))
+        return fail(op, "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 "
+                        "is.");
+    if (!bitmap_parse_offset(args[2], op->width, &op->offset))
+        return fail(op, BAD_BIT_OFFSET);
+    if (op->action != FIELD_GET && !ks_read_integer(args[3], &op->operand))
+        return fail(op, "ERR value is not an integer or out of range");
     return true;
 }
 
@@ -171,70 +174,76 @@ static field_operation operations_of(const fc_slice *args, uint32_t argc)
 }
 
 /* Parses all operations and counts them. Returns the end of the last bit that they write, or 0 if they only read. */
-static uint64_t survey(field_operation *o, uint32_t *count)
+static uint64_t survey(field_operation *op, uint32_t *count)
 {
     uint64_t bits = 0;
-    for (*count = 0; next_operation(o); ++*count)
-        if (o->action != FIELD_GET && o->offset + o->width > bits)
-            bits = o->offset + o->width;
+    *count = 0;
+    while (next_operation(op)) {
+        *count += 1;
+        if (op->action != FIELD_GET && op->offset + op->width > bits)
+            bits = op->offset + op->width;
+    }
     return bits;
 }
 
 uint64_t ks_bitfield_length(const fc_slice *args, uint32_t argc)
 {
-    field_operation o = operations_of(args, argc);
+    field_operation op = operations_of(args, argc);
     uint32_t count;
-    return bytes_for(survey(&o, &count));
+    return bytes_for(survey(&op, &count));
 }
 
 /* Truncates `value` to the field's width, as a two's complement number if the field is signed. */
-static wide wrap(const field_operation *o, wide value)
+static wide wrap(const field_operation *op, wide value)
 {
-    value &= mask_of(o->width);
-    bool is_negative = o->is_signed && (value >> (o->width - 1)) != 0;
-    return is_negative ? value - mask_of(o->width) - 1 : value;
+    value &= mask_of(op->width);
+    bool is_negative = op->is_signed && (value >> (op->width - 1)) != 0;
+    return is_negative ? value - mask_of(op->width) - 1 : value;
 }
 
-static void run_operation(bitmap_edit *x, const field_operation *o, fc_resp_out *out)
+static void run_operation(bitmap_edit *change, const field_operation *op, fc_resp_out *out)
 {
-    wide old = x->e != NULL ? wrap(o, bitmap_read(string_of(x->e), o->offset, o->width)) : 0;
+    wide old = 0;
+    if (change->e != NULL)
+        old = wrap(op, bitmap_read(string_of(change->e), op->offset, op->width));
     wide new = old;
-    if (o->action == FIELD_INCRBY)
-        new += o->operand;
-    else if (o->action == FIELD_SET) /* As in Redis, a negative value is too large for an unsigned field. */
-        new = o->is_signed ? (wide)o->operand : (wide)(uint64_t)o->operand;
-    wide max = mask_of(o->is_signed ? o->width - 1 : o->width);
-    wide min = o->is_signed ? -max - 1 : 0;
-    if ((new < min || new > max) && o->overflow == OVERFLOW_FAIL) {
+    if (op->action == FIELD_INCRBY)
+        new += op->operand;
+    else if (op->action == FIELD_SET) /* As in Redis, a negative value is too large for an unsigned field. */
+        new = op->is_signed ? (wide)op->operand : (wide)(uint64_t)op->operand;
+    wide max = mask_of(op->is_signed ? op->width - 1 : op->width);
+    wide min = op->is_signed ? -max - 1 : 0;
+    if ((new < min || new > max) && op->overflow == OVERFLOW_FAIL) {
         fc_resp_put_null(out);
         return;
     }
-    if (o->overflow == OVERFLOW_SATURATE && new < min)
+    if (op->overflow == OVERFLOW_SATURATE && new < min)
         new = min;
-    if (o->overflow == OVERFLOW_SATURATE && new > max)
+    if (op->overflow == OVERFLOW_SATURATE && new > max)
         new = max;
-    if (o->action != FIELD_GET)
-        bitmap_write(x, o->offset, o->width, (uint64_t)new);
-    fc_resp_put_integer(out, (int64_t)(o->action == FIELD_INCRBY ? wrap(o, new) : old));
+    if (op->action != FIELD_GET)
+        bitmap_write(change, op->offset, op->width, (uint64_t)new);
+    fc_resp_put_integer(out, (int64_t)(op->action == FIELD_INCRBY ? wrap(op, new) : old));
 }
 
 static int bitfield(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                     bool read_only)
 {
-    field_operation o = operations_of(args, argc);
+    field_operation op = operations_of(args, argc);
     uint32_t count;
-    uint64_t bits = survey(&o, &count);
-    if (o.error != NULL)
-        return ks_reply_error(out, o.error);
+    uint64_t bits = survey(&op, &count);
+    if (op.error != NULL)
+        return ks_reply_error(out, op.error);
     if (read_only && bits > 0)
         return ks_reply_error(out, "ERR BITFIELD_RO only supports the GET subcommand");
-    bitmap_edit x;
-    if (!bitmap_edit_begin(&x, k, args[1], bits, call, out))
+    bitmap_edit change;
+    if (!bitmap_edit_begin(&change, k, args[1], bits, call, out))
         return 0;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
-    for (o = operations_of(args, argc); next_operation(&o);)
-        run_operation(&x, &o, out);
-    bitmap_edit_end(&x);
+    op = operations_of(args, argc);
+    while (next_operation(&op))
+        run_operation(&change, &op, out);
+    bitmap_edit_end(&change);
     return 0;
 }
 

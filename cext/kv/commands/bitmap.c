@@ -28,12 +28,12 @@ static int setbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return ks_reply_error(out, BAD_BIT_OFFSET);
     if (!ks_read_integer(args[3], &bit) || (bit != 0 && bit != 1))
         return ks_reply_error(out, "ERR bit is not an integer or out of range");
-    bitmap_edit x;
-    if (!bitmap_edit_begin(&x, k, args[1], offset + 1, call, out))
+    bitmap_edit change;
+    if (!bitmap_edit_begin(&change, k, args[1], offset + 1, call, out))
         return 0;
-    fc_resp_put_integer(out, bit_at(string_of(x.e), offset));
-    bitmap_write(&x, offset, 1, (uint64_t)bit);
-    bitmap_edit_end(&x);
+    fc_resp_put_integer(out, bit_at(string_of(change.e), offset));
+    bitmap_write(&change, offset, 1, (uint64_t)bit);
+    bitmap_edit_end(&change);
     return 0;
 }
 
@@ -89,13 +89,16 @@ static bool peek_word(fc_slice s, bit_range r, uint64_t *word)
 static int64_t count_bits(fc_slice s, bit_range r)
 {
     int64_t count = 0;
-    for (uint64_t word; r.first <= r.last;)
+    while (r.first <= r.last) {
+        uint64_t word;
         if (peek_word(s, r, &word)) {
             count += __builtin_popcountll(word);
             r.first += 64;
         } else {
-            count += bit_at(s, (uint64_t)r.first++);
+            count += bit_at(s, (uint64_t)r.first);
+            r.first++;
         }
+    }
     return count;
 }
 
@@ -124,13 +127,18 @@ static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         return 0;
     if (argc == 3 || argc > 5)
         return ks_reply_syntax(out);
-    if (argc > 2 &&
-        (!ks_read_integer_or_reply(args[2], &r.first, out) || !ks_read_integer_or_reply(args[3], &r.last, out)))
+    if (argc > 2 && !ks_read_integer_or_reply(args[2], &r.first, out))
         return 0;
-    if (r.first < 0 && r.first > r.last)
+    if (argc > 2 && !ks_read_integer_or_reply(args[3], &r.last, out))
+        return 0;
+    if (r.first < 0 && r.first > r.last) {
         ks_reply_zero(out);
-    else if (argc < 5 || read_unit(args[4], &unit, out))
-        fc_resp_put_integer(out, count_bits(string_of(e), resolve_range(string_of(e), r, unit)));
+        return 0;
+    }
+    if (argc == 5 && !read_unit(args[4], &unit, out))
+        return 0;
+    r = resolve_range(string_of(e), r, unit);
+    fc_resp_put_integer(out, count_bits(string_of(e), r));
     return 0;
 }
 
@@ -179,7 +187,8 @@ static inline uint64_t combine_word(bit_operation operation, uint64_t a, uint64_
 static void combine(bit_operation operation, char *to, fc_slice from)
 {
     size_t i = 0;
-    for (uint64_t a, b; i + 8 <= from.n; i += 8) {
+    for (; i + 8 <= from.n; i += 8) {
+        uint64_t a, b;
         memcpy(&a, to + i, 8);
         memcpy(&b, from.p + i, 8);
         a = combine_word(operation, a, b);
@@ -233,7 +242,8 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     entry *old = ks_find(k, args[2], call);
     if (longest > 0) {
         char *result = combine_all(k, operation, args + 3, argc - 3, longest, call);
-        ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call)->flags |= EDITED;
+        entry *stored = ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call);
+        stored->flags |= EDITED;
         ks_notify(k, FC_NOTIFY_STRING, "set", args[2]);
         free(result);
     } else if (old != NULL) {

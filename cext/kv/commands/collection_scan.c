@@ -45,26 +45,26 @@ static void reply_small(scan *s, const void *value)
     dict_item pair;
     zset_item scored;
     if (s->type == KV_ZSET)
-        for (zset_iter w = zset_from(value, 0, false); zset_next(&w, &scored);)
+        for (zset_iter iter = zset_from(value, 0, false); zset_next(&iter, &scored);)
             reply_zset_item(s, scored);
     else
-        for (dict_iter w = {0}; dict_next(value, &w, &pair);)
+        for (dict_iter iter = {0}; dict_next(value, &iter, &pair);)
             reply_dict_item(s, pair);
 }
 
 /* Replies with up to COUNT members below the index `cursor`, and returns the next cursor. */
 static uint64_t reply_batch(scan *s, const void *value, uint64_t cursor)
 {
-    uint64_t n = ks_collection_count(s->type, value);
-    uint64_t end = cursor == 0 || cursor > n ? n : cursor;
+    uint64_t count = ks_collection_count(s->type, value);
+    uint64_t end = cursor == 0 || cursor > count ? count : cursor;
     uint64_t start = end > s->options.count ? end - s->options.count : 0;
     if (s->type == KV_ZSET) {
         for (uint64_t i = end; i > start; i--)
             reply_zset_item(s, zset_member(value, (uint32_t)(i - 1)));
     } else {
         dict_item item;
-        dict_iter w = dict_from(value, (uint32_t)start);
-        while (w.index < end && dict_next(value, &w, &item))
+        dict_iter iter = dict_from(value, (uint32_t)start);
+        while (iter.index < end && dict_next(value, &iter, &item))
             reply_dict_item(s, item);
     }
     return start;

@@ -68,7 +68,9 @@ static inline uint32_t find_slot(name name)
 
 static int compare(const void *a, const void *b)
 {
-    return strcmp((*(const fc_command *const *)a)->name, (*(const fc_command *const *)b)->name);
+    const fc_command *left = *(const fc_command *const *)a;
+    const fc_command *right = *(const fc_command *const *)b;
+    return strcmp(left->name, right->name);
 }
 
 /* The priority lets the constructors of the server layer list the commands. */
@@ -85,8 +87,9 @@ __attribute__((constructor(101))) static void register_commands(void)
             by_name[i] = (slot){name, c};
             sorted_commands[command_count++] = c;
             arity_errors[i] = texts + used;
-            used += 1 + (size_t)snprintf(texts + used, sizeof texts - used,
-                                         "ERR wrong number of arguments for '%s' command", c->name);
+            int length =
+                snprintf(texts + used, sizeof texts - used, "ERR wrong number of arguments for '%s' command", c->name);
+            used += (size_t)length + 1;
             if (used > sizeof texts)
                 abort();
         }
@@ -116,5 +119,6 @@ const char *fc_command_check(const fc_command *c, uint32_t argc)
     bool is_valid = c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
     if (FC_LIKELY(is_valid))
         return NULL;
-    return arity_errors[find_slot(read_name((fc_slice){c->name, strlen(c->name)}))];
+    uint32_t i = find_slot(read_name((fc_slice){c->name, strlen(c->name)}));
+    return arity_errors[i];
 }

@@ -40,121 +40,124 @@ typedef struct restore_request {
     int64_t idle_seconds, frequency; /* -1 if the option is absent. */
 } restore_request;
 
-static bool read_options(restore_request *q, const fc_slice *args, uint32_t argc, bool *absolute)
+static bool read_options(restore_request *request, const fc_slice *args, uint32_t argc, bool *absolute)
 {
     for (uint32_t i = 4; i < argc; i++) {
         if (fc_arg_is(args[i], "replace")) {
-            q->replace = true;
+            request->replace = true;
         } else if (fc_arg_is(args[i], "absttl")) {
             *absolute = true;
-        } else if (fc_arg_is(args[i], "idletime") && i + 1 < argc && q->frequency < 0) {
-            if (!ks_read_integer_or_reply(args[++i], &q->idle_seconds, q->out))
+        } else if (fc_arg_is(args[i], "idletime") && i + 1 < argc && request->frequency < 0) {
+            i++;
+            if (!ks_read_integer_or_reply(args[i], &request->idle_seconds, request->out))
                 return false;
-            if (q->idle_seconds < 0)
-                return ks_reply_error(q->out, "ERR Invalid IDLETIME value, must be >= 0");
-        } else if (fc_arg_is(args[i], "freq") && i + 1 < argc && q->idle_seconds < 0) {
-            if (!ks_read_integer_or_reply(args[++i], &q->frequency, q->out))
+            if (request->idle_seconds < 0)
+                return ks_reply_error(request->out, "ERR Invalid IDLETIME value, must be >= 0");
+        } else if (fc_arg_is(args[i], "freq") && i + 1 < argc && request->idle_seconds < 0) {
+            i++;
+            if (!ks_read_integer_or_reply(args[i], &request->frequency, request->out))
                 return false;
-            if (q->frequency < 0 || q->frequency > 255)
-                return ks_reply_error(q->out, "ERR Invalid FREQ value, must be >= 0 and <= 255");
+            if (request->frequency < 0 || request->frequency > 255)
+                return ks_reply_error(request->out, "ERR Invalid FREQ value, must be >= 0 and <= 255");
         } else {
-            return ks_reply_syntax(q->out);
+            return ks_reply_syntax(request->out);
         }
     }
     return true;
 }
 
 /* Checks everything but the payload, in the order in which Redis reports errors. */
-static bool read_request(restore_request *q, const fc_slice *args, uint32_t argc)
+static bool read_request(restore_request *request, const fc_slice *args, uint32_t argc)
 {
     bool absolute = false;
     int64_t ttl;
-    q->key = args[1];
-    q->idle_seconds = -1;
-    q->frequency = -1;
-    if (!read_options(q, args, argc, &absolute))
+    request->key = args[1];
+    request->idle_seconds = -1;
+    request->frequency = -1;
+    if (!read_options(request, args, argc, &absolute))
         return false;
-    if (!q->replace && ks_find(q->k, q->key, q->call) != NULL)
-        return ks_reply_error(q->out, "BUSYKEY Target key name already exists.");
-    if (!ks_read_integer_or_reply(args[2], &ttl, q->out))
+    if (!request->replace && ks_find(request->k, request->key, request->call) != NULL)
+        return ks_reply_error(request->out, "BUSYKEY Target key name already exists.");
+    if (!ks_read_integer_or_reply(args[2], &ttl, request->out))
         return false;
     if (ttl < 0)
-        return ks_reply_error(q->out, "ERR Invalid TTL value, must be >= 0");
-    q->expires = ttl > 0;
-    return ks_read_expiry(args[2], MILLISECONDS, !absolute, "restore", q->call, &q->expires_ms, q->out);
+        return ks_reply_error(request->out, "ERR Invalid TTL value, must be >= 0");
+    request->expires = ttl > 0;
+    return ks_read_expiry(args[2], MILLISECONDS, !absolute, "restore", request->call, &request->expires_ms,
+                          request->out);
 }
 
 static bool fits(void *owner, uint64_t bytes)
 {
-    const restore_request *q = owner;
-    return ks_reserve_memory(q->k, bytes, q->call, q->out);
+    const restore_request *request = owner;
+    return ks_reserve_memory(request->k, bytes, request->call, request->out);
 }
 
 /* Replies with `prefix`, which is Redis's whole message, and with what is wrong and where. */
-static bool reply_invalid(const restore_request *q, const char *prefix, const rdb_reader *r)
+static bool reply_invalid(const restore_request *request, const char *prefix, const rdb_reader *r)
 {
     char text[400];
     snprintf(text, sizeof text, "%s: %s (key '%.*s', offset %zu)", prefix, r->error,
-             (int)(q->key.n < 128 ? q->key.n : 128), q->key.p, r->error_at);
-    return ks_reply_error(q->out, text);
+             (int)(request->key.n < 128 ? request->key.n : 128), request->key.p, r->error_at);
+    return ks_reply_error(request->out, text);
 }
 
 /* Returns false after an error reply. Either way, the caller must free *v. */
-static bool decode(restore_request *q, fc_slice payload, rdb_value *v)
+static bool decode(restore_request *request, fc_slice payload, rdb_value *v)
 {
     rdb_reader r = rdb_open_payload(payload);
     if (r.error != NULL)
-        return reply_invalid(q, "ERR DUMP payload version or checksum are wrong", &r);
+        return reply_invalid(request, "ERR DUMP payload version or checksum are wrong", &r);
     r.fits = fits;
-    r.owner = q;
-    rdb_read_byte(&r);
-    *v = rdb_read_value(&r, r.start, ks_hash_key(q->k));
+    r.owner = request;
+    rdb_read_byte(&r); /* This is the type, which rdb_read_value takes from r.start. */
+    *v = rdb_read_value(&r, r.start, ks_hash_key(request->k));
     if (r.p != r.end)
         rdb_fail(&r, r.p, "there is data after the value");
     if (rdb_value_is_empty(v))
         rdb_fail(&r, r.start, "the collection is empty");
     if (r.error != NULL && r.error != RDB_TOO_LARGE)
-        reply_invalid(q, "ERR Bad data format", &r);
+        reply_invalid(request, "ERR Bad data format", &r);
     return r.error == NULL;
 }
 
 /* Replaces the key with the decoded value, and takes over its collection. An expiry in the past only deletes the key.
  */
-static void store(const restore_request *q, rdb_value *v)
+static void store(const restore_request *request, rdb_value *v)
 {
-    fc_keyspace *k = q->k;
-    entry *e = ks_find(k, q->key, q->call);
+    fc_keyspace *k = request->k;
+    entry *e = ks_find(k, request->key, request->call);
     if (e != NULL)
         ks_remove_entry(k, e);
-    ks_reply_ok(q->out);
-    if (q->expires && q->expires_ms <= (int64_t)time_of(k, q->call->now_ms)) {
+    ks_reply_ok(request->out);
+    if (request->expires && request->expires_ms <= (int64_t)time_of(k, request->call->now_ms)) {
         if (e != NULL)
-            ks_notify(k, FC_NOTIFY_GENERIC, "del", q->key);
+            ks_notify(k, FC_NOTIFY_GENERIC, "del", request->key);
         return;
     }
     if (v->type == KV_STRING) {
-        e = ks_put_string(k, q->key, NULL, v->string, false, q->call);
+        e = ks_put_string(k, request->key, NULL, v->string, false, request->call);
     } else {
-        e = ks_add_collection(k, q->key, v->type, v->collection, q->call);
+        e = ks_add_collection(k, request->key, v->type, v->collection, request->call);
         v->collection = NULL;
     }
-    if (q->frequency >= 0 && counts_accesses(k))
-        ks_set_frequency(k, e, (uint8_t)q->frequency);
-    if (q->idle_seconds >= 0 && !counts_accesses(k))
-        ks_set_idle_seconds(k, e, (uint64_t)q->idle_seconds);
-    if (q->expires)
-        ks_set_expiry(k, e, (uint64_t)q->expires_ms);
+    if (request->frequency >= 0 && counts_accesses(k))
+        ks_set_frequency(k, e, (uint8_t)request->frequency);
+    if (request->idle_seconds >= 0 && !counts_accesses(k))
+        ks_set_idle_seconds(k, e, (uint64_t)request->idle_seconds);
+    if (request->expires)
+        ks_set_expiry(k, e, (uint64_t)request->expires_ms);
     if (v->type == KV_LIST || v->type == KV_ZSET || v->type == KV_STREAM)
-        ks_signal_ready(k, q->key);
-    ks_notify(k, FC_NOTIFY_GENERIC, "restore", q->key);
+        ks_signal_ready(k, request->key);
+    ks_notify(k, FC_NOTIFY_GENERIC, "restore", request->key);
 }
 
 static int restore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    restore_request q = {.k = k, .call = call, .out = out};
+    restore_request request = {.k = k, .call = call, .out = out};
     rdb_value v = {0};
-    if (read_request(&q, args, argc) && decode(&q, args[3], &v))
-        store(&q, &v);
+    if (read_request(&request, args, argc) && decode(&request, args[3], &v))
+        store(&request, &v);
     rdb_value_free(&v);
     return 0;
 }
@@ -165,8 +168,8 @@ static void reply_no_such_key(fc_resp_out *out) { ks_reply_error(out, "ERR no su
  * of a request, and still creates the key in one step. */
 static int restorefrom(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    restore_request q = {.k = k, .call = call, .out = out};
-    if (!read_request(&q, args, argc))
+    restore_request request = {.k = k, .call = call, .out = out};
+    if (!read_request(&request, args, argc))
         return 0;
     const entry *e = ks_find_typed(k, args[3], KV_LIST, call, out, reply_no_such_key);
     if (e == NULL || !ks_reserve_memory(k, entry_bytes(e), call, out))
@@ -174,15 +177,18 @@ static int restorefrom(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     const list *parts = entry_value(e);
     rdb_writer payload = rdb_writer_of(SIZE_MAX);
     list_pos at = list_seek(parts, 0);
-    for (uint64_t n = ks_collection_count(KV_LIST, parts); n > 0; n--, at = list_after(parts, at))
-        rdb_write_bytes(&payload, list_get(parts, at).p, list_get(parts, at).n);
+    for (uint64_t left = ks_collection_count(KV_LIST, parts); left > 0; left--) {
+        fc_slice part = list_get(parts, at);
+        rdb_write_bytes(&payload, part.p, part.n);
+        at = list_after(parts, at);
+    }
     if (payload.failed)
         fc_out_of_memory(payload.out.len);
     rdb_value v = {0};
-    if (decode(&q, (fc_slice){payload.out.len > 0 ? payload.out.p : "", payload.out.len}, &v)) {
+    if (decode(&request, (fc_slice){payload.out.len > 0 ? payload.out.p : "", payload.out.len}, &v)) {
         ks_remove_entry(k, ks_find(k, args[3], call));
         ks_notify(k, FC_NOTIFY_GENERIC, "del", args[3]);
-        store(&q, &v);
+        store(&request, &v);
     }
     rdb_value_free(&v);
     fc_grow_reset(&payload.out, 0);

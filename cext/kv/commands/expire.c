@@ -45,18 +45,18 @@ static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *condi
 {
     unsigned found = 0;
     for (uint32_t i = 3; i < argc; i++) {
-        unsigned one = condition_named(args[i]);
-        if (one == 0) {
+        unsigned condition = condition_named(args[i]);
+        if (condition == 0) {
             char text[160];
             int shown = (int)(args[i].n < 128 ? args[i].n : 128);
             snprintf(text, sizeof text, "ERR Unsupported option %.*s", shown, args[i].p);
             return ks_reply_error(out, text);
         }
-        found |= one;
+        found |= condition;
     }
-    if (found & NX && found & (XX | GT | LT))
+    if ((found & NX) && (found & (XX | GT | LT)))
         return ks_reply_error(out, "ERR NX and XX, GT or LT options at the same time are not compatible");
-    if (found & GT && found & LT)
+    if ((found & GT) && (found & LT))
         return ks_reply_error(out, "ERR GT and LT options at the same time are not compatible");
     *conditions = found;
     return true;
@@ -66,18 +66,19 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
                      const char *name, time_unit unit, bool from_now)
 {
     unsigned conditions = 0;
-    int64_t at = 0;
+    int64_t at_ms = 0;
     if (!read_conditions(args, argc, &conditions, out) ||
-        !ks_read_expiry(args[2], unit, from_now, name, call, &at, out))
+        !ks_read_expiry(args[2], unit, from_now, name, call, &at_ms, out))
         return 0;
     entry *e = ks_find(k, args[1], call);
-    if (e == NULL || !ks_meets_conditions(conditions, (int64_t)entry_expires(e), at))
+    if (e == NULL || !ks_meets_conditions(conditions, (int64_t)entry_expires(e), at_ms))
         return ks_reply_integer(out, 0);
-    if (at <= (int64_t)time_of(k, call->now_ms)) {
+    if (at_ms <= (int64_t)time_of(k, call->now_ms)) {
         ks_delete_key(k, e);
     } else {
         ks_before_change(k, e);
-        ks_after_change(ks_set_expiry(k, e, (uint64_t)at), call);
+        e = ks_set_expiry(k, e, (uint64_t)at_ms);
+        ks_after_change(e, call);
         ks_notify(k, FC_NOTIFY_GENERIC, "expire", args[1]);
     }
     return ks_reply_integer(out, 1);
@@ -94,7 +95,8 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     bool had_ttl = e != NULL && entry_expires(e) != 0;
     if (had_ttl) {
         ks_before_change(k, e);
-        ks_after_change(ks_set_expiry(k, e, 0), call);
+        e = ks_set_expiry(k, e, 0);
+        ks_after_change(e, call);
         ks_notify(k, FC_NOTIFY_GENERIC, "persist", args[1]);
     }
     return ks_reply_integer(out, had_ttl);

@@ -60,7 +60,8 @@ void geo_reply_distance(double distance, fc_resp_out *out)
 {
     char text[32];
     long long scaled = llrint(distance * 10000);
-    fc_resp_put_blob(out, text, (size_t)snprintf(text, sizeof text, "%lld.%04lld", scaled / 10000, scaled % 10000));
+    int length = snprintf(text, sizeof text, "%lld.%04lld", scaled / 10000, scaled % 10000);
+    fc_resp_put_blob(out, text, (size_t)length);
 }
 
 /* Translates the points to scores and leaves the rest to ZADD. */
@@ -82,15 +83,18 @@ static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     fc_slice *zadd = ks_malloc(argc * sizeof *zadd);
     memcpy(zadd, args, at * sizeof *args);
     char (*scores)[21] = ks_malloc(argc / 3 * sizeof *scores);
-    uint32_t n = at;
-    geo_point p;
-    for (uint32_t i = 0; at < argc && geo_read_point(args + at, &p, out); at += 3, i++) {
+    uint32_t zadd_argc = at;
+    for (uint32_t i = 0; at < argc; i++) {
+        geo_point p;
+        if (!geo_read_point(args + at, &p, out))
+            break;
         int length = snprintf(scores[i], sizeof *scores, "%" PRIu64, geo_encode(p));
-        zadd[n++] = (fc_slice){scores[i], (size_t)length};
-        zadd[n++] = args[at + 2];
+        zadd[zadd_argc++] = (fc_slice){scores[i], (size_t)length};
+        zadd[zadd_argc++] = args[at + 2];
+        at += 3;
     }
     if (at == argc)
-        ks_cmd_zadd(k, zadd, n, call, out);
+        ks_cmd_zadd(k, zadd, zadd_argc, call, out);
     free(scores);
     free(zadd);
     return 0;
@@ -130,6 +134,7 @@ static void reply_geohash(geo_point p, fc_resp_out *out)
     fc_resp_put_blob(out, text, sizeof text);
 }
 
+/* Replies for each named member with `present` if it exists, and otherwise with `absent`. */
 static int reply_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                          void (*present)(geo_point p, fc_resp_out *out), void (*absent)(fc_resp_out *out))
 {

@@ -143,9 +143,9 @@ bool geo_contains(const geo_area *area, geo_point p, double *metres)
 
 static int by_start(const void *a, const void *b)
 {
-    uint64_t x = ((const geo_score_range *)a)->from;
-    uint64_t y = ((const geo_score_range *)b)->from;
-    return (x > y) - (x < y);
+    uint64_t left = ((const geo_score_range *)a)->from;
+    uint64_t right = ((const geo_score_range *)b)->from;
+    return (left > right) - (left < right);
 }
 
 /* An inclusive range of cells along one axis. */
@@ -202,7 +202,7 @@ uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
         for (uint32_t column = s->first >> shift; column <= s->last >> shift; column++)
             for (uint32_t row = rows.first >> shift; row <= rows.last >> shift; row++) {
                 uint64_t square = interleave(column, row);
-                ranges[n++] = (geo_score_range){square << 2 * shift, (square + 1) << 2 * shift};
+                ranges[n++] = (geo_score_range){square << (2 * shift), (square + 1) << (2 * shift)};
             }
     return merge_ranges(ranges, n);
 }

@@ -17,7 +17,7 @@ static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     int64_t added = 0;
     for (uint32_t i = 2; i < argc; i += 2) {
         added += dict_put(x.value, args[i], args[i + 1]);
-        dict_set_deadline(x.value, args[i], 0);
+        dict_set_deadline(x.value, args[i], 0); /* As in Redis, a new value removes the field's TTL. */
     }
     edit_end_with_event(&x, true, "hset");
     if (return_count)
@@ -47,7 +47,7 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t by;
-    int64_t v = 0;
+    int64_t value = 0;
     if (!ks_read_integer_or_reply(args[3], &by, out))
         return 0;
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
@@ -56,14 +56,14 @@ static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     fc_slice old;
     bool exists = dict_find(x.value, args[2], &old);
     bool ok = false;
-    if (exists && !ks_read_integer(old, &v)) {
+    if (exists && !ks_read_integer(old, &value)) {
         ks_reply_error(out, "ERR hash value is not an integer");
-    } else if (__builtin_add_overflow(v, by, &v)) {
+    } else if (__builtin_add_overflow(value, by, &value)) {
         ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
-        dict_put(x.value, args[2], (fc_slice){text, fc_resp_format_integer(text, v)});
-        fc_resp_put_integer(out, v);
+        dict_put(x.value, args[2], (fc_slice){text, fc_resp_format_integer(text, value)});
+        fc_resp_put_integer(out, value);
         ok = true;
     }
     edit_end_with_event(&x, ok, "hincrby");
@@ -73,7 +73,7 @@ static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     long double by;
-    long double v = 0;
+    long double value = 0;
     if (!ks_read_long_double(args[3], &by))
         return ks_reply_not_float(out);
     if (isinf(by))
@@ -84,13 +84,13 @@ static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     fc_slice old;
     bool exists = dict_find(x.value, args[2], &old);
     bool ok = false;
-    if (exists && !ks_read_long_double(old, &v)) {
+    if (exists && !ks_read_long_double(old, &value)) {
         ks_reply_error(out, "ERR hash value is not a float");
-    } else if (!isfinite(v + by)) {
+    } else if (!isfinite(value + by)) {
         ks_reply_error(out, "ERR increment would produce NaN or Infinity");
     } else {
         char text[LONG_DOUBLE_MAX];
-        size_t n = ks_write_long_double(text, v + by);
+        size_t n = ks_write_long_double(text, value + by);
         dict_put(x.value, args[2], (fc_slice){text, n});
         fc_resp_put_blob(out, text, n);
         ok = true;
@@ -101,6 +101,7 @@ static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
+/* Returns the hash at `key`, or NULL after replying with `absent` or with a type error. */
 static const dict *read_hash(fc_keyspace *k, fc_slice key, const fc_call *call, fc_resp_out *out,
                              void (*absent)(fc_resp_out *out))
 {
@@ -163,7 +164,7 @@ static int reply_all(const dict *d, char type, bool names, bool values, fc_resp_
         return 0;
     fc_resp_put_aggregate(out, type, dict_count(d));
     dict_item item;
-    for (dict_iter w = {0}; dict_next(d, &w, &item);) {
+    for (dict_iter iter = {0}; dict_next(d, &iter, &item);) {
         if (names)
             ks_reply_text(out, item.name);
         if (values)
@@ -174,17 +175,20 @@ static int reply_all(const dict *d, char type, bool names, bool values, fc_resp_
 
 static int hgetall(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return reply_all(read_hash(k, args[1], call, out, reply_empty_map), FC_RESP_MAP, true, true, out);
+    const dict *d = read_hash(k, args[1], call, out, reply_empty_map);
+    return reply_all(d, FC_RESP_MAP, true, true, out);
 }
 
 static int hkeys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, true, false, out);
+    const dict *d = read_hash(k, args[1], call, out, ks_reply_empty_array);
+    return reply_all(d, FC_RESP_ARRAY, true, false, out);
 }
 
 static int hvals(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, false, true, out);
+    const dict *d = read_hash(k, args[1], call, out, ks_reply_empty_array);
+    return reply_all(d, FC_RESP_ARRAY, false, true, out);
 }
 
 const fc_command ks_hash_commands[] = {

@@ -135,7 +135,7 @@ static bool read_fields(request *r, const fc_slice *args, uint32_t argc, fc_resp
 static int change_field(dict *d, fc_slice field, const request *r, uint64_t now_ms)
 {
     int64_t current = (int64_t)dict_deadline(d, field);
-    if (r->options & PERSIST && current == 0)
+    if ((r->options & PERSIST) && current == 0)
         return NO_TTL;
     if (!ks_meets_conditions(r->options, current, r->at_ms))
         return REFUSED;
@@ -237,11 +237,12 @@ static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
             dict_set_deadline(x.value, r.fields[2 * i], 0);
     }
     edit_end_with_event(&x, sets, "hset");
-    if (sets && r.options & TIMES) {
+    if (sets && (r.options & TIMES)) { /* This is a second change, with a keyspace event of its own. */
         x = edit_begin(k, args[1], KV_HASH, call, out);
         for (uint32_t i = 0; i < r.count; i++)
             change_field(x.value, r.fields[2 * i], &r, time_of(k, call->now_ms));
-        edit_end_with_event(&x, true, r.at_ms <= (int64_t)time_of(k, call->now_ms) ? "hdel" : "hexpire");
+        bool is_past = r.at_ms <= (int64_t)time_of(k, call->now_ms);
+        edit_end_with_event(&x, true, is_past ? "hdel" : "hexpire");
     }
     return ks_reply_integer(out, sets);
 }

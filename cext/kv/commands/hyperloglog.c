@@ -41,18 +41,19 @@ typedef struct sketch {
 static uint64_t hash_element(fc_slice element)
 {
     const uint64_t multiplier = 0xC6A4A7935BD1E995ull;
-    uint64_t hash = 0xADC83B19u ^ element.n * multiplier;
+    uint64_t hash = 0xADC83B19u ^ (element.n * multiplier);
     for (; element.n >= 8; element.p += 8, element.n -= 8) {
         uint64_t word = fc_get64(element.p) * multiplier;
-        hash = (hash ^ (word ^ word >> 47) * multiplier) * multiplier;
+        word = (word ^ (word >> 47)) * multiplier;
+        hash = (hash ^ word) * multiplier;
     }
     if (element.n > 0) {
         char tail[8] = {0};
         memcpy(tail, element.p, element.n);
         hash = (hash ^ fc_get64(tail)) * multiplier;
     }
-    hash = (hash ^ hash >> 47) * multiplier;
-    return hash ^ hash >> 47;
+    hash = (hash ^ (hash >> 47)) * multiplier;
+    return hash ^ (hash >> 47);
 }
 
 /* --- encodings ---------------------------------------------------------------------------------------------------- */
@@ -101,7 +102,8 @@ static bool merge(sketch *s, fc_slice encoded)
         } else if (code < CODE_VALUES) {
             if (p == end)
                 return false;
-            index += ((code & 0x3F) << 8 | *p++) + 1;
+            uint32_t low_bits = *p++;
+            index += ((code & 0x3F) << 8 | low_bits) + 1;
         } else {
             uint8_t value = (uint8_t)(((code >> 2) & 31) + 1);
             for (uint32_t run = (code & 3) + 1; run > 0; run--, index++)
@@ -128,45 +130,48 @@ static uint32_t run_length(const sketch *s, uint32_t index)
 /* Writes the sparse encoding after the header. Returns the total length, or 0 if the sketch must be dense. */
 static size_t encode_sparse(const sketch *s, char *encoded)
 {
-    size_t n = HEADER_BYTES;
-    for (uint32_t index = 0, run; index < REGISTERS; index += run) {
+    size_t length = HEADER_BYTES;
+    uint32_t index = 0;
+    while (index < REGISTERS) {
         uint32_t value = s->registers[index];
-        run = run_length(s, index);
+        uint32_t run = run_length(s, index);
+        index += run;
         if (value != 0) {
-            encoded[n++] = (char)(CODE_VALUES | (value - 1) << 2 | (run - 1));
+            encoded[length++] = (char)(CODE_VALUES | (value - 1) << 2 | (run - 1));
         } else if (run > 64) {
-            encoded[n++] = (char)(CODE_LONG_ZEROS | (run - 1) >> 8);
-            encoded[n++] = (char)(run - 1);
+            encoded[length++] = (char)(CODE_LONG_ZEROS | (run - 1) >> 8);
+            encoded[length++] = (char)(run - 1);
         } else {
-            encoded[n++] = (char)(run - 1);
+            encoded[length++] = (char)(run - 1);
         }
-        if (value > SPARSE_VALUE_MAX || n > SPARSE_BYTES_MAX)
+        if (value > SPARSE_VALUE_MAX || length > SPARSE_BYTES_MAX)
             return 0;
     }
-    return n;
+    return length;
 }
 
 /* Stores an encoded sketch that has changed, keeping the key's TTL. */
-static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded, size_t n, const fc_call *call)
+static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded, size_t length, const fc_call *call)
 {
     fc_put64(encoded + CACHE_AT, fc_get64(encoded + CACHE_AT) | CACHE_STALE);
-    ks_put_string(k, key, e, (fc_slice){encoded, n}, true, call)->flags |= EDITED;
+    entry *stored = ks_put_string(k, key, e, (fc_slice){encoded, length}, true, call);
+    stored->flags |= EDITED;
     ks_notify(k, FC_NOTIFY_STRING, "pfadd", key);
 }
 
 static void store(fc_keyspace *k, fc_slice key, entry *e, const sketch *s, const fc_call *call)
 {
     char encoded[DENSE_BYTES] = "HYLL";
-    size_t n = s->dense ? 0 : encode_sparse(s, encoded);
-    if (n > 0) {
+    size_t length = s->dense ? 0 : encode_sparse(s, encoded);
+    if (length > 0) {
         encoded[ENCODING_AT] = SPARSE;
     } else {
         encoded[ENCODING_AT] = DENSE;
         for (uint32_t i = 0; i < REGISTERS; i++)
             dense_set(encoded, i, s->registers[i]);
-        n = DENSE_BYTES;
+        length = DENSE_BYTES;
     }
-    store_encoded(k, key, e, encoded, n, call);
+    store_encoded(k, key, e, encoded, length, call);
 }
 
 static bool has_sketch_header(fc_slice s)
@@ -210,7 +215,8 @@ static double sigma(double x)
     if (x == 1)
         return INFINITY;
     double sum = x;
-    for (double weight = 1, before = -1; sum != before; weight *= 2) {
+    double before = -1;
+    for (double weight = 1; sum != before; weight *= 2) {
         before = sum;
         x *= x;
         sum += x * weight;
@@ -224,7 +230,8 @@ static double tau(double x)
     if (x == 0 || x == 1)
         return 0;
     double sum = 1 - x;
-    for (double weight = 0.5, before = -1; sum != before; weight /= 2) {
+    double before = -1;
+    for (double weight = 0.5; sum != before; weight /= 2) {
         before = sum;
         x = sqrt(x);
         sum -= (1 - x) * (1 - x) * weight;
@@ -253,7 +260,8 @@ static uint8_t rank_of(fc_slice element, uint32_t *index)
 {
     uint64_t hash = hash_element(element);
     *index = hash % REGISTERS;
-    return (uint8_t)(1 + __builtin_ctzll(hash >> INDEX_BITS | 1ull << RANK_BITS));
+    uint64_t sentinel = 1ull << RANK_BITS; /* It limits the count of zeros. */
+    return (uint8_t)(1 + __builtin_ctzll((hash >> INDEX_BITS) | sentinel));
 }
 
 /* Implements PFADD without decoding all registers. Returns whether the sketch has changed. */
@@ -266,8 +274,10 @@ static bool add_to_dense(fc_keyspace *k, entry *e, const fc_slice *args, uint32_
         uint8_t rank = rank_of(args[i], &index);
         if (rank <= dense_get(encoded, index))
             continue;
-        if (encoded != copy)
-            encoded = memcpy(copy, encoded, DENSE_BYTES);
+        if (encoded != copy) { /* The sketch is copied at the first change. */
+            memcpy(copy, encoded, DENSE_BYTES);
+            encoded = copy;
+        }
         dense_set(copy, index, rank);
     }
     if (encoded == copy)

@@ -37,16 +37,18 @@ typedef struct index_collector {
 
 static void collect_index(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
-    index_collector *x = FC_CONTAINER_OF(v, index_collector, visitor);
-    uint32_t index = (uint32_t)(key - x->args);
-    if (index < x->argc && x->count < x->capacity) /* Routing may precede the check of the arity. */
-        x->at[x->count++] = index;
+    index_collector *collector = FC_CONTAINER_OF(v, index_collector, visitor);
+    uint32_t index = (uint32_t)(key - collector->args);
+    if (index < collector->argc &&
+        collector->count < collector->capacity) /* Routing may precede the check of the arity. */
+        collector->at[collector->count++] = index;
 }
 
 int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
 {
-    index_collector x = {.visitor.visit = collect_index, .args = args, .argc = argc, .at = at, .capacity = capacity};
-    return fc_command_visit_keys(c, args, argc, &x.visitor) ? (int)x.count : -1;
+    index_collector collector = {
+        .visitor.visit = collect_index, .args = args, .argc = argc, .at = at, .capacity = capacity};
+    return fc_command_visit_keys(c, args, argc, &collector.visitor) ? (int)collector.count : -1;
 }
 
 /* The functions below step over the values of options as the commands do. Searching for a keyword is not enough: a
@@ -65,7 +67,8 @@ void ks_find_bitfield_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *
     uint32_t i = 2;
     while (i < argc && (fc_arg_is(args[i], "get") || fc_arg_is(args[i], "overflow")))
         i += fc_arg_is(args[i], "get") ? 3 : 2;
-    v->visit(v, &args[1], i == argc ? KEY_RO | KEY_ACCESS : KEY_RW | KEY_ACCESS | KEY_UPDATE);
+    bool only_reads = i == argc;
+    v->visit(v, &args[1], only_reads ? KEY_RO | KEY_ACCESS : KEY_RW | KEY_ACCESS | KEY_UPDATE);
 }
 
 void ks_find_sort_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
@@ -77,7 +80,8 @@ void ks_find_sort_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
         if (fc_arg_is(args[i], "limit")) {
             i += 2;
         } else if (fc_arg_is(args[i], "store")) {
-            store = &args[++i];
+            i++;
+            store = &args[i];
         } else if (by || fc_arg_is(args[i], "get")) {
             i++;
             bool reads_other_keys = !by || memchr(args[i].p, '*', args[i].n);
@@ -92,9 +96,12 @@ void ks_find_sort_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
 void ks_find_georadius_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
 {
     v->visit(v, &args[1], KEY_RO | KEY_ACCESS);
-    for (uint32_t i = 5; i + 1 < argc; i++)
-        if (fc_arg_is(args[i], "store") || fc_arg_is(args[i], "storedist"))
-            v->visit(v, &args[++i], KEY_OW | KEY_UPDATE);
+    for (uint32_t i = 5; i + 1 < argc; i++) {
+        if (fc_arg_is(args[i], "store") || fc_arg_is(args[i], "storedist")) {
+            i++;
+            v->visit(v, &args[i], KEY_OW | KEY_UPDATE);
+        }
+    }
 }
 
 void ks_find_xread_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)

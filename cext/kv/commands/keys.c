@@ -7,36 +7,36 @@
 
 static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t n = 0;
+    int64_t deleted = 0;
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find_at(k, args[i], call->now_ms);
         if (e != NULL) {
             ks_delete_key(k, e);
-            n++;
+            deleted++;
         }
     }
-    return ks_reply_integer(out, n);
+    return ks_reply_integer(out, deleted);
 }
 
 static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t n = 0;
+    int64_t found = 0;
     for (uint32_t i = 1; i < argc; i++)
-        n += ks_find_at(k, args[i], call->now_ms) != NULL;
-    return ks_reply_integer(out, n);
+        found += ks_find_at(k, args[i], call->now_ms) != NULL;
+    return ks_reply_integer(out, found);
 }
 
 static int touch(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t n = 0;
+    int64_t found = 0;
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find_at(k, args[i], call->now_ms);
         if (e != NULL) {
             record_access(k, e);
-            n++;
+            found++;
         }
     }
-    return ks_reply_integer(out, n);
+    return ks_reply_integer(out, found);
 }
 
 static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -73,7 +73,8 @@ static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         return 0;
     if (target != NULL)
         ks_remove_entry(k, target);
-    signal_if_awaited(k, ks_rename_entry(k, e, call->db, args[2], call));
+    e = ks_rename_entry(k, e, call->db, args[2], call);
+    signal_if_awaited(k, e);
     ks_notify(k, FC_NOTIFY_GENERIC, "rename_from", args[1]);
     ks_notify(k, FC_NOTIFY_GENERIC, "rename_to", args[2]);
     return 0;
@@ -94,7 +95,8 @@ static int move(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     bool can_move = e != NULL && ks_find(k, args[1], call) == NULL;
     if (can_move) {
         ks_select(k, call->db);
-        signal_if_awaited(k, ks_rename_entry(k, e, db, args[1], call));
+        e = ks_rename_entry(k, e, db, args[1], call);
+        signal_if_awaited(k, e);
         ks_select(k, call->db);
         ks_notify(k, FC_NOTIFY_GENERIC, "move_from", args[1]);
         ks_select(k, db);
@@ -108,12 +110,15 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     bool replace = false;
     uint8_t db = call->db;
     for (uint32_t i = 3; i < argc; i++) {
-        if (fc_arg_is(args[i], "replace"))
+        if (fc_arg_is(args[i], "replace")) {
             replace = true;
-        else if (i + 1 == argc || !fc_arg_is(args[i], "db"))
+        } else if (i + 1 < argc && fc_arg_is(args[i], "db")) {
+            i++;
+            if (!ks_read_database(args[i], &db, out))
+                return 0;
+        } else {
             return ks_reply_syntax(out);
-        else if (!ks_read_database(args[++i], &db, out))
-            return 0;
+        }
     }
     if (db == call->db && fc_slice_equal(args[1], args[2]))
         return ks_reply_error(out, SAME_OBJECT);
@@ -127,7 +132,8 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     if (target != NULL)
         ks_remove_entry(k, target);
-    signal_if_awaited(k, ks_copy_entry(k, e, args[2], call));
+    entry *duplicate = ks_copy_entry(k, e, args[2], call);
+    signal_if_awaited(k, duplicate);
     ks_notify(k, FC_NOTIFY_GENERIC, "copy_to", args[2]);
     return ks_reply_integer(out, 1);
 }
@@ -139,11 +145,13 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static void reply_no_subcommand(fc_resp_out *out, const char *command, fc_slice name, const char *known)
 {
     char text[256];
-    if (known != NULL)
+    if (known != NULL) {
         snprintf(text, sizeof text, "ERR wrong number of arguments for '%s|%s' command", command, known);
-    else
-        snprintf(text, sizeof text, "ERR unknown subcommand '%.*s'. Try %s HELP.", (int)(name.n < 128 ? name.n : 128),
-                 name.p, strcmp(command, "object") == 0 ? "OBJECT" : "MEMORY");
+    } else {
+        int shown = (int)(name.n < 128 ? name.n : 128);
+        const char *upper = strcmp(command, "object") == 0 ? "OBJECT" : "MEMORY";
+        snprintf(text, sizeof text, "ERR unknown subcommand '%.*s'. Try %s HELP.", shown, name.p, upper);
+    }
     ks_reply_error(out, text);
 }
 
@@ -182,11 +190,12 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return 0;
     }
     entry *e = ks_find_at(k, args[2], call->now_ms);
-    if (e != NULL)
-        ks_expand(k, e);
-    if (e == NULL)
+    if (e == NULL) {
         fc_resp_put_null(out);
-    else if (name == NAMES[ENCODING])
+        return 0;
+    }
+    ks_expand(k, e);
+    if (name == NAMES[ENCODING])
         fc_resp_put_blob(out, encoding_of(e), strlen(encoding_of(e)));
     else if (name == NAMES[REFCOUNT])
         fc_resp_put_integer(out, 1);

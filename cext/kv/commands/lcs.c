@@ -22,7 +22,8 @@ static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_res
         } else if (fc_arg_is(args[i], "withmatchlen")) {
             o->lengths = true;
         } else if (fc_arg_is(args[i], "minmatchlen") && i + 1 < argc) {
-            if (!ks_read_integer_or_reply(args[++i], &o->min_length, out))
+            i++;
+            if (!ks_read_integer_or_reply(args[i], &o->min_length, out))
                 return false;
         } else {
             return ks_reply_syntax(out);
@@ -69,7 +70,8 @@ static void reply_matches(const match *matches, size_t count, uint32_t length, c
 {
     size_t reported = 0;
     for (size_t i = 0; i < count; i++)
-        reported += (int64_t)matches[i].n >= o->min_length;
+        if ((int64_t)matches[i].n >= o->min_length)
+            reported++;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     fc_resp_put_blob(out, "matches", 7);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, reported);

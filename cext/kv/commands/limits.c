@@ -44,9 +44,9 @@ bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_r
 
 static int by_address(const void *a, const void *b)
 {
-    uintptr_t x = (uintptr_t)*(const entry *const *)a;
-    uintptr_t y = (uintptr_t)*(const entry *const *)b;
-    return (x > y) - (x < y);
+    uintptr_t left = (uintptr_t)*(const entry *const *)a;
+    uintptr_t right = (uintptr_t)*(const entry *const *)b;
+    return (left > right) - (left < right);
 }
 
 static uint64_t size_of(const entry *e) { return e != NULL ? entry_value_bytes(e) : 0; }

@@ -121,8 +121,11 @@ static int lrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     uint64_t from, to;
     range_in(start, stop, l->count, &from, &to);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, to - from);
-    for (list_pos at = list_seek(l, from); from < to; from++, at = list_after(l, at))
+    list_pos at = list_seek(l, from);
+    for (uint64_t i = from; i < to; i++) {
         ks_reply_text(out, list_get(l, at));
+        at = list_after(l, at);
+    }
     return 0;
 }
 

@@ -8,18 +8,18 @@
 static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find(k, args[1], call);
-    int64_t v = 0;
+    int64_t value = 0;
     if (e != NULL && e->type != KV_STRING) {
         ks_reply_wrong_type(out);
-    } else if (e != NULL && !ks_read_integer(string_of(e), &v)) {
+    } else if (e != NULL && !ks_read_integer(string_of(e), &value)) {
         ks_reply_not_integer(out);
-    } else if (__builtin_add_overflow(v, by, &v)) {
+    } else if (__builtin_add_overflow(value, by, &value)) {
         ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
-        ks_put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, v)}, true, call);
+        ks_put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, value)}, true, call);
         ks_notify(k, FC_NOTIFY_STRING, "incrby", args[1]);
-        fc_resp_put_integer(out, v);
+        fc_resp_put_integer(out, value);
     }
     return 0;
 }
@@ -37,7 +37,9 @@ static int decr(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static int incrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t by;
-    return ks_read_integer_or_reply(args[2], &by, out) ? add_to(k, args, by, call, out) : 0;
+    if (!ks_read_integer_or_reply(args[2], &by, out))
+        return 0;
+    return add_to(k, args, by, call, out);
 }
 
 static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -55,21 +57,21 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     entry *e = ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_STRING)
         return ks_reply_wrong_type(out);
-    long double v = 0;
-    if (e != NULL && !ks_read_long_double(string_of(e), &v))
+    long double value = 0;
+    if (e != NULL && !ks_read_long_double(string_of(e), &value))
         return ks_reply_not_float(out);
     long double by;
     if (!ks_read_long_double(args[2], &by))
         return ks_reply_not_float(out);
-    v += by;
-    if (!isfinite(v))
+    value += by;
+    if (!isfinite(value))
         return ks_reply_error(out, "ERR increment would produce NaN or Infinity");
 
     char text[LONG_DOUBLE_MAX];
-    size_t n = ks_write_long_double(text, v);
-    ks_put_string(k, args[1], e, (fc_slice){text, n}, true, call);
+    size_t length = ks_write_long_double(text, value);
+    ks_put_string(k, args[1], e, (fc_slice){text, length}, true, call);
     ks_notify(k, FC_NOTIFY_STRING, "incrbyfloat", args[1]);
-    fc_resp_put_blob(out, text, n);
+    fc_resp_put_blob(out, text, length);
     return 0;
 }
 

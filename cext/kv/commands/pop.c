@@ -17,22 +17,25 @@ static void pop_items(edit *x, bool back, uint64_t count, fc_resp_out *out)
 
 typedef enum shape { FLAT, PAIRS } shape; /* Reply layout: a flat array, or [member, score] pairs. */
 
-static void pop_members(edit *x, bool last, uint32_t n, shape layout, fc_resp_out *out)
+/* Pops `count` members with the lowest scores, or with the highest if `last` is set, and ends the edit. */
+static void pop_members(edit *x, bool last, uint32_t count, shape layout, fc_resp_out *out)
 {
     zset *z = x->value;
-    uint32_t count = zset_count(z);
+    uint32_t size = zset_count(z);
     zset_item item;
-    zset_iter w = zset_from(z, last ? count - 1 : 0, last);
-    for (uint32_t i = 0; i < n && zset_next(&w, &item); i++) {
+    zset_iter iter = zset_from(z, last ? size - 1 : 0, last);
+    for (uint32_t i = 0; i < count && zset_next(&iter, &item); i++) {
         if (layout == PAIRS)
             fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
         ks_reply_text(out, item.name);
         fc_resp_put_double(out, item.score);
     }
-    zset_remove_ranks(z, last ? count - n : 0, last ? count : n);
-    edit_end_with_event(x, n > 0, last ? "zpopmax" : "zpopmin");
+    uint32_t first_rank = last ? size - count : 0;
+    zset_remove_ranks(z, first_rank, first_rank + count);
+    edit_end_with_event(x, count > 0, last ? "zpopmax" : "zpopmin");
 }
 
+/* Limits `count` to the size of the collection. */
 static uint64_t at_most(const edit *x, int64_t count)
 {
     uint64_t length = ks_collection_count(x->type, x->value);
@@ -72,10 +75,10 @@ static int zpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
     if (x.value == NULL)
         return 0;
-    uint32_t n = (uint32_t)at_most(&x, count);
+    uint32_t popped = (uint32_t)at_most(&x, count);
     shape layout = argc == 3 && out->protocol > 2 ? PAIRS : FLAT;
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, layout == PAIRS ? n : 2ull * n);
-    pop_members(&x, last, n, layout, out);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, layout == PAIRS ? popped : 2ull * popped);
+    pop_members(&x, last, popped, layout, out);
     return 0;
 }
 
@@ -103,15 +106,15 @@ static int pop_first(fc_keyspace *k, kv_type type, pop_request r, const fc_call 
         edit x = edit_entry(k, e, type, call, out);
         if (x.value == NULL)
             return 0;
-        uint64_t n = r.count > 0 ? at_most(&x, r.count) : 1;
+        uint64_t popped = r.count > 0 ? at_most(&x, r.count) : 1;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, type == KV_ZSET && r.count == 0 ? 3 : 2);
         ks_reply_text(out, r.keys[i]);
         if (r.count > 0)
-            fc_resp_put_aggregate(out, FC_RESP_ARRAY, n);
+            fc_resp_put_aggregate(out, FC_RESP_ARRAY, popped);
         if (type == KV_LIST)
-            pop_items(&x, r.last, n, out);
+            pop_items(&x, r.last, popped, out);
         else
-            pop_members(&x, r.last, (uint32_t)n, r.count > 0 ? PAIRS : FLAT, out);
+            pop_members(&x, r.last, (uint32_t)popped, r.count > 0 ? PAIRS : FLAT, out);
         return 0;
     }
     return 1;
@@ -121,7 +124,9 @@ static int pop_one(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
                    kv_type type, bool last)
 {
     pop_request r = {.keys = args + 1, .key_n = argc - 2, .last = last, .count = 0};
-    return ks_check_timeout(args[argc - 1], out) ? pop_first(k, type, r, call, out) : 0;
+    if (!ks_check_timeout(args[argc - 1], out))
+        return 0;
+    return pop_first(k, type, r, call, out);
 }
 
 KS_VARIANT(ks_cmd_blpop, pop_one, KV_LIST, false);
@@ -133,22 +138,25 @@ KS_VARIANT(ks_cmd_bzpopmax, pop_one, KV_ZSET, true);
 static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                     kv_type type, bool blocks)
 {
-    int64_t n;
-    uint32_t at = blocks ? 2 : 1;
-    if (!ks_read_at_least(args[at], 1, "ERR numkeys should be greater than 0", &n, out))
+    int64_t numkeys;
+    uint32_t numkeys_at = blocks ? 2 : 1;
+    if (!ks_read_at_least(args[numkeys_at], 1, "ERR numkeys should be greater than 0", &numkeys, out))
         return 0;
-    if (n >= argc - at - 1)
+    if (numkeys >= argc - numkeys_at - 1)
         return ks_reply_syntax(out);
-    uint32_t where = at + 1 + (uint32_t)n;
+    uint32_t direction_at = numkeys_at + 1 + (uint32_t)numkeys;
     const char *first_end = type == KV_LIST ? "left" : "min";
     const char *last_end = type == KV_LIST ? "right" : "max";
-    pop_request r = {.keys = args + at + 1, .key_n = (uint32_t)n, .last = fc_arg_is(args[where], last_end), .count = 1};
-    bool has_count = argc >= where + 3 && fc_arg_is(args[where + 1], "count");
-    if (!r.last && !fc_arg_is(args[where], first_end))
+    pop_request r = {.keys = args + numkeys_at + 1,
+                     .key_n = (uint32_t)numkeys,
+                     .last = fc_arg_is(args[direction_at], last_end),
+                     .count = 1};
+    bool has_count = argc >= direction_at + 3 && fc_arg_is(args[direction_at + 1], "count");
+    if (!r.last && !fc_arg_is(args[direction_at], first_end))
         return ks_reply_syntax(out);
-    if (has_count && !ks_read_at_least(args[where + 2], 1, "ERR count should be greater than 0", &r.count, out))
+    if (has_count && !ks_read_at_least(args[direction_at + 2], 1, "ERR count should be greater than 0", &r.count, out))
         return 0;
-    if (argc > where + (has_count ? 3 : 1))
+    if (argc > direction_at + (has_count ? 3 : 1))
         return ks_reply_syntax(out);
     if (blocks)
         return ks_check_timeout(args[1], out) ? pop_first(k, type, r, call, out) : 0;
@@ -203,9 +211,11 @@ static bool read_sides(const fc_slice *args, bool *from_back, bool *to_back, fc_
 {
     *from_back = fc_arg_is(args[0], "right");
     *to_back = fc_arg_is(args[1], "right");
-    if ((*from_back || fc_arg_is(args[0], "left")) && (*to_back || fc_arg_is(args[1], "left")))
-        return true;
-    return ks_reply_syntax(out);
+    if (!*from_back && !fc_arg_is(args[0], "left"))
+        return ks_reply_syntax(out);
+    if (!*to_back && !fc_arg_is(args[1], "left"))
+        return ks_reply_syntax(out);
+    return true;
 }
 
 int ks_cmd_blmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -218,7 +228,9 @@ int ks_cmd_blmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 int ks_cmd_brpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return ks_check_timeout(args[3], out) ? move(k, args[1], args[2], true, false, call, out) : 0;
+    if (!ks_check_timeout(args[3], out))
+        return 0;
+    return move(k, args[1], args[2], true, false, call, out);
 }
 
 int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

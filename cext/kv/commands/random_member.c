@@ -17,19 +17,19 @@ typedef struct sampler {
     fc_resp_out *out;
 } sampler;
 
-static void reply_member(const sampler *d, uint32_t index)
+static void reply_member(const sampler *sample, uint32_t index)
 {
-    if (d->type == KV_ZSET) {
-        zset_item item = zset_member(d->value, index);
-        ks_reply_scored(item.name, item.score, d->with_values, d->out);
+    if (sample->type == KV_ZSET) {
+        zset_item item = zset_member(sample->value, index);
+        ks_reply_scored(item.name, item.score, sample->with_values, sample->out);
         return;
     }
-    dict_item item = dict_at(d->value, index);
-    if (d->with_values && d->out->protocol > 2)
-        fc_resp_put_aggregate(d->out, FC_RESP_ARRAY, 2);
-    ks_reply_text(d->out, item.name);
-    if (d->with_values)
-        ks_reply_text(d->out, item.value);
+    dict_item item = dict_at(sample->value, index);
+    if (sample->with_values && sample->out->protocol > 2)
+        fc_resp_put_aggregate(sample->out, FC_RESP_ARRAY, 2);
+    ks_reply_text(sample->out, item.name);
+    if (sample->with_values)
+        ks_reply_text(sample->out, item.value);
 }
 
 /* Adds an index to a hash set with mask + 1 slots. Returns false if it was already there. Each index is stored plus
@@ -46,7 +46,7 @@ static bool take_index(uint32_t *taken, uint32_t mask, uint32_t index)
 
 /* Samples `wanted` distinct indexes out of n uniformly, in O(wanted) time (Floyd's algorithm; Bentley, Programming
  * Pearls, CACM 30.9). */
-static void reply_distinct(const sampler *d, uint32_t n, uint32_t wanted, uint64_t rng)
+static void reply_distinct(const sampler *sample, uint32_t n, uint32_t wanted, uint64_t rng)
 {
     /* The number of slots is a power of two that exceeds 2 * wanted. */
     uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1);
@@ -59,16 +59,16 @@ static void reply_distinct(const sampler *d, uint32_t n, uint32_t wanted, uint64
             index = i; /* All earlier choices are lower than i. */
             take_index(taken, mask, index);
         }
-        reply_member(d, index);
+        reply_member(sample, index);
     }
     free(taken);
 }
 
 /* Samples `count` members independently. The client may choose any count, so only the output limit bounds the work.
  * Finding a member and formatting its score can take microseconds, so repeats are copied from earlier in the reply. */
-static void reply_with_repeats(const sampler *d, uint32_t n, uint64_t count, uint64_t rng)
+static void reply_with_repeats(const sampler *sample, uint32_t n, uint64_t count, uint64_t rng)
 {
-    fc_resp_out *out = d->out;
+    fc_resp_out *out = sample->out;
     if (out->max && count > out->max / ELEMENT_BYTES_MIN) {
         out->failed = true;
         return;
@@ -81,14 +81,14 @@ static void reply_with_repeats(const sampler *d, uint32_t n, uint64_t count, uin
         first = ks_malloc(n * sizeof *first);
         memset(first, 0, n * sizeof *first);
     }
-    ks_reply_scored_head(count, d->with_values, out);
+    ks_reply_scored_head(count, sample->with_values, out);
     for (; count > 0 && !out->failed; count--) {
         uint32_t index = (uint32_t)(fc_hash_next(&rng) % n);
         size_t at = out->n;
         if (first == NULL) {
-            reply_member(d, index);
+            reply_member(sample, index);
         } else if (first[index].n == 0) {
-            reply_member(d, index);
+            reply_member(sample, index);
             first[index].at = at;
             first[index].n = out->n - at;
         } else if (fc_resp_reserve(out, first[index].n)) { /* This may move the buffer. */
@@ -98,23 +98,23 @@ static void reply_with_repeats(const sampler *d, uint32_t n, uint64_t count, uin
     free(first);
 }
 
-static void reply_sample(const sampler *d, int64_t count, uint64_t rng)
+static void reply_sample(const sampler *sample, int64_t count, uint64_t rng)
 {
-    uint32_t n = (uint32_t)ks_collection_count(d->type, d->value);
+    uint32_t size = (uint32_t)ks_collection_count(sample->type, sample->value);
     if (count < 0) {
-        reply_with_repeats(d, n, (uint64_t)-count, rng);
+        reply_with_repeats(sample, size, (uint64_t)-count, rng);
         return;
     }
-    ks_reply_scored_head(count < n ? (uint64_t)count : n, d->with_values, d->out);
-    if (count < n / 2) {
-        reply_distinct(d, n, (uint32_t)count, rng);
+    ks_reply_scored_head(count < size ? (uint64_t)count : size, sample->with_values, sample->out);
+    if (count < size / 2) {
+        reply_distinct(sample, size, (uint32_t)count, rng);
         return;
     }
     /* Large samples use selection sampling (Knuth 3.4.2, Algorithm S). */
-    uint32_t left = count < n ? (uint32_t)count : n;
+    uint32_t left = count < size ? (uint32_t)count : size;
     for (uint32_t i = 0; left > 0; i++)
-        if (fc_hash_next(&rng) % (n - i) < left) {
-            reply_member(d, i);
+        if (fc_hash_next(&rng) % (size - i) < left) {
+            reply_member(sample, i);
             left--;
         }
 }
@@ -125,24 +125,24 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
                           kv_type type, const char *with)
 {
     int64_t count = 0;
-    sampler d = {.type = type, .with_values = argc > 3, .out = out};
+    sampler sample = {.type = type, .with_values = argc > 3, .out = out};
     bool has_count = argc > 2;
     bool parses_count = with ? has_count : argc == 3;
     if (parses_count && !ks_read_signed_count(args[2], &count, out))
         return 0;
     uint32_t argc_max = with ? 4 : 3;
-    if (argc > argc_max || (d.with_values && !fc_arg_is(args[3], with)))
+    if (argc > argc_max || (sample.with_values && !fc_arg_is(args[3], with)))
         return ks_reply_syntax(out);
-    if (d.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2))
+    if (sample.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2))
         return ks_reply_error(out, "ERR value is out of range");
     const entry *e = ks_find_typed(k, args[1], type, call, out, has_count ? ks_reply_empty_array : fc_resp_put_null);
     if (e == NULL)
         return 0;
-    d.value = entry_value(e);
+    sample.value = entry_value(e);
     if (has_count)
-        reply_sample(&d, count, call->seed);
+        reply_sample(&sample, count, call->seed);
     else
-        reply_member(&d, (uint32_t)(fc_hash_mix(call->seed) % ks_collection_count(type, d.value)));
+        reply_member(&sample, (uint32_t)(fc_hash_mix(call->seed) % ks_collection_count(type, sample.value)));
     return 0;
 }
 

@@ -18,17 +18,17 @@ bool ks_read_integer(fc_slice text, int64_t *v)
         return false;
     if (text.p[at] == '0' && text.n > 1) /* A leading zero, or "-0". */
         return false;
-    uint64_t n = 0;
+    uint64_t magnitude = 0;
     for (; at < text.n; at++) {
         unsigned digit = (unsigned)(uint8_t)text.p[at] - '0';
         if (digit > 9)
             return false;
-        n = n * 10 + digit; /* 19 digits cannot overflow. */
+        magnitude = magnitude * 10 + digit; /* 19 digits cannot overflow. */
     }
     uint64_t max = negative ? (uint64_t)INT64_MAX + 1 : (uint64_t)INT64_MAX;
-    if (n > max)
+    if (magnitude > max)
         return false;
-    *v = negative ? (int64_t)(0 - n) : (int64_t)n;
+    *v = negative ? (int64_t)(0 - magnitude) : (int64_t)magnitude;
     return true;
 }
 
@@ -53,42 +53,45 @@ static locale_t other_locale(void)
 bool ks_read_double(fc_slice text, double *v)
 {
     int64_t whole;
-    char copy[LONG_DOUBLE_MAX], *end;
+    char copy[LONG_DOUBLE_MAX];
+    char *end;
     if (text.n <= 15 && ks_read_integer(text, &whole)) {
         *v = (double)whole;
         return true;
     }
     if (!terminated(text, copy))
         return false;
-    locale_t c = other_locale();
+    locale_t c_locale = other_locale();
     errno = 0;
-    *v = c != NULL ? strtod_l(copy, &end, c) : strtod(copy, &end);
+    *v = c_locale != NULL ? strtod_l(copy, &end, c_locale) : strtod(copy, &end);
     bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
     return end == copy + text.n && !isnan(*v) && !out_of_range;
 }
 
 bool ks_read_lenient_double(fc_slice text, double *v)
 {
-    char copy[LONG_DOUBLE_MAX], *end;
+    char copy[LONG_DOUBLE_MAX];
+    char *end;
     if (ks_read_double(text, v))
         return true;
     if (text.n >= sizeof copy)
         return false;
     memcpy(copy, text.p, text.n);
     copy[text.n] = '\0';
-    locale_t c = other_locale();
-    *v = c != NULL ? strtod_l(copy, &end, c) : strtod(copy, &end);
+    locale_t c_locale = other_locale();
+    *v = c_locale != NULL ? strtod_l(copy, &end, c_locale) : strtod(copy, &end);
     return end == copy + text.n && !isnan(*v);
 }
 
 bool ks_read_long_double(fc_slice text, long double *v)
 {
-    char copy[LONG_DOUBLE_MAX], *end;
+    char copy[LONG_DOUBLE_MAX];
+    char *end;
     if (!terminated(text, copy))
         return false;
-    locale_t c = other_locale();
+    locale_t c_locale = other_locale();
     errno = 0;
-    *v = c != NULL ? strtold_l(copy, &end, c) : strtold(copy, &end);
+    *v = c_locale != NULL ? strtold_l(copy, &end, c_locale) : strtold(copy, &end);
     bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
     return end == copy + text.n && !isnan(*v) && !out_of_range;
 }
@@ -96,8 +99,8 @@ bool ks_read_long_double(fc_slice text, long double *v)
 /* Writes `v` to `out` with 17 decimal places, strips trailing zeros, and returns the length. */
 size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
 {
-    locale_t c = other_locale();
-    locale_t before = c != NULL ? uselocale(c) : NULL;
+    locale_t c_locale = other_locale();
+    locale_t before = c_locale != NULL ? uselocale(c_locale) : NULL;
     size_t n = (size_t)snprintf(out, LONG_DOUBLE_MAX, "%.17Lf", v);
     if (before != NULL)
         uselocale(before);

@@ -34,16 +34,19 @@ bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool
         bool has_value = at + 1 < argc;
         if (has_value && fc_arg_is(args[at], "count")) {
             int64_t count;
-            if (!ks_read_integer_or_reply(args[++at], &count, out))
+            at++;
+            if (!ks_read_integer_or_reply(args[at], &count, out))
                 return false;
             if (count < 1)
                 return ks_reply_syntax(out);
             o->count = (uint64_t)count;
         } else if (has_value && fc_arg_is(args[at], "match")) {
-            o->pattern = args[++at];
+            at++;
+            o->pattern = args[at];
             o->all = o->pattern.n == 1 && o->pattern.p[0] == '*';
         } else if (has_value && types && fc_arg_is(args[at], "type")) {
-            o->type = args[++at];
+            at++;
+            o->type = args[at];
         } else if (fc_arg_is(args[at], "novalues")) {
             if (!fc_arg_is(args[0], "hscan"))
                 return ks_reply_error(out, "ERR NOVALUES option can only be used in HSCAN");
@@ -67,10 +70,10 @@ void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items)
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-static void reply_keys(const entry_array *f, fc_resp_out *out)
+static void reply_keys(const entry_array *found, fc_resp_out *out)
 {
-    for (size_t i = 0; i < f->n; i++)
-        fc_resp_put_blob(out, f->at[i]->bytes, f->at[i]->key_n);
+    for (size_t i = 0; i < found->n; i++)
+        fc_resp_put_blob(out, found->at[i]->bytes, found->at[i]->key_n);
 }
 
 static bool matches_options(const entry *e, const scan_options *o)
@@ -81,14 +84,14 @@ static bool matches_options(const entry *e, const scan_options *o)
 }
 
 /* Collects a bucket's matching keys and returns the number of keys examined. */
-static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now_ms, entry_array *f)
+static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now_ms, entry_array *found)
 {
     uint64_t seen = 0;
     for (; b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++, seen++) {
             entry *e = b->slot[i];
             if (!is_expired(e, now_ms) && matches_options(e, o))
-                entry_array_add(f, e);
+                entry_array_add(found, e);
         }
     return seen;
 }
@@ -100,31 +103,33 @@ static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     scan_options o;
     if (!ks_read_cursor(args[1], &cursor, out) || !ks_read_scan_options(args, argc, 2, true, &o, out))
         return 0;
-    entry_array f = {0};
+    entry_array found = {0};
     uint64_t at = reversed(cursor);
     uint64_t seen = 0;
     do {
-        uint64_t n = scan_bucket(table_bucket_at(k->t, at, &at), &o, now_ms, &f);
-        seen += n > 0 ? n : 1; /* An empty bucket also counts towards COUNT. */
+        const bucket *b = table_bucket_at(k->t, at, &at);
+        uint64_t examined = scan_bucket(b, &o, now_ms, &found);
+        seen += examined > 0 ? examined : 1; /* An empty bucket also counts towards COUNT. */
     } while (at != 0 && seen < o.count);
-    ks_reply_scanned(out, reversed(at), f.n);
-    reply_keys(&f, out);
-    free(f.at);
+    ks_reply_scanned(out, reversed(at), found.n);
+    reply_keys(&found, out);
+    free(found.at);
     return 0;
 }
 
 static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     scan_options o = {.all = args[1].n == 1 && args[1].p[0] == '*', .pattern = args[1]};
-    entry_array f = {0};
+    entry_array found = {0};
     uint64_t at = 0;
     uint64_t now_ms = clock_of(k, call);
-    do
-        scan_bucket(table_bucket_at(k->t, at, &at), &o, now_ms, &f);
-    while (at != 0);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, f.n);
-    reply_keys(&f, out);
-    free(f.at);
+    do {
+        const bucket *b = table_bucket_at(k->t, at, &at);
+        scan_bucket(b, &o, now_ms, &found);
+    } while (at != 0);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, found.n);
+    reply_keys(&found, out);
+    free(found.at);
     return 0;
 }
 
@@ -132,17 +137,18 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const scan_options any = {.all = true};
-    entry_array f = {0};
+    entry_array found = {0};
     uint64_t at = fc_hash_mix(call->seed);
     uint64_t now_ms = clock_of(k, call);
-    uint64_t left = k->t->buckets + 1;
-    while (f.n == 0 && left-- > 0)
-        scan_bucket(table_bucket_at(k->t, at, &at), &any, now_ms, &f);
-    if (f.n > 0)
-        ks_reply_text(out, entry_key(f.at[call->seed % f.n]));
+    for (uint64_t visited = 0; found.n == 0 && visited <= k->t->buckets; visited++) {
+        const bucket *b = table_bucket_at(k->t, at, &at);
+        scan_bucket(b, &any, now_ms, &found);
+    }
+    if (found.n > 0)
+        ks_reply_text(out, entry_key(found.at[call->seed % found.n]));
     else
         fc_resp_put_null(out);
-    free(f.at);
+    free(found.at);
     return 0;
 }
 

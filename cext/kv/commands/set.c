@@ -32,7 +32,8 @@ static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     dict_remove(source.value, args[3]);
     edit_end_with_event(&source, true, "srem");
     edit target = edit_begin(k, args[2], KV_SET, call, out);
-    edit_end_with_event(&target, dict_put(target.value, args[3], (fc_slice){0}), "sadd");
+    bool added = dict_put(target.value, args[3], (fc_slice){0});
+    edit_end_with_event(&target, added, "sadd");
     return 0;
 }
 
@@ -50,13 +51,14 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     edit x = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
     if (x.value == NULL)
         return 0;
-    uint32_t n = dict_count(x.value);
-    uint32_t left = count < n ? n - (uint32_t)count : 0;
+    uint32_t size = dict_count(x.value);
+    uint32_t left = count < size ? size - (uint32_t)count : 0;
     uint64_t rng = call->seed;
     if (argc == 3)
-        fc_resp_put_aggregate(out, FC_RESP_SET, n - left);
-    for (; n > left; n--) {
-        fc_slice name = dict_at(x.value, (uint32_t)(fc_hash_next(&rng) % n)).name;
+        fc_resp_put_aggregate(out, FC_RESP_SET, size - left);
+    for (; size > left; size--) {
+        uint32_t index = (uint32_t)(fc_hash_next(&rng) % size);
+        fc_slice name = dict_at(x.value, index).name;
         ks_reply_text(out, name);
         dict_remove(x.value, name);
     }
@@ -93,7 +95,7 @@ static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     const dict *d = entry_value(e);
     fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(d));
     dict_item item;
-    for (dict_iter w = {0}; dict_next(d, &w, &item);)
+    for (dict_iter iter = {0}; dict_next(d, &iter, &item);)
         ks_reply_text(out, item.name);
     return 0;
 }

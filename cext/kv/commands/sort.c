@@ -47,12 +47,15 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
                 return false;
             i += 2;
         } else if (fc_arg_is(args[i], "store") && stores && left >= 1) {
-            r->store = args[++i];
+            i++;
+            r->store = args[i];
         } else if (fc_arg_is(args[i], "by") && left >= 1) {
-            r->by = args[++i];
+            i++;
+            r->by = args[i];
             r->no_sort = !has_star(r->by);
         } else if (fc_arg_is(args[i], "get") && left >= 1) {
-            r->patterns[r->gets++] = args[++i];
+            i++;
+            r->patterns[r->gets++] = args[i];
         } else {
             return ks_reply_syntax(out);
         }
@@ -168,7 +171,7 @@ static item *items_of(const entry *e, size_t *count)
         for (list_pos at = list_seek(e->value, 0); n < *count; at = list_after(e->value, at))
             items[n++].text = list_get(e->value, at);
     } else if (e->type == KV_SET) {
-        for (dict_iter w = {0}; dict_next(e->value, &w, &member); n++) {
+        for (dict_iter iter = {0}; dict_next(e->value, &iter, &member); n++) {
             items[n].text = member.name;
             if (copies) {
                 char *copy = texts + n * FC_RESP_INTEGER_MAX;
@@ -177,7 +180,7 @@ static item *items_of(const entry *e, size_t *count)
             }
         }
     } else {
-        for (zset_iter w = zset_from(e->value, 0, false); zset_next(&w, &scored);)
+        for (zset_iter iter = zset_from(e->value, 0, false); zset_next(&iter, &scored);)
             items[n++].text = scored.name;
     }
     for (size_t i = 0; i < n; i++)
@@ -188,13 +191,14 @@ static item *items_of(const entry *e, size_t *count)
 static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += ITEM_BYTES + text.n; }
 
 /* Emits the item itself, or the result of each GET pattern. A missing value is emitted as a NULL slice. */
-static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_call *call,
+static void emit_item(fc_keyspace *k, const request *r, const item *element, const fc_call *call,
                       void (*emit)(void *, fc_slice), void *ctx)
 {
     if (r->gets == 0)
-        emit(ctx, i->text);
-    for (uint32_t n = 0; n < r->gets; n++)
-        emit(ctx, look_up(k, r->patterns[n], i->text, call, emit != add_size));
+        emit(ctx, element->text);
+    bool counts = emit != add_size; /* The pass that only measures the result is not an access to the keys. */
+    for (uint32_t i = 0; i < r->gets; i++)
+        emit(ctx, look_up(k, r->patterns[i], element->text, call, counts));
 }
 
 static void emit_to_client(void *out, fc_slice text)

@@ -102,18 +102,20 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
     bool by_count = fc_arg_is(args[*i], "maxlen");
     if (fc_arg_is(args[*i], "limit")) {
         t->limited = true;
-        return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &t->limit, out);
+        *i += 1;
+        return read_count(args[*i], "ERR The LIMIT argument must be >= 0.", &t->limit, out);
     }
     if (t->by != ALL)
         return ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     t->by = by_count ? BY_COUNT : BY_ID;
-    ++*i;
+    *i += 1;
     bool has_sign = *i + 1 < argc && (is_symbol(args[*i], '~') || is_symbol(args[*i], '='));
     t->approximate = has_sign && is_symbol(args[*i], '~');
     if (has_sign)
-        ++*i;
-    return by_count ? read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out)
-                    : read_exact_id(args[*i], &t->id, NULL, out);
+        *i += 1;
+    if (by_count)
+        return read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out);
+    return read_exact_id(args[*i], &t->id, NULL, out);
 }
 
 static bool is_trim(const fc_slice *args, uint32_t argc, uint32_t i)
@@ -125,9 +127,9 @@ static bool check_trim(const trim *t, fc_resp_out *out)
 {
     if (!t->limited || t->approximate)
         return true;
-    return ks_reply_error(out, t->by == ALL
-                                   ? "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
-                                   : "ERR syntax error, LIMIT cannot be used without the special ~ option");
+    if (t->by == ALL)
+        return ks_reply_error(out, "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
+    return ks_reply_error(out, "ERR syntax error, LIMIT cannot be used without the special ~ option");
 }
 
 /* Returns whether MAXLEN or MINID requires the removal of the oldest entry, which is at `first`. */
@@ -142,8 +144,10 @@ static bool exceeds_threshold(const stream *s, const trim *t, list_pos first)
 static uint64_t apply_trim(stream *s, const trim *t)
 {
     uint64_t before = stream_count(s);
-    uint64_t kept = t->limit > 0 && (uint64_t)t->limit < before ? before - (uint64_t)t->limit : 0;
-    list_pos first = list_seek(s->entries, 1);
+    uint64_t kept = 0; /* LIMIT protects this many entries. */
+    if (t->limit > 0 && (uint64_t)t->limit < before)
+        kept = before - (uint64_t)t->limit;
+    list_pos first = list_seek(s->entries, 1); /* Item 0 is the stream's header. */
     while (stream_count(s) > kept && exceeds_threshold(s, t, first))
         first = list_remove(s->entries, first);
     return before - stream_count(s);
@@ -271,13 +275,14 @@ static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         if (i + 1 < argc && fc_arg_is(args[i], "entriesadded")) {
             if (!read_count(args[i + 1], "ERR entries_added must be positive", &added, out))
                 return 0;
-        } else if (i + 1 == argc || !fc_arg_is(args[i], "maxdeletedid")) {
+        } else if (i + 1 < argc && fc_arg_is(args[i], "maxdeletedid")) {
+            if (!ks_read_stream_id(args[i + 1], &max_deleted, out))
+                return 0;
+            if (stream_compare(id, max_deleted) < 0)
+                return ks_reply_error(
+                    out, "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
+        } else {
             return ks_reply_syntax(out);
-        } else if (!ks_read_stream_id(args[i + 1], &max_deleted, out)) {
-            return 0;
-        } else if (stream_compare(id, max_deleted) < 0) {
-            return ks_reply_error(out,
-                                  "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
         }
     }
     entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_no_such_key);
@@ -356,9 +361,11 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
             return 0;
     }
     const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_empty_array);
-    if (e && count <= 0)
+    if (e == NULL)
+        return 0;
+    if (count <= 0)
         fc_resp_put_null_array(out);
-    else if (e)
+    else
         ks_reply_stream_range(entry_value(e), from, to, back, (uint64_t)count, out);
     return 0;
 }

@@ -46,15 +46,15 @@ bool ks_reply_subcommand_syntax(fc_resp_out *out, const char *command, fc_slice 
 int ks_run_stream_subcommand(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                              const char *command, const stream_subcommand *table)
 {
-    const stream_subcommand *c = table;
-    while (c->name && !fc_arg_is(args[1], c->name))
-        c++;
-    bool arity_matches = c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
-    if (c->name && arity_matches)
-        return c->run(k, args, argc, call, out);
-    if (c->name || fc_arg_is(args[1], "help")) /* The server handles HELP, unless it has arguments. */
+    const stream_subcommand *row = table;
+    while (row->name && !fc_arg_is(args[1], row->name))
+        row++;
+    bool arity_matches = row->arity >= 0 ? argc == (uint32_t)row->arity : argc >= (uint32_t)-row->arity;
+    if (row->name && arity_matches)
+        return row->run(k, args, argc, call, out);
+    if (row->name || fc_arg_is(args[1], "help")) /* The server handles HELP, unless it has arguments. */
         return reply_errorf(out, "ERR wrong number of arguments for '%s|%s' command", command,
-                            c->name ? c->name : "help");
+                            row->name ? row->name : "help");
     return reply_errorf(out, "ERR unknown subcommand '%.*s'. Try %s HELP.", QUOTED(args[1], 128), upper_case(command));
 }
 
@@ -94,14 +94,17 @@ static bool read_group_options(const fc_slice *args, uint32_t argc, bool *make_s
 {
     *entries_read = STREAM_READ_UNKNOWN;
     for (uint32_t i = 5; i < argc; i++) {
-        if (make_stream && fc_arg_is(args[i], "mkstream"))
+        if (make_stream && fc_arg_is(args[i], "mkstream")) {
             *make_stream = true;
-        else if (i + 1 == argc || !fc_arg_is(args[i], "entriesread"))
+        } else if (i + 1 < argc && fc_arg_is(args[i], "entriesread")) {
+            i++;
+            if (!ks_read_integer_or_reply(args[i], entries_read, out))
+                return false;
+            if (*entries_read < STREAM_READ_UNKNOWN)
+                return ks_reply_error(out, "ERR value for ENTRIESREAD must be positive or -1");
+        } else {
             return ks_reply_subcommand_syntax(out, "xgroup", args[1]);
-        else if (!ks_read_integer_or_reply(args[++i], entries_read, out))
-            return false;
-        else if (*entries_read < STREAM_READ_UNKNOWN)
-            return ks_reply_error(out, "ERR value for ENTRIESREAD must be positive or -1");
+        }
     }
     return true;
 }
@@ -324,7 +327,6 @@ static bool read_claim_option(const fc_slice *args, uint32_t argc, uint32_t *i, 
                               stream_id *last_id, fc_resp_out *out)
 {
     fc_slice option = args[*i];
-    bool has_value = *i + 1 < argc;
     if (fc_arg_is(option, "force")) {
         c->force = true;
         return true;
@@ -333,18 +335,24 @@ static bool read_claim_option(const fc_slice *args, uint32_t argc, uint32_t *i, 
         c->just_ids = true;
         return true;
     }
-    if (has_value && fc_arg_is(option, "time"))
-        return read_claim_number(args[++*i], "TIME option", &c->delivered_ms, out);
-    if (has_value && fc_arg_is(option, "retrycount"))
-        return read_claim_number(args[++*i], "RETRYCOUNT option", &c->deliveries, out);
-    if (has_value && fc_arg_is(option, "lastid"))
-        return ks_read_stream_id(args[++*i], last_id, out);
-    if (!has_value || !fc_arg_is(option, "idle"))
-        return reply_errorf(out, "ERR Unrecognized XCLAIM option '%.*s'", QUOTED(option, QUOTED_MAX));
-    if (!read_claim_number(args[++*i], "IDLE option", &c->delivered_ms, out))
-        return false;
-    c->delivered_ms = (int64_t)(call->now_ms - (uint64_t)c->delivered_ms);
-    return true;
+    if (*i + 1 < argc) {
+        *i += 1;
+        fc_slice value = args[*i];
+        if (fc_arg_is(option, "time"))
+            return read_claim_number(value, "TIME option", &c->delivered_ms, out);
+        if (fc_arg_is(option, "retrycount"))
+            return read_claim_number(value, "RETRYCOUNT option", &c->deliveries, out);
+        if (fc_arg_is(option, "lastid"))
+            return ks_read_stream_id(value, last_id, out);
+        if (fc_arg_is(option, "idle")) {
+            int64_t idle_ms;
+            if (!read_claim_number(value, "IDLE option", &idle_ms, out))
+                return false;
+            c->delivered_ms = (int64_t)(call->now_ms - (uint64_t)idle_ms);
+            return true;
+        }
+    }
+    return reply_errorf(out, "ERR Unrecognized XCLAIM option '%.*s'", QUOTED(option, QUOTED_MAX));
 }
 
 /* Claims one entry for XCLAIM. If it has been deleted from the stream, it only stops being pending. */
@@ -367,16 +375,17 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     claim c = claim_new(args, out);
     stream_id id;
     stream_id last_id = STREAM_ID_MIN;
-    uint32_t options = 5;
+    const uint32_t ids_at = 5;
+    uint32_t options_at = ids_at;
     entry *e = ks_find_stream_group(k, args, call, &c.group, out);
     if (e == NULL || !read_claim_number(args[4], "min-idle-time", &c.min_idle_ms, out))
         return 0;
-    while (options < argc && ks_parse_stream_id(args[options], &id))
-        options++;
-    for (uint32_t i = options; i < argc; i++)
+    while (options_at < argc && ks_parse_stream_id(args[options_at], &id))
+        options_at++;
+    for (uint32_t i = options_at; i < argc; i++)
         if (!read_claim_option(args, argc, &i, call, &c, &last_id, out))
             return 0;
-    uint32_t new_entries_max = c.force ? options - 5 : 0;
+    uint32_t new_entries_max = c.force ? options_at - ids_at : 0;
     uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, new_entries_max);
     if (!ks_reserve_memory(k, growth, call, out))
         return 0;
@@ -384,7 +393,7 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     c.changed = stream_compare(last_id, c.group.last_id) > 0;
     if (c.changed)
         c.group.last_id = last_id;
-    for (uint32_t i = 5; i < options; i++)
+    for (uint32_t i = ids_at; i < options_at; i++)
         if (ks_parse_stream_id(args[i], &id))
             claim_id(&c, id);
     finish_claim(&c, out);
@@ -429,14 +438,19 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     if (!read_autoclaim_options(args, argc, &c, &limit, out))
         return 0;
     entry *e = ks_find_stream_group(k, args, call, &c.group, out);
-    if (e == NULL || !ks_reserve_memory(k, stream_pending_growth(entry_value(e), &c.group, c.name, 0), call, out))
+    if (e == NULL)
+        return 0;
+    uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, 0);
+    if (!ks_reserve_memory(k, growth, call, out))
         return 0;
     c.x = edit_entry(k, e, KV_STREAM, call, out);
     fc_resp_out deleted = reply_buffer_for(out);
     uint64_t deleted_count = 0;
     bool more = first_pending_from(&c, from, &p);
-    for (int64_t left = limit * AUTOCLAIM_SCAN_FACTOR; more && left > 0 && c.count + deleted_count < (uint64_t)limit;
-         left--) {
+    int64_t scan_limit = limit * AUTOCLAIM_SCAN_FACTOR;
+    for (int64_t scanned = 0; more && scanned < scan_limit; scanned++) {
+        if (c.count + deleted_count >= (uint64_t)limit)
+            break;
         list_pos at;
         if (!stream_find(c.x.value, p.id, &at)) {
             c.changed |= stream_pending_remove(c.x.value, &c.group, p.id);

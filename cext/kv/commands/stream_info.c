@@ -36,7 +36,8 @@ static void reply_pending_summary(const stream *s, const stream_group *g, fc_res
             continue;
         fc_resp_put_aggregate(&owners, FC_RESP_ARRAY, 2);
         ks_reply_text(&owners, name);
-        fc_resp_put_blob(&owners, text, (size_t)snprintf(text, sizeof text, "%" PRIu64, c.pending));
+        int length = snprintf(text, sizeof text, "%" PRIu64, c.pending);
+        fc_resp_put_blob(&owners, text, (size_t)length);
         count++;
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
@@ -50,39 +51,40 @@ typedef struct pending_query {
 } pending_query;
 
 /* Parses `[IDLE min-idle-time] start end count [consumer]`, starting at args[3]. */
-static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_query *q, fc_resp_out *out)
+static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_query *query, fc_resp_out *out)
 {
     if (argc < 6 || argc > 9)
         return ks_reply_syntax(out);
-    uint32_t at = fc_arg_is(args[3], "idle") ? 5 : 3;
-    if (at == 5 && !ks_read_integer_or_reply(args[4], &q->min_idle_ms, out))
+    bool has_idle = fc_arg_is(args[3], "idle");
+    uint32_t at = has_idle ? 5 : 3;
+    if (has_idle && !ks_read_integer_or_reply(args[4], &query->min_idle_ms, out))
         return false;
     if (argc < at + 3)
         return ks_reply_syntax(out);
-    q->consumer = at + 3 < argc ? &args[at + 3] : NULL;
-    if (!ks_read_integer_or_reply(args[at + 2], &q->limit, out))
+    query->consumer = at + 3 < argc ? &args[at + 3] : NULL;
+    if (!ks_read_integer_or_reply(args[at + 2], &query->limit, out))
         return false;
-    if (!ks_read_stream_bound(args[at], false, &q->from, out))
+    if (!ks_read_stream_bound(args[at], false, &query->from, out))
         return false;
-    return ks_read_stream_bound(args[at + 1], true, &q->to, out);
+    return ks_read_stream_bound(args[at + 1], true, &query->to, out);
 }
 
-static void reply_pending_range(const stream *s, const stream_group *g, const pending_query *q, uint64_t now_ms,
+static void reply_pending_range(const stream *s, const stream_group *g, const pending_query *query, uint64_t now_ms,
                                 fc_resp_out *out)
 {
     stream_consumer c = {0};
     stream_pending p;
     int64_t count = 0;
-    if (q->consumer && !stream_consumer_find(s, g, *q->consumer, &c)) {
+    if (query->consumer && !stream_consumer_find(s, g, *query->consumer, &c)) {
         ks_reply_empty_array(out);
         return;
     }
     fc_resp_out rows = reply_buffer_for(out);
-    stream_iter it = stream_pending_from(s, g, c.number, q->from);
-    while (count < q->limit && stream_next_pending(&it, &p)) {
-        if (stream_compare(p.id, q->to) > 0)
+    stream_iter it = stream_pending_from(s, g, c.number, query->from);
+    while (count < query->limit && stream_next_pending(&it, &p)) {
+        if (stream_compare(p.id, query->to) > 0)
             break;
-        if (elapsed_ms(now_ms, p.delivered_ms) < q->min_idle_ms)
+        if (elapsed_ms(now_ms, p.delivered_ms) < query->min_idle_ms)
             continue;
         fc_resp_put_aggregate(&rows, FC_RESP_ARRAY, 4);
         stream_reply_id(p.id, &rows);
@@ -97,14 +99,16 @@ static void reply_pending_range(const stream *s, const stream_group *g, const pe
 
 int ks_cmd_xpending(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    pending_query q = {0};
+    pending_query query = {0};
     stream_group g;
-    if (argc > 3 && !read_pending_query(args, argc, &q, out))
+    if (argc > 3 && !read_pending_query(args, argc, &query, out))
         return 0;
     const entry *e = ks_find_stream_group(k, args, call, &g, out);
-    if (e && argc > 3)
-        reply_pending_range(entry_value(e), &g, &q, clock_of(k, call), out);
-    else if (e)
+    if (e == NULL)
+        return 0;
+    if (argc > 3)
+        reply_pending_range(entry_value(e), &g, &query, clock_of(k, call), out);
+    else
         reply_pending_summary(entry_value(e), &g, out);
     return 0;
 }

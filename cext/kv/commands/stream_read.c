@@ -12,7 +12,7 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
     bool for_group = fc_arg_is(args[0], "xreadgroup");
     *r = (fc_stream_read){.count = UINT64_MAX};
     for (uint32_t i = 1; i < argc && r->first == 0; i++) {
-        int64_t n;
+        int64_t number;
         if (fc_arg_is(args[i], "noack")) {
             if (!for_group)
                 return ONLY_XREADGROUP("NOACK");
@@ -22,16 +22,18 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
         } else if (fc_arg_is(args[i], "streams")) {
             r->first = i + 1;
         } else if (fc_arg_is(args[i], "block")) {
-            if (!ks_read_integer(args[++i], &n))
+            i++;
+            if (!ks_read_integer(args[i], &number))
                 return "ERR timeout is not an integer or out of range";
-            if (n < 0)
+            if (number < 0)
                 return "ERR timeout is negative";
             r->blocks = true;
-            r->timeout_ms = (uint64_t)n;
+            r->timeout_ms = (uint64_t)number;
         } else if (fc_arg_is(args[i], "count")) {
-            if (!ks_read_integer(args[++i], &n))
+            i++;
+            if (!ks_read_integer(args[i], &number))
                 return "ERR value is not an integer or out of range";
-            r->count = n > 0 ? (uint64_t)n : UINT64_MAX;
+            r->count = number > 0 ? (uint64_t)number : UINT64_MAX;
         } else if (fc_arg_is(args[i], "group") && i + 2 < argc) {
             if (!for_group)
                 return ONLY_XREADGROUP("GROUP");
@@ -46,7 +48,9 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
     if ((argc - r->first) % 2 != 0)
         return "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.";
     r->keys = (argc - r->first) / 2;
-    return for_group && r->group == 0 ? "ERR Missing GROUP option for XREADGROUP" : NULL;
+    if (for_group && r->group == 0)
+        return "ERR Missing GROUP option for XREADGROUP";
+    return NULL;
 }
 
 /* Parses the ID after which a read starts. "$" and ">" (only new entries) and "+" become the maximum ID. */
@@ -250,7 +254,8 @@ static bool serve_stream(fc_keyspace *k, const fc_slice *args, const fc_stream_r
     edit x = edit_entry(k, e, KV_STREAM, call, out);
     d.consumer = stream_consumer_touch(d.s, &d.group, args[r->group + 1], call->now_ms, &created);
     begin_stream(args[i], out);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, wants_new ? deliver_new(&d) : deliver_history(&d, after));
+    uint64_t delivered = wants_new ? deliver_new(&d) : deliver_history(&d, after);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, delivered);
     ks_reply_buffered(out, &d.entries);
     stream_group_save(d.s, &d.group);
     edit_end(&x, true);

@@ -43,7 +43,8 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
         if (again && !same)
             return false;
         o->given |= TIMES;
-        o->time = args[++*at];
+        *at += 1;
+        o->time = args[*at];
         o->unit = TIME_OPTIONS[i].unit;
         o->from_now = TIME_OPTIONS[i].from_now;
         return true;
@@ -97,9 +98,10 @@ static bool read_time(const options *o, const char *command, const fc_call *call
         return true;
     if (!ks_read_expiry(o->time, o->unit, o->from_now, command, call, at_ms, out))
         return false;
-    if (*at_ms > (o->from_now ? (int64_t)call->now_ms : 0))
-        return true;
-    return ks_reply_bad_expiry(out, command);
+    int64_t base_ms = o->from_now ? (int64_t)call->now_ms : 0;
+    if (*at_ms <= base_ms)
+        return ks_reply_bad_expiry(out, command);
+    return true;
 }
 
 static entry *put(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep_ttl, const fc_call *call)
@@ -152,13 +154,14 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
         if (!read_time(&o, "set", call, &at_ms, out))
             return 0;
     }
-    entry *e = o.given & GET ? ks_find_source(k, args[1], call) : ks_find(k, args[1], call);
-    if (e != NULL && e->type != KV_STRING && o.given & (GET | IFEQ))
+    bool returns_old = o.given & GET;
+    entry *e = returns_old ? ks_find_source(k, args[1], call) : ks_find(k, args[1], call);
+    if (e != NULL && e->type != KV_STRING && (o.given & (GET | IFEQ)))
         return ks_reply_wrong_type(out);
     bool refused = is_refused(&o, e);
-    if (o.given & GET && e != NULL)
+    if (returns_old && e != NULL)
         ks_reply_text(out, string_of(e));
-    else if (o.given & GET || refused)
+    else if (returns_old || refused)
         fc_resp_put_null(out);
     else
         ks_reply_ok(out);
@@ -229,7 +232,7 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     ks_reply_text(out, string_of(e));
     if (at_ms != 0 && at_ms <= (int64_t)time_of(k, call->now_ms)) {
         ks_delete_key(k, e);
-    } else if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
+    } else if (at_ms != 0 || ((o.given & PERSIST) && entry_expires(e) != 0)) {
         ks_before_change(k, e);
         ks_after_change(e, call);
         ks_set_expiry(k, e, (uint64_t)at_ms);

@@ -68,19 +68,19 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     if (e == NULL)
         return 0;
     fc_slice s = string_of(e);
-    int64_t n = (int64_t)s.n;
+    int64_t length = (int64_t)s.n;
     bool backwards = from < 0 && to < 0 && from > to;
     if (from < 0)
-        from += n;
+        from += length;
     if (to < 0)
-        to += n;
+        to += length;
 
     if (from < 0)
         from = 0;
     if (to < 0)
         to = 0;
-    if (to >= n)
-        to = n - 1;
+    if (to >= length)
+        to = length - 1;
     if (backwards || from > to)
         reply_empty(out);
     else

@@ -16,64 +16,65 @@ typedef struct zadd_options {
 } zadd_options;
 
 /* Returns the field that an option of ZADD sets, or NULL if `word` is not an option. */
-static bool *option_of(zadd_options *r, fc_slice word)
+static bool *option_of(zadd_options *options, fc_slice word)
 {
     if (fc_arg_is(word, "nx"))
-        return &r->only_new;
+        return &options->only_new;
     if (fc_arg_is(word, "xx"))
-        return &r->only_existing;
+        return &options->only_existing;
     if (fc_arg_is(word, "gt"))
-        return &r->only_greater;
+        return &options->only_greater;
     if (fc_arg_is(word, "lt"))
-        return &r->only_less;
+        return &options->only_less;
     if (fc_arg_is(word, "ch"))
-        return &r->counts_changed;
+        return &options->counts_changed;
     if (fc_arg_is(word, "incr"))
-        return &r->increment;
+        return &options->increment;
     return NULL;
 }
 
 /* Parses ZADD's options. Returns the index of the first score, or 0 after an error reply. */
-static uint32_t read_zadd_options(const fc_slice *args, uint32_t argc, zadd_options *r, fc_resp_out *out)
+static uint32_t read_zadd_options(const fc_slice *args, uint32_t argc, zadd_options *options, fc_resp_out *out)
 {
     uint32_t at = 2;
-    *r = (zadd_options){0};
+    *options = (zadd_options){0};
     for (; at < argc; at++) {
-        bool *option = option_of(r, args[at]);
+        bool *option = option_of(options, args[at]);
         if (option == NULL)
             break;
         *option = true;
     }
     if (at == argc || (argc - at) % 2)
         return ks_reply_syntax(out);
-    if (r->only_new && r->only_existing)
+    if (options->only_new && options->only_existing)
         return ks_reply_error(out, "ERR XX and NX options at the same time are not compatible");
-    bool compares = r->only_greater || r->only_less;
-    if ((r->only_greater && r->only_less) || (compares && r->only_new))
+    bool compares = options->only_greater || options->only_less;
+    if ((options->only_greater && options->only_less) || (compares && options->only_new))
         return ks_reply_error(out, "ERR GT, LT, and/or NX options at the same time are not compatible");
-    if (r->increment && argc - at > 2)
+    if (options->increment && argc - at > 2)
         return ks_reply_error(out, "ERR INCR option supports a single increment-element pair");
     return at;
 }
 
 typedef enum outcome { SKIPPED, SAME, UPDATED, ADDED, NOT_A_NUMBER } outcome;
 
-static outcome put(zset *z, const zadd_options *r, fc_slice name, double *score)
+/* Applies ZADD to one member. With INCR, *score becomes the resulting score. */
+static outcome put(zset *z, const zadd_options *options, fc_slice name, double *score)
 {
     double old;
     if (!zset_find(z, name, &old)) {
-        if (r->only_existing)
+        if (options->only_existing)
             return SKIPPED;
         zset_put(z, name, *score);
         return ADDED;
     }
-    if (r->only_new)
+    if (options->only_new)
         return SKIPPED;
-    if (r->increment)
+    if (options->increment)
         *score += old;
     if (isnan(*score))
         return NOT_A_NUMBER;
-    if ((r->only_greater && *score <= old) || (r->only_less && *score >= old))
+    if ((options->only_greater && *score <= old) || (options->only_less && *score >= old))
         return SKIPPED;
     if (*score == old)
         return SAME;
@@ -92,7 +93,7 @@ static bool read_scores(const fc_slice *pairs, uint32_t count, double *scores, f
 
 /* Adds members to the sorted set or updates their scores, and writes the reply. `pairs` holds `n` arguments: score,
  * member, score, member and so on. With INCR there is exactly one pair. */
-static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t n, const zadd_options *r,
+static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t n, const zadd_options *options,
                    const fc_call *call, fc_resp_out *out)
 {
     double stack_scores[8];
@@ -105,18 +106,18 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
     if (x.value) {
         int64_t outcomes[NOT_A_NUMBER + 1] = {0};
         for (uint32_t i = 0; i < n / 2; i++) {
-            outcome result = put(x.value, r, pairs[2 * i + 1], &scores[i]);
+            outcome result = put(x.value, options, pairs[2 * i + 1], &scores[i]);
             outcomes[result]++;
         }
         if (outcomes[NOT_A_NUMBER])
             ks_reply_error(out, "ERR resulting score is not a number (NaN)");
-        else if (r->increment && outcomes[SKIPPED])
+        else if (options->increment && outcomes[SKIPPED])
             fc_resp_put_null(out);
-        else if (r->increment)
+        else if (options->increment)
             fc_resp_put_double(out, scores[0]);
         else
-            fc_resp_put_integer(out, outcomes[ADDED] + (r->counts_changed ? outcomes[UPDATED] : 0));
-        edit_end_with_event(&x, outcomes[ADDED] + outcomes[UPDATED] > 0, r->increment ? "zincr" : "zadd");
+            fc_resp_put_integer(out, outcomes[ADDED] + (options->counts_changed ? outcomes[UPDATED] : 0));
+        edit_end_with_event(&x, outcomes[ADDED] + outcomes[UPDATED] > 0, options->increment ? "zincr" : "zadd");
     }
     if (scores != stack_scores)
         free(scores);
@@ -125,9 +126,11 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
 
 int ks_cmd_zadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    zadd_options r;
-    uint32_t at = read_zadd_options(args, argc, &r, out);
-    return at ? put_all(k, args[1], args + at, argc - at, &r, call, out) : 0;
+    zadd_options options;
+    uint32_t at = read_zadd_options(args, argc, &options, out);
+    if (at == 0)
+        return 0;
+    return put_all(k, args[1], args + at, argc - at, &options, call, out);
 }
 
 static int zincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

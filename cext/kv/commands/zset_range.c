@@ -19,24 +19,25 @@ typedef struct range {
 /* --- parsing of bounds -------------------------------------------------------------------------------------------- */
 
 /* Parses the minimum or maximum of a score range. A leading "(" makes the bound exclusive. */
-static bool read_score(fc_slice text, bool is_max, zset_bound *e)
+static bool read_score(fc_slice text, bool is_max, zset_bound *bound)
 {
     bool open = text.n > 0 && text.p[0] == '(';
-    *e = (zset_bound){.by = BY_SCORE, .after = open != is_max};
+    /* The bound lies after the members with this score if it is an exclusive minimum or an inclusive maximum. */
+    *bound = (zset_bound){.by = BY_SCORE, .after = open != is_max};
     if (open)
         text = (fc_slice){text.p + 1, text.n - 1};
-    return ks_read_lenient_double(text, &e->score);
+    return ks_read_lenient_double(text, &bound->score);
 }
 
 /* Parses a bound of a lexicographic range: "-", "+", "[name" (inclusive) or "(name" (exclusive). */
-static bool read_name(fc_slice text, bool is_max, zset_bound *e)
+static bool read_name(fc_slice text, bool is_max, zset_bound *bound)
 {
     char first = text.n > 0 ? text.p[0] : '\0';
     if (text.n == 1 && (first == '-' || first == '+')) {
-        *e = (zset_bound){.by = first == '+' ? AFTER_ALL : BY_NAME, .name = {text.p, 0}};
+        *bound = (zset_bound){.by = first == '+' ? AFTER_ALL : BY_NAME, .name = {text.p, 0}};
         return true;
     }
-    *e = (zset_bound){.by = BY_NAME, .after = (first == '(') != is_max, .name = {text.p + 1, text.n - 1}};
+    *bound = (zset_bound){.by = BY_NAME, .after = (first == '(') != is_max, .name = {text.p + 1, text.n - 1}};
     return first == '(' || first == '[';
 }
 
@@ -95,11 +96,13 @@ static void ranks_of(const zset *z, const range *r, uint32_t *from, uint32_t *to
     *to = *from + (uint32_t)count;
 }
 
+/* Returns an iterator over the ranks [from, to), in the direction of the range. */
 static zset_iter walk(const zset *z, const range *r, uint32_t from, uint32_t to)
 {
-    zset_iter w = zset_from(z, r->reverse && to > from ? to - 1 : from, r->reverse);
-    w.left = to - from;
-    return w;
+    uint32_t start = r->reverse && to > from ? to - 1 : from;
+    zset_iter iter = zset_from(z, start, r->reverse);
+    iter.left = to - from;
+    return iter;
 }
 
 /* --- the ZRANGE family -------------------------------------------------------------------------------------------- */
@@ -153,7 +156,7 @@ static int reply_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     ranks_of(entry_value(e), &r, &from, &to);
     ks_reply_scored_head(to - from, scores, out);
     zset_item item;
-    for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+    for (zset_iter iter = walk(entry_value(e), &r, from, to); zset_next(&iter, &item);)
         ks_reply_scored(item.name, item.score, scores, out);
     return 0;
 }
@@ -179,14 +182,14 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     zset_item item;
     if (e) {
         ranks_of(entry_value(e), &r, &from, &to);
-        for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+        for (zset_iter iter = walk(entry_value(e), &r, from, to); zset_next(&iter, &item);)
             bytes += MEMBER_BYTES + item.name.n;
     }
     if (!ks_reserve_memory(k, bytes, call, out))
         return 0;
     zset *copy = zset_new(ks_hash_key(k));
     if (e) {
-        for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+        for (zset_iter iter = walk(entry_value(e), &r, from, to); zset_next(&iter, &item);)
             zset_put(copy, item.name, item.score);
     }
     return ks_reply_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, copy, "zrangestore", call));

@@ -26,7 +26,8 @@ void fc_keyspace_set_access_time(fc_keyspace *k, uint64_t now_ms)
 
 uint32_t ks_idle_ticks(const fc_keyspace *k, const entry *e)
 {
-    uint32_t idle = k->access.now - (e->counted ? e->accessed & ~FRACTION_MASK : e->accessed);
+    uint32_t accessed = e->counted ? e->accessed & ~FRACTION_MASK : e->accessed;
+    uint32_t idle = k->access.now - accessed;
     return idle > IDLE_TICKS_MAX ? 0 : idle;
 }
 
@@ -45,8 +46,8 @@ uint8_t ks_frequency(const fc_keyspace *k, const entry *e)
 
 void ks_set_idle_seconds(const fc_keyspace *k, entry *e, uint64_t seconds)
 {
-    uint64_t ticks =
-        seconds < IDLE_TICKS_MAX / 2 / ACCESS_TICKS_PER_S ? seconds * ACCESS_TICKS_PER_S : IDLE_TICKS_MAX / 2;
+    const uint64_t ticks_max = IDLE_TICKS_MAX / 2;
+    uint64_t ticks = seconds < ticks_max / ACCESS_TICKS_PER_S ? seconds * ACCESS_TICKS_PER_S : ticks_max;
     e->accessed = k->access.now - (uint32_t)ticks;
     e->counted = false;
 }
@@ -73,7 +74,8 @@ static void count_access(fc_keyspace *k, entry *e)
 static void report_read(fc_keyspace *k, const entry *e)
 {
     fc_grow *reads = &k->access.reads;
-    const char head[] = {(char)k->db, (char)(e->counted ? e->accessed & FRACTION_MASK : 0)};
+    uint32_t counter = e->counted ? e->accessed & FRACTION_MASK : 0;
+    const char head[] = {(char)k->db, (char)counter};
     size_t before = reads->len;
     if (!fc_grow_add(reads, head, sizeof head) || !write_text(reads, entry_key(e)))
         reads->len = before; /* The report is full. The key's next read will be in a later one. */

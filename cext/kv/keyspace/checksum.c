@@ -22,23 +22,29 @@ static uint64_t combine(uint64_t state, uint64_t value) { return fc_hash_mix(fc_
 
 static uint64_t hash_text(fc_slice text)
 {
-    return text.n > LONG_TEXT ? combine(text.n, fc_crc32c(0, text.p, text.n))
-                              : fc_hash(&(fc_hash_key){0}, text.p, text.n);
+    if (text.n > LONG_TEXT)
+        return combine(text.n, fc_crc32c(0, text.p, text.n));
+    return fc_hash(&(fc_hash_key){0}, text.p, text.n);
 }
 
 /* --- hashing of serialized collections ---------------------------------------------------------------------------- */
 
+/* Adds an item to a value's checksum. Only in lists and streams does the order of the items affect the result. */
 static void add_item(value_checksum *v, kv_type type, fc_slice text)
 {
     uint64_t hash = hash_text(text);
-    if (type == KV_LIST || type == KV_STREAM)
+    if (type == KV_LIST || type == KV_STREAM) {
         v->sum = combine(v->sum, hash);
-    else if (type == KV_SET)
+    } else if (type == KV_SET) {
         v->sum += hash;
-    else if (v->items++ % 2 == 0) /* First half of a (field, value) or (score, member) pair. */
-        v->first = hash;
-    else
-        v->sum += combine(v->first, hash);
+    } else {
+        bool starts_pair = v->items % 2 == 0; /* A pair is (field, value) or (score, member). */
+        v->items++;
+        if (starts_pair)
+            v->first = hash;
+        else
+            v->sum += combine(v->first, hash);
+    }
 }
 
 static const char *add_pack(value_checksum *v, kv_type type, const char *p, const char *end)
@@ -153,15 +159,15 @@ static void add_bucket(fc_keyspace *k)
 static void add_part(fc_keyspace *k, size_t bytes)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
-    view *p = &k->snapshot.views[0];
+    view *first = &k->snapshot.views[0];
     c->scratch.len = 0;
-    int more = ks_ops_of(p->type)->view_write(p->value, bytes, &c->scratch);
+    int more = ks_ops_of(first->type)->view_write(first->value, bytes, &c->scratch);
     if (more < 0)
         fc_fatal("cannot compute a replica checksum: out of memory; aborting");
-    add_serialized(&p->checksum, p->type, &c->scratch);
+    add_serialized(&first->checksum, first->type, &c->scratch);
     c->work += c->scratch.len;
     if (!more) {
-        c->sum += combine(p->checksum.key, p->checksum.sum);
+        c->sum += combine(first->checksum.key, first->checksum.sum);
         ks_end_first_view(k);
     }
 }

@@ -61,12 +61,14 @@ static char *put_text(char *p, fc_slice text)
 }
 
 /* Maps 0, -1, 1, -2 and so on to 0, 1, 2, 3, so that small negative numbers have short varints. */
-static uint64_t zigzag(int64_t v) { return (uint64_t)v << 1 ^ (uint64_t)(v >> 63); }
+static uint64_t zigzag(int64_t v) { return ((uint64_t)v << 1) ^ (uint64_t)(v >> 63); }
 static int64_t unzigzag(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 1); }
 
+/* Writes a score in the shortest form that represents it exactly. */
 static char *put_score(char *p, double score)
 {
-    if (fabs(score) < SCORE_MAX && !(score == 0 && signbit(score))) {
+    bool is_negative_zero = score == 0 && signbit(score);
+    if (fabs(score) < SCORE_MAX && !is_negative_zero) {
         int64_t hundredths = (int64_t)(score * 100 + (score < 0 ? -0.5 : 0.5));
         if ((double)(int64_t)score == score)
             return fc_put_varint(p, zigzag((int64_t)score) << 1);
@@ -104,11 +106,11 @@ static packs packs_of(kv_type type, const void *value)
 }
 
 /* Returns whether the first or last string is an integer, which suggests that many are. */
-static bool has_integers(packs all)
+static bool has_integers(packs held)
 {
     int64_t v;
-    const pack *first = all.at[0];
-    const pack *last = all.at[all.n - 1];
+    const pack *first = held.at[0];
+    const pack *last = held.at[held.n - 1];
     return ks_read_integer(pack_get(first, first->begin, NULL), &v) ||
            ks_read_integer(pack_get(last, pack_before(last, last->end), NULL), &v);
 }
@@ -118,20 +120,20 @@ static bool is_small(kv_type type, const void *value)
 {
     if (type == KV_STRING || type == KV_STREAM)
         return false;
-    packs all = packs_of(type, value);
+    packs held = packs_of(type, value);
     const dict *d = value;
     if (type == KV_HASH && dict_deadline_count(d) > 0)
         return false;
     if (type == KV_SET && d->width)
         return dict_count(d) <= INTSET_MEMBERS_MAX;
-    if (all.n == 0) {
+    if (held.n == 0) {
         if (type != KV_HASH && type != KV_SET)
             return false;
         return d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL && dict_bytes(d) <= TEXT_BYTES_MAX;
     }
-    if (all.items > ITEMS_MAX || all.bytes > BYTES_MAX)
+    if (held.items > ITEMS_MAX || held.bytes > BYTES_MAX)
         return false;
-    return all.bytes <= TEXT_BYTES_MAX || type == KV_ZSET || has_integers(all);
+    return held.bytes <= TEXT_BYTES_MAX || type == KV_ZSET || has_integers(held);
 }
 
 static char *put_pack(char *p, kv_type type, const pack *items)
@@ -162,19 +164,19 @@ static unsigned form_of(kv_type type, const void *value)
 /* Writes the compact form of a small collection, without its length. Returns the end. */
 static char *encode(char *p, kv_type type, const void *value)
 {
-    packs all = packs_of(type, value);
+    packs held = packs_of(type, value);
     p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 2 | form_of(type, value));
-    for (uint32_t i = 0; i < all.n; i++) {
-        if (all.n > 1) {
+    for (uint32_t i = 0; i < held.n; i++) {
+        if (held.n > 1) {
             p = fc_put_varint(p, NODE_START);
-            p = fc_put_varint(p, pack_used(all.at[i]));
+            p = fc_put_varint(p, pack_used(held.at[i]));
         }
-        p = put_pack(p, type, all.at[i]);
+        p = put_pack(p, type, held.at[i]);
     }
-    if (all.n > 0)
+    if (held.n > 0)
         return p;
     dict_item item;
-    for (dict_iter w = {0}; dict_next(value, &w, &item);) {
+    for (dict_iter iter = {0}; dict_next(value, &iter, &item);) {
         p = put_text(p, item.name);
         if (type == KV_HASH)
             p = put_text(p, item.value);
@@ -199,8 +201,8 @@ static uint64_t get_varint(reader *r)
 static reader read_form(const entry *e)
 {
     reader r = {e->bytes + e->key_n, e->bytes + e->key_n + 2};
-    uint64_t n = get_varint(&r);
-    return (reader){r.p, r.p + n};
+    uint64_t length = get_varint(&r);
+    return (reader){r.p, r.p + length};
 }
 
 /* Returns the next text item. An integer is formatted into the bytes before `digits_end`. */
@@ -249,7 +251,8 @@ uint64_t ks_compact_logical_bytes(const entry *e)
 static pack *get_pack(reader *r, kv_type type, uint64_t capacity)
 {
     pack *items = pack_with_capacity((uint32_t)capacity);
-    char digits[INTEGER_DIGITS_MAX + 1], scored[sizeof(double) + BYTES_MAX];
+    char digits[INTEGER_DIGITS_MAX + 1];
+    char scored[sizeof(double) + BYTES_MAX];
     while (r->p < r->end && !(type == KV_LIST && *r->p == NODE_START)) {
         double score = type == KV_ZSET ? get_score(r) : 0;
         fc_slice text = get_text(r, digits + sizeof digits);
@@ -346,8 +349,11 @@ entry *ks_compact(fc_keyspace *k, entry *e)
     if (k->trial.on && (!e->compact || (e->flags & SAVED)))
         return e;
     if (!e->compact) {
-        char form[FORM_BYTES_MAX], length[FC_VARINT32_MAX];
-        size_t n = is_small(e->type, e->value) ? (size_t)(encode(form, e->type, e->value) - form) : 0;
+        char form[FORM_BYTES_MAX];
+        char length[FC_VARINT32_MAX];
+        size_t n = 0;
+        if (is_small(e->type, e->value))
+            n = (size_t)(encode(form, e->type, e->value) - form);
         if (n == 0 || !is_worthwhile(e, n))
             return ks_resize_entry(k, e, 0); /* Release the space of an earlier compact form. */
         size_t head = (size_t)(fc_put_varint(length, n) - length);

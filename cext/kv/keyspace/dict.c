@@ -60,23 +60,25 @@ bool dict_free(void *value, uint32_t items)
 uint64_t dict_bytes(const void *value)
 {
     const dict *d = value;
-    uint64_t n = DICT_COST + (uint64_t)dict_deadline_count(d) * DEADLINE_COST;
+    uint64_t bytes = DICT_COST + (uint64_t)dict_deadline_count(d) * DEADLINE_COST;
     if (d->pack == NULL)
-        return n + members_bytes(d->table);
-    if (!d->large)
-        return n + sizeof *d->pack + (d->width ? d->pack->count * INTEGER_COST : pack_used(d->pack));
+        return bytes + members_bytes(d->table);
+    if (!d->large) {
+        uint32_t items = d->width ? d->pack->count * INTEGER_COST : pack_used(d->pack);
+        return bytes + sizeof *d->pack + items;
+    }
     /* The size that the same fields have in a hash table. */
-    return n + MEMBERS_LOGICAL_OVERHEAD + pack_used(d->pack) + dict_count(d) * (PAIR_COST - 2 * PACK_SHORT_COST);
+    return bytes + MEMBERS_LOGICAL_OVERHEAD + pack_used(d->pack) + dict_count(d) * (PAIR_COST - 2 * PACK_SHORT_COST);
 }
 
 static uint64_t dict_footprint(const void *value)
 {
     const dict *d = value;
-    uint64_t n = ks_chunk_size(sizeof *d);
-    n += d->pack ? pack_footprint(d->pack) : members_footprint(d->table);
+    uint64_t bytes = ks_chunk_size(sizeof *d);
+    bytes += d->pack ? pack_footprint(d->pack) : members_footprint(d->table);
     if (d->deadlines)
-        n += ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST; /* With table.expiring. */
-    return n;
+        bytes += ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST; /* With table.expiring. */
+    return bytes;
 }
 
 static pair *pair_new(fc_slice name, fc_slice value)
@@ -154,6 +156,7 @@ static void limit_pack(dict *d)
         convert_to_table(d);
 }
 
+/* Marks the dict as large. It stays in its pack if the fields are few and short enough. */
 static void make_large(dict *d)
 {
     d->large = true;
@@ -211,6 +214,7 @@ bool dict_find(const dict *d, fc_slice name, fc_slice *value)
     return p != NULL;
 }
 
+/* Inserts or updates a pair, and returns whether it is new. During a trial, an update must keep the old pair intact. */
 static bool put_in_table(dict *d, fc_slice name, fc_slice value)
 {
     pair *p = (pair *)members_find(d->table, name);
@@ -259,8 +263,8 @@ static void convert_integers(dict *d, uint8_t width)
     if (old.pack->count == 0)
         return;
     d->pack = pack_new();
-    dict_iter w = {0};
-    for (uint32_t i = 0; dict_next(&old, &w, &item); i++) {
+    dict_iter iter = {0};
+    for (uint32_t i = 0; dict_next(&old, &iter, &item); i++) {
         if (width)
             intset_insert(&d->pack, width, i, intset_at(old.pack, old.width, i));
         else
@@ -304,11 +308,11 @@ static uint32_t move_last_field(pack *p, uint32_t at)
 {
     char field[2 * (DICT_PACK_TEXT + PACK_SHORT_COST)];
     uint32_t last = pack_before(p, pack_before(p, p->end));
-    uint32_t n = p->end - last;
-    memcpy(field, p->bytes + last, n);
-    memmove(p->bytes + at + n, p->bytes + at, last - at);
-    memcpy(p->bytes + at, field, n);
-    return at + n;
+    uint32_t size = p->end - last;
+    memcpy(field, p->bytes + last, size);
+    memmove(p->bytes + at + size, p->bytes + at, last - at);
+    memcpy(p->bytes + at, field, size);
+    return at + size;
 }
 
 static bool remove_integer(dict *d, fc_slice name)
@@ -331,10 +335,10 @@ static bool remove_text(dict *d, fc_slice name)
             return false;
         if (d->has_values)
             pack_get(d->pack, next, &next);
-        uint32_t n = next - at;
+        uint32_t size = next - at;
         if (d->large && next < d->pack->end)
             at = move_last_field(d->pack, at);
-        pack_remove(&d->pack, at, at + n, d->has_values ? 2 : 1);
+        pack_remove(&d->pack, at, at + size, d->has_values ? 2 : 1);
         return true;
     }
     pair *p = (pair *)members_find(d->table, name);
@@ -357,7 +361,9 @@ bool dict_remove(dict *d, fc_slice name)
 uint64_t dict_deadline(const dict *d, fc_slice name)
 {
     double at_ms;
-    return d->deadlines && zset_find(d->deadlines, name, &at_ms) ? (uint64_t)at_ms : 0;
+    if (d->deadlines == NULL || !zset_find(d->deadlines, name, &at_ms))
+        return 0;
+    return (uint64_t)at_ms;
 }
 
 static void undo_add_deadlines(const undo_record *r)
@@ -386,39 +392,39 @@ void dict_set_deadline(dict *d, fc_slice name, uint64_t at_ms)
         zset_remove(d->deadlines, name);
 }
 
-bool dict_next(const dict *d, dict_iter *w, dict_item *item)
+bool dict_next(const dict *d, dict_iter *iter, dict_item *item)
 {
-    if (w->index >= dict_count(d))
+    if (iter->index >= dict_count(d))
         return false;
     if (d->width) {
-        size_t n = fc_resp_format_integer(w->digits, intset_at(d->pack, d->width, w->index));
-        *item = (dict_item){.name = {w->digits, n}};
+        size_t n = fc_resp_format_integer(iter->digits, intset_at(d->pack, d->width, iter->index));
+        *item = (dict_item){.name = {iter->digits, n}};
     } else if (d->pack) {
-        uint32_t at = w->index ? w->offset : d->pack->begin;
+        uint32_t at = iter->index ? iter->offset : d->pack->begin;
         item->name = pack_get(d->pack, at, &at);
         item->value = d->has_values ? pack_get(d->pack, at, &at) : (fc_slice){0};
-        w->offset = at;
+        iter->offset = at;
     } else {
-        const pair *p = (const pair *)members_at(d->table, w->index);
+        const pair *p = (const pair *)members_at(d->table, iter->index);
         *item = (dict_item){member_name(&p->member), value_of(p)};
     }
-    w->index++;
+    iter->index++;
     return true;
 }
 
 dict_iter dict_from(const dict *d, uint32_t index)
 {
-    dict_iter w = {.index = index};
+    dict_iter iter = {.index = index};
     if (d->pack && !d->width)
-        w.offset = pack_offset(d->pack, d->has_values ? 2 * index : index);
-    return w;
+        iter.offset = pack_offset(d->pack, d->has_values ? 2 * index : index);
+    return iter;
 }
 
-dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *w)
+dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *iter)
 {
     dict_item item;
-    *w = dict_from(d, index);
-    dict_next(d, w, &item);
+    *iter = dict_from(d, index);
+    dict_next(d, iter, &item);
     return item;
 }
 
@@ -430,7 +436,7 @@ dict *dict_clone(const dict *d)
     } else {
         copy = new_table(d->has_values, d->table->key);
         dict_item item;
-        for (dict_iter w = {0}; dict_next(d, &w, &item);)
+        for (dict_iter iter = {0}; dict_next(d, &iter, &item);)
             add_pair(copy, item.name, item.value);
     }
     copy->large = d->large;
@@ -510,7 +516,8 @@ static bool write_mark(bool large, fc_grow *out)
 int dict_write(const void *value, fc_grow *out)
 {
     const dict *d = value;
-    bool timed = dict_deadline_count(d) > 0, marked = timed || d->width;
+    bool timed = dict_deadline_count(d) > 0;
+    bool marked = timed || d->width;
     if (!d->large && !marked) {
         bool written = fc_grow_add(out, "\0", 1) && pack_write(d->pack, out);
         return written ? 0 : -1;
@@ -520,7 +527,7 @@ int dict_write(const void *value, fc_grow *out)
     if (!write_varint(out, dict_count(d)))
         return -1;
     dict_item item;
-    for (dict_iter w = {0}; dict_next(d, &w, &item);)
+    for (dict_iter iter = {0}; dict_next(d, &iter, &item);)
         if (!write_item(d, item, timed, out))
             return -1;
     return 0;

@@ -49,7 +49,12 @@ dict *dict_clone(const dict *d);
 bool dict_free(void *d, uint32_t items);
 uint64_t dict_bytes(const void *d);
 
-static inline uint32_t dict_count(const dict *d) { return d->pack ? d->pack->count >> d->has_values : d->table->count; }
+static inline uint32_t dict_count(const dict *d)
+{
+    if (d->pack == NULL)
+        return d->table->count;
+    return d->pack->count >> d->has_values; /* A field with a value takes two entries. */
+}
 
 /* Returns whether `name` exists, and stores its value unless `value` is NULL. */
 bool dict_find(const dict *d, fc_slice name, fc_slice *value);
@@ -68,8 +73,8 @@ static inline uint64_t first_deadline(const zset *z)
     if (z == NULL)
         return UINT64_MAX;
     zset_item item;
-    zset_iter w = zset_from(z, 0, false);
-    return zset_next(&w, &item) ? (uint64_t)item.score : UINT64_MAX;
+    zset_iter iter = zset_from(z, 0, false);
+    return zset_next(&iter, &item) ? (uint64_t)item.score : UINT64_MAX;
 }
 
 /* An iterator. Usage: dict_iter w = {0}; while (dict_next(d, &w, &item)) ... */
@@ -77,14 +82,14 @@ typedef struct dict_iter {
     uint32_t index, offset;
     char digits[FC_RESP_INTEGER_MAX]; /* The name of an item from a set of integers, until the next step. */
 } dict_iter;
-bool dict_next(const dict *d, dict_iter *w, dict_item *item);
+bool dict_next(const dict *d, dict_iter *iter, dict_item *item);
 /* Returns an iterator that starts at `index`. REQUIRES: index <= dict_count(d). */
 dict_iter dict_from(const dict *d, uint32_t index);
 
 /* Returns the item at `index` in iteration order. It is valid until the end of the enclosing block. REQUIRES: index <
  * dict_count(d). */
 #define dict_at(d, index) dict_item_at(d, index, &(dict_iter){0})
-dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *w);
+dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *iter);
 
 /* A serialized set of integers, or hash with expiry times, starts with this mark. Otherwise it would be an empty pack.
  * One more byte tells whether the dict is large. */

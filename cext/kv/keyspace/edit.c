@@ -11,7 +11,9 @@ static void *new_collection(kv_type type, const fc_hash_key *key)
         return list_new();
     if (type == KV_STREAM)
         return stream_new();
-    return type == KV_ZSET ? (void *)zset_new(key) : dict_new(type == KV_HASH, key);
+    if (type == KV_ZSET)
+        return zset_new(key);
+    return dict_new(type == KV_HASH, key);
 }
 
 uint64_t ks_collection_count(kv_type type, const void *value)
@@ -45,6 +47,7 @@ edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_
     }
     ks_before_change(k, e);
     void *value = entry_value(e);
+    /* If the undo log shares the value, the value must record its changes from the first edit on. */
     if (FC_UNLIKELY((e->flags & (BORROWED | TRACKED)) == BORROWED)) {
         e->flags |= TRACKED;
         ks_ops_of(type)->track(value);
