@@ -33,7 +33,8 @@ uint64_t entry_value_bytes(const entry *e)
 
 uint64_t entry_bytes(const entry *e)
 {
-    return LOGICAL_OVERHEAD + e->key_n + (e->flags & EXPIRES ? LOGICAL_TTL : 0) + entry_value_bytes(e);
+    uint64_t ttl_bytes = e->flags & EXPIRES ? LOGICAL_TTL : 0;
+    return LOGICAL_OVERHEAD + e->key_n + ttl_bytes + entry_value_bytes(e);
 }
 
 uint32_t entry_inline_size(const entry *e)
@@ -46,10 +47,12 @@ uint32_t entry_inline_size(const entry *e)
 /* The temporary copy of a compact collection does not count. */
 uint64_t entry_footprint(const entry *e)
 {
-    uint64_t n = TABLE_SHARE + ks_chunk_size(entry_head(e) + HEADER_BYTES + e->key_n + entry_inline_size(e));
+    uint64_t bytes = TABLE_SHARE + ks_chunk_size(entry_head(e) + HEADER_BYTES + e->key_n + entry_inline_size(e));
     if (e->flags & EXTERNAL)
-        return n + ks_chunk_size(sizeof *e->external + e->external->capacity);
-    return e->type == KV_STRING || e->compact ? n : n + ks_ops_of(e->type)->footprint(e->value);
+        return bytes + ks_chunk_size(sizeof *e->external + e->external->capacity);
+    if (e->type == KV_STRING || e->compact)
+        return bytes;
+    return bytes + ks_ops_of(e->type)->footprint(e->value);
 }
 
 void ks_count_entry(fc_keyspace *k, const entry *e)
@@ -99,12 +102,12 @@ static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capa
 static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool timer)
 {
     entry **slot = table_slot(k->t, e);
-    uint64_t at = entry_expires(e);
+    uint64_t expires_ms = entry_expires(e);
     size_t old_head = entry_head(e);
     size_t head = timer ? sizeof(fc_timer) : 0;
     size_t size = HEADER_BYTES + e->key_n + capacity;
     char *p = (char *)e - old_head;
-    if (at)
+    if (expires_ms)
         fc_wheel_cancel(&k->t->wheel, entry_timer(e));
     if (old_head == head) {
         p = ks_realloc(p, head + size);
@@ -118,8 +121,8 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
     e = (entry *)(void *)(p + head);
     *slot = e;
     e->flags = (uint8_t)(timer ? e->flags | HAS_TIMER : e->flags & ~HAS_TIMER);
-    if (at)
-        fc_wheel_add(&k->t->wheel, entry_timer(e), at);
+    if (expires_ms)
+        fc_wheel_add(&k->t->wheel, entry_timer(e), expires_ms);
     return e;
 }
 
@@ -331,7 +334,8 @@ static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool edits, ch
 
 static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
 {
-    if (n > e->inlined.capacity || n + 64 < e->inlined.capacity / 2) {
+    bool is_oversized = n + 64 < e->inlined.capacity / 2;
+    if (n > e->inlined.capacity || is_oversized) {
         uint32_t capacity = inline_capacity(e->key_n, n);
         e = ks_resize_entry(k, e, capacity);
         e->inlined.capacity = capacity;
@@ -383,7 +387,9 @@ entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, boo
     e->flags &= (uint8_t)~EDITED;
     e->version = call->index;
     ks_count_entry(k, e);
-    return e->flags & EXPIRES && !keep ? ks_set_expiry(k, e, 0) : e;
+    if ((e->flags & EXPIRES) && !keep)
+        return ks_set_expiry(k, e, 0);
+    return e;
 }
 
 entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call)
@@ -423,16 +429,20 @@ static entry *add_entry_like(fc_keyspace *k, const entry *from, fc_slice key, vo
     if (e->type != KV_STRING)
         ks_compact_later(k, e);
     ks_count_entry(k, e);
-    return from->flags & EXPIRES ? ks_set_expiry(k, e, entry_expires(from)) : e;
+    if (from->flags & EXPIRES)
+        return ks_set_expiry(k, e, entry_expires(from));
+    return e;
 }
 
 entry *ks_copy_entry(fc_keyspace *k, const entry *from, fc_slice key, const fc_call *call)
 {
     void *value = NULL;
     if (from->flags & EXTERNAL) {
-        value = ks_malloc(sizeof(external_string) + from->external->n);
-        memcpy(value, from->external, sizeof(external_string) + from->external->n);
-        ((external_string *)value)->capacity = from->external->n;
+        size_t size = sizeof(external_string) + from->external->n;
+        external_string *copy = ks_malloc(size);
+        memcpy(copy, from->external, size);
+        copy->capacity = from->external->n;
+        value = copy;
     } else if (from->type != KV_STRING) {
         value = ks_ops_of(from->type)->clone(from->value);
     }
@@ -460,7 +470,7 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const
 entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms)
 {
     ks_uncount_entry(k, e);
-    if (at_ms == 0 && e->flags & EXPIRES) {
+    if (at_ms == 0 && (e->flags & EXPIRES)) {
         fc_wheel_cancel(&k->t->wheel, entry_timer(e));
         e->flags &= (uint8_t)~EXPIRES;
     } else if (at_ms != 0) {

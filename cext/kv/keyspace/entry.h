@@ -164,7 +164,9 @@ static inline bool is_expired(const entry *e, uint64_t now_ms)
 /* Returns the expiry times of a hash's fields, or NULL. A hash in compact form has none. */
 static inline const zset *deadlines_of(const entry *e)
 {
-    return e->type == KV_HASH && e->value != NULL ? ((const dict *)e->value)->deadlines : NULL;
+    if (e->type != KV_HASH || e->value == NULL)
+        return NULL;
+    return ((const dict *)e->value)->deadlines;
 }
 static inline bool has_expired_fields(const entry *e, uint64_t now_ms)
 {
@@ -178,8 +180,9 @@ entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms);
 
 static inline fc_slice string_of(const entry *e)
 {
-    return e->flags & EXTERNAL ? (fc_slice){e->external->p, e->external->n}
-                               : (fc_slice){e->bytes + e->key_n, e->inlined.n};
+    if (e->flags & EXTERNAL)
+        return (fc_slice){e->external->p, e->external->n};
+    return (fc_slice){e->bytes + e->key_n, e->inlined.n};
 }
 /* Sets `key` to a string. `e` is its current entry or NULL; `keep` preserves the TTL. Returns the entry, which may have
  * moved. */
@@ -313,11 +316,11 @@ typedef struct entry_array {
     size_t n, capacity;
 } entry_array;
 
-static inline void entry_array_add(entry_array *f, entry *e)
+static inline void entry_array_add(entry_array *array, entry *e)
 {
-    if (f->n == f->capacity) {
-        f->capacity = f->capacity ? f->capacity * 2 : 16;
-        f->at = ks_realloc(f->at, f->capacity * sizeof(entry *));
+    if (array->n == array->capacity) {
+        array->capacity = array->capacity ? array->capacity * 2 : 16;
+        array->at = ks_realloc(array->at, array->capacity * sizeof(entry *));
     }
-    f->at[f->n++] = e;
+    array->at[array->n++] = e;
 }

@@ -59,9 +59,15 @@ static void add_ready(fc_keyspace *k, ready_key head, const char *key)
         fc_out_of_memory(0);
 }
 
-void ks_signal_ready(fc_keyspace *k, fc_slice key) { add_ready(k, (ready_key){(uint32_t)key.n, k->db, false}, key.p); }
+void ks_signal_ready(fc_keyspace *k, fc_slice key)
+{
+    add_ready(k, (ready_key){.n = (uint32_t)key.n, .db = k->db}, key.p);
+}
 
-void ks_signal_database_ready(fc_keyspace *k, uint8_t db) { add_ready(k, (ready_key){0, db, true}, ""); }
+void ks_signal_database_ready(fc_keyspace *k, uint8_t db)
+{
+    add_ready(k, (ready_key){.db = db, .whole_database = true}, "");
+}
 
 /* The list of keys is detached first, because the callback may execute commands that change it. */
 void ks_report_ready(fc_keyspace *k)

@@ -27,10 +27,10 @@ static uint64_t eligible_keys(const fc_keyspace *k, uint8_t db)
 
 uint64_t fc_keyspace_evictable_keys(const fc_keyspace *k)
 {
-    uint64_t n = 0;
+    uint64_t keys = 0;
     FOR_DATABASES (k, db)
-        n += eligible_keys(k, db);
-    return n;
+        keys += eligible_keys(k, db);
+    return keys;
 }
 
 static bool is_candidate(const fc_keyspace *k, const entry *e)
@@ -69,18 +69,25 @@ typedef struct sampler {
     uint64_t wanted, found, visited;
 } sampler;
 
-/* Adds a key to the pool, which is sorted by descending score. Returns true once the database's sample is complete. */
+/* Inserts a candidate in order of descending score. If the pool is full, the worst candidate drops out. */
+static inline void add_to_pool(eviction_pool *pool, candidate c)
+{
+    uint32_t at = pool->count;
+    if (pool->count < POOL_SIZE)
+        pool->count++;
+    for (; at > 0 && pool->candidates[at - 1].score < c.score; at--)
+        if (at < POOL_SIZE)
+            pool->candidates[at] = pool->candidates[at - 1];
+    if (at < POOL_SIZE)
+        pool->candidates[at] = c;
+}
+
+/* Offers a key to the pool. Returns true once the database's sample is complete. */
 static bool examine(sampler *s, const entry *e)
 {
-    eviction_pool *pool = &s->k->eviction;
     if (is_candidate(s->k, e)) {
         candidate c = {.score = score_of(s->k, e), .hash = e->hash, .accessed = e->accessed, .db = s->db};
-        uint32_t at = pool->count < POOL_SIZE ? pool->count++ : POOL_SIZE;
-        for (; at > 0 && pool->candidates[at - 1].score < c.score; at--)
-            if (at < POOL_SIZE)
-                pool->candidates[at] = pool->candidates[at - 1];
-        if (at < POOL_SIZE)
-            pool->candidates[at] = c;
+        add_to_pool(&s->k->eviction, c);
         s->found++;
     }
     s->visited++;
@@ -126,8 +133,9 @@ static void fill_pool(fc_keyspace *k)
         found += s.found;
     }
     /* A sample that was cut short by a small keyspace justifies fewer evictions. */
-    if (k->eviction.count > found / per_victim + 1)
-        k->eviction.count = (uint32_t)(found / per_victim + 1);
+    uint64_t justified = found / per_victim + 1;
+    if (k->eviction.count > justified)
+        k->eviction.count = (uint32_t)justified;
 }
 
 /* Returns the best candidate that has not been used since it was examined, or NULL if there is none. */
@@ -170,6 +178,7 @@ bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim)
 
 /* --- deletion ----------------------------------------------------------------------------------------------------- */
 
+/* Deletes the key args[1] if it still has the version in args[2]. Otherwise, it may be chosen as a victim again. */
 static int evict(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bool valid = argc == 3 && args[2].n == sizeof(uint64_t) && call->db != FC_SYSTEM_DB;

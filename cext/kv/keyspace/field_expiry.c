@@ -40,12 +40,14 @@ bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
     dict *d = x.value;
     uint64_t last_ms = 0;
     uint32_t observed = k->observed;
-    for (zset_item item; *limit > 0; --*limit) {
-        zset_iter w = zset_from(d->deadlines, 0, false);
-        if (!zset_next(&w, &item) || (uint64_t)item.score > k->now_ms)
+    while (*limit > 0) {
+        zset_item item;
+        zset_iter iter = zset_from(d->deadlines, 0, false);
+        if (!zset_next(&iter, &item) || (uint64_t)item.score > k->now_ms)
             break;
         last_ms = (uint64_t)item.score;
         dict_remove(d, item.name);
+        *limit -= 1;
     }
     bool remains = dict_count(d) > 0;
     if (last_ms <= k->skipped_ms)
@@ -63,8 +65,8 @@ uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit)
     /* Each visit removes a hash from the front of table.expiring, except in a trial, which must step over it. */
     uint32_t step = k->trial.on ? 1 : 0;
     for (uint32_t rank = 0; left > 0 && k->t->expiring != NULL; rank += step) {
-        zset_iter w = zset_from(k->t->expiring, rank, false);
-        if (!zset_next(&w, &item) || (uint64_t)item.score > k->now_ms)
+        zset_iter iter = zset_from(k->t->expiring, rank, false);
+        if (!zset_next(&iter, &item) || (uint64_t)item.score > k->now_ms)
             break;
         entry *e = table_find(k->t, fc_hash(&k->key, item.name.p, item.name.n), item.name);
         if (e != NULL && is_expired(e, k->now_ms))

@@ -36,7 +36,8 @@ static inline int64_t intset_at(const pack *p, uint8_t width, uint32_t index)
 static inline bool intset_find(const pack *p, uint8_t width, int64_t v, uint32_t *index)
 {
     uint32_t low = 0;
-    for (uint32_t high = p->count; low < high;) {
+    uint32_t high = p->count;
+    while (low < high) {
         uint32_t middle = (low + high) / 2;
         if (intset_at(p, width, middle) < v)
             low = middle + 1;

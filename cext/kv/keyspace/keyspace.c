@@ -148,10 +148,15 @@ int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, f
 void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count)
 {
     uint64_t hashes[16];
-    for (uint32_t done = 0, n; k->tables[db] != NULL && done < count; done += n) {
-        for (n = 0; n < FC_ARRAY_LEN(hashes) && done + n < count; n++)
+    if (k->tables[db] == NULL)
+        return;
+    uint32_t done = 0;
+    while (done < count) {
+        uint32_t n = 0;
+        for (; n < FC_ARRAY_LEN(hashes) && done + n < count; n++)
             hashes[n] = fc_hash(&k->key, keys[done + n].p, keys[done + n].n);
         table_prefetch(k->tables[db], hashes, n);
+        done += n;
     }
 }
 
@@ -173,14 +178,18 @@ bool fc_keyspace_type_matches(fc_keyspace *k, uint8_t db, const fc_command *c, f
 {
     use_database(k, db);
     const entry *e = ks_find_at(k, key, now_ms);
-    return e != NULL && strcmp(c->group, e->type == KV_ZSET ? "sorted-set" : ks_type_name(e->type)) == 0;
+    if (e == NULL)
+        return false;
+    const char *group = e->type == KV_ZSET ? "sorted-set" : ks_type_name(e->type);
+    return strcmp(c->group, group) == 0;
 }
 
 size_t fc_keyspace_last_id(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX])
 {
     use_database(k, db);
     const entry *e = ks_find_at(k, key, now_ms);
-    return stream_id_write(out, e != NULL && e->type == KV_STREAM ? stream_last(e->value) : STREAM_ID_MIN);
+    bool is_stream = e != NULL && e->type == KV_STREAM;
+    return stream_id_write(out, is_stream ? stream_last(e->value) : STREAM_ID_MIN);
 }
 
 void fc_keyspace_each_key(fc_keyspace *k, uint8_t db, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key), void *ctx)

@@ -12,7 +12,8 @@ static pack **pack_at(const list *l, uint32_t i) { return &l->packs[l->first + i
 /* Makes room at both ends of the node array by moving the nodes to its middle. The array grows if it is half full. */
 static void recenter(list *l)
 {
-    uint32_t capacity = l->used < l->capacity / 2 ? l->capacity : 2 * l->capacity + 1, first = (capacity - l->used) / 2;
+    uint32_t capacity = l->used < l->capacity / 2 ? l->capacity : 2 * l->capacity + 1;
+    uint32_t first = (capacity - l->used) / 2;
     pack **packs = l->packs;
     if (capacity > l->capacity)
         l->packs = ks_malloc(capacity * sizeof *packs);
@@ -200,13 +201,15 @@ void list_drop_end(list *l, bool back)
 
 void list_trim(list *l, uint64_t from, uint64_t to)
 {
-    for (uint64_t excess = l->count - to; excess > 0;) {
+    uint64_t excess = l->count - to;
+    while (excess > 0) {
         pack *p = *pack_at(l, l->used - 1);
         if (p->count <= excess) {
             excess -= p->count;
             drop_pack(l, l->used - 1);
         } else {
-            remove_from(l, l->used - 1, pack_offset(p, p->count - (uint32_t)excess), p->end, (uint32_t)excess);
+            uint32_t cut_at = pack_offset(p, p->count - (uint32_t)excess);
+            remove_from(l, l->used - 1, cut_at, p->end, (uint32_t)excess);
             excess = 0;
         }
     }
@@ -326,7 +329,8 @@ static bool free_list(void *value, uint32_t items)
         return false;
     while (l->used > 0) {
         drop_pack(l, l->used - 1);
-        if (--items == 0)
+        items--;
+        if (items == 0)
             return false;
     }
     free(l->packs);
@@ -407,13 +411,14 @@ static void begin_view(void *value)
 
 static int write_view(void *value, size_t bytes, fc_grow *out)
 {
-    list_view *p = ((list *)value)->view;
-    for (size_t begin = out->len; p->at < p->used && out->len - begin < bytes; p->at++) {
-        if (!pack_write(p->packs[p->at], out))
+    list_view *view = ((list *)value)->view;
+    size_t begin = out->len;
+    for (; view->at < view->used && out->len - begin < bytes; view->at++) {
+        if (!pack_write(view->packs[view->at], out))
             return -1;
-        release_pack(p->packs[p->at]);
+        release_pack(view->packs[view->at]);
     }
-    return p->at < p->used;
+    return view->at < view->used;
 }
 
 static void end_view(void *value)

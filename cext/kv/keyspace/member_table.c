@@ -104,7 +104,8 @@ static void shrink(members *t)
 /* Moves the members that now belong to the new, last bucket out of its parent's chain. */
 static inline void split_bucket(members *t, uint32_t bucket)
 {
-    member **from = &members_slot(t, parent_of(bucket))->chain, **to = &members_slot(t, bucket)->chain;
+    member **from = &members_slot(t, parent_of(bucket))->chain;
+    member **to = &members_slot(t, bucket)->chain;
     while (*from) {
         member *other = *from;
         if (bucket_of(t, other->hash) == bucket) {
@@ -123,7 +124,8 @@ void members_add(members *t, member *m)
     if (t->count == t->capacity)
         grow(t);
     m->hash = hash_of(t, member_name(m));
-    m->at = t->count++;
+    m->at = t->count;
+    t->count++;
     t->allocated += footprint_of(m);
     member_slot *slot = members_slot(t, m->at);
     *slot = (member_slot){.member = m};
@@ -195,7 +197,8 @@ void members_replace(members *t, const member *old, member *m)
 static bool write_count(uint32_t count, fc_grow *out)
 {
     char number[FC_VARINT32_MAX];
-    return fc_grow_add(out, number, (size_t)(fc_put_varint(number, count) - number));
+    char *end = fc_put_varint(number, count);
+    return fc_grow_add(out, number, (size_t)(end - number));
 }
 
 bool members_write(const members *t, member_writer *write, const void *owner, fc_grow *out)
@@ -224,8 +227,10 @@ struct members_view {
 
 void members_view_begin(members *t, member_writer *write, const void *owner)
 {
-    size_t n = sizeof *t->view + (t->count / MEMBER_SLOTS + 1) * sizeof *t->view->segments;
-    t->view = memset(ks_malloc(n), 0, n);
+    size_t segments = t->count / MEMBER_SLOTS + 1;
+    size_t size = sizeof *t->view + segments * sizeof *t->view->segments;
+    t->view = ks_malloc(size);
+    memset(t->view, 0, size);
     t->view->count = t->count;
     t->view->write = write;
     t->view->owner = owner;
@@ -233,10 +238,10 @@ void members_view_begin(members *t, member_writer *write, const void *owner)
 
 void members_save_for_view(members *t, uint32_t at)
 {
-    members_view *p = t->view;
-    if (p == NULL || at < p->at || at >= p->count)
+    members_view *view = t->view;
+    if (view == NULL || at < view->at || at >= view->count)
         return;
-    saved_member ***segment = &p->segments[at / MEMBER_SLOTS];
+    saved_member ***segment = &view->segments[at / MEMBER_SLOTS];
     if (*segment == NULL) {
         *segment = ks_malloc(MEMBER_SLOTS * sizeof **segment);
         memset(*segment, 0, MEMBER_SLOTS * sizeof **segment);
@@ -246,7 +251,7 @@ void members_save_for_view(members *t, uint32_t at)
         return;
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX);
-    if (!p->write(p->owner, members_at(t, at), &text))
+    if (!view->write(view->owner, members_at(t, at), &text))
         fc_out_of_memory(0);
     saved_member *saved = ks_malloc(sizeof *saved + text.len);
     saved->n = text.len;
@@ -258,40 +263,43 @@ void members_save_for_view(members *t, uint32_t at)
 /* Writes the view's next member: its saved copy if it has changed, and otherwise the member itself. */
 static bool write_next_member(members *t, fc_grow *out)
 {
-    members_view *p = t->view;
-    saved_member **segment = p->segments[p->at / MEMBER_SLOTS], *saved = segment ? segment[p->at % MEMBER_SLOTS] : NULL;
+    members_view *view = t->view;
+    saved_member **segment = view->segments[view->at / MEMBER_SLOTS];
+    saved_member *saved = segment ? segment[view->at % MEMBER_SLOTS] : NULL;
     if (saved == NULL)
-        return p->write(p->owner, members_at(t, p->at), out);
+        return view->write(view->owner, members_at(t, view->at), out);
     if (!fc_grow_add(out, saved->p, saved->n))
         return false;
     free(saved);
-    segment[p->at % MEMBER_SLOTS] = NULL;
+    segment[view->at % MEMBER_SLOTS] = NULL;
     return true;
 }
 
 int members_view_write(members *t, size_t bytes, fc_grow *out)
 {
-    members_view *p = t->view;
+    members_view *view = t->view;
     size_t begin = out->len;
-    if (p->at == 0 && !write_count(p->count, out))
+    if (view->at == 0 && !write_count(view->count, out))
         return -1;
     do {
         if (!write_next_member(t, out))
             return -1;
-        p->at++;
-    } while (p->at < p->count && out->len - begin < bytes);
-    return p->at < p->count;
+        view->at++;
+    } while (view->at < view->count && out->len - begin < bytes);
+    return view->at < view->count;
 }
 
 void members_view_end(members *t)
 {
-    members_view *p = t->view;
-    for (uint32_t i = 0; p && i <= p->count / MEMBER_SLOTS; i++) {
-        for (uint32_t at = 0; p->segments[i] && at < MEMBER_SLOTS; at++)
-            free(p->segments[i][at]);
-        free(p->segments[i]);
+    members_view *view = t->view;
+    if (view == NULL)
+        return;
+    for (uint32_t i = 0; i <= view->count / MEMBER_SLOTS; i++) {
+        for (uint32_t at = 0; view->segments[i] && at < MEMBER_SLOTS; at++)
+            free(view->segments[i][at]);
+        free(view->segments[i]);
     }
-    free(p);
+    free(view);
     t->view = NULL;
 }
 
@@ -300,9 +308,11 @@ bool members_free(members *t, uint32_t items)
     if (t->view)
         return false;
     while (t->count > 0) {
-        free(members_at(t, --t->count));
+        t->count--;
+        free(members_at(t, t->count));
         shrink(t);
-        if (--items == 0)
+        items--;
+        if (items == 0)
             return false;
     }
     for (uint32_t i = 0; i < t->capacity; i += MEMBER_SLOTS)

@@ -33,13 +33,13 @@ static pack *resize(pack *p, uint32_t capacity)
 /* Copies `p` into a new pack of the given capacity, leaving `before` free bytes at the front. */
 static pack *copy_resized(const pack *p, uint32_t capacity, uint32_t before)
 {
-    pack *q = pack_with_capacity(capacity);
-    q->count = p->count;
-    q->scratch = p->scratch;
-    q->begin = before;
-    q->end = before + pack_used(p);
-    memcpy(q->bytes + before, p->bytes + p->begin, pack_used(p));
-    return q;
+    pack *copy = pack_with_capacity(capacity);
+    copy->count = p->count;
+    copy->scratch = p->scratch;
+    copy->begin = before;
+    copy->end = before + pack_used(p);
+    memcpy(copy->bytes + before, p->bytes + p->begin, pack_used(p));
+    return copy;
 }
 
 pack *pack_clone(const pack *p) { return copy_resized(p, p->capacity, p->begin); }
@@ -88,7 +88,8 @@ uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
     uint32_t room = front ? p->begin : p->capacity - p->end;
     if (room < n) {
         if (p->capacity - used < n) {
-            uint64_t wanted = (uint64_t)used + n + (used < SMALL_BYTES ? used / 8 : used / 16);
+            uint32_t spare = used < SMALL_BYTES ? used / 8 : used / 16;
+            uint64_t wanted = (uint64_t)used + n + spare;
             p = resize(p, wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted);
             *where = p;
         }
@@ -111,8 +112,10 @@ uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
 /* Writes an entry's trailer: `size` as a varint with its bytes in reverse order, so that it can be read backwards. */
 static void put_tail(char *to, uint32_t size)
 {
-    for (uint32_t i = pack_varint_size(size); i-- > 0; size >>= 7)
+    for (uint32_t i = pack_varint_size(size); i-- > 0;) {
         to[i] = (char)(size >= 0x80 ? size | 0x80 : size);
+        size >>= 7;
+    }
 }
 
 void pack_insert(pack **where, uint32_t at, fc_slice text)
@@ -156,10 +159,10 @@ void pack_remove(pack **where, uint32_t from, uint32_t to, uint32_t count)
 pack *pack_split(pack **where, uint32_t at, uint32_t index)
 {
     pack *p = *where;
-    uint32_t n = p->end - at;
-    pack *rest = pack_with_capacity(n > CAPACITY_MIN ? n : CAPACITY_MIN);
-    memcpy(rest->bytes, p->bytes + at, n);
-    rest->end = n;
+    uint32_t size = p->end - at;
+    pack *rest = pack_with_capacity(size > CAPACITY_MIN ? size : CAPACITY_MIN);
+    memcpy(rest->bytes, p->bytes + at, size);
+    rest->end = size;
     rest->count = p->count - index;
     pack_remove(where, at, p->end, rest->count);
     return rest;
@@ -167,12 +170,13 @@ pack *pack_split(pack **where, uint32_t at, uint32_t index)
 
 bool pack_write(const pack *p, fc_grow *out)
 {
-    uint32_t n = pack_used(p);
-    if (!fc_grow_reserve(out, 2 * FC_VARINT32_MAX + n))
+    uint32_t size = pack_used(p);
+    if (!fc_grow_reserve(out, 2 * FC_VARINT32_MAX + size))
         return false;
-    char *to = fc_put_varint(fc_put_varint(out->p + out->len, p->count), n);
-    memcpy(to, p->bytes + p->begin, n);
-    out->len = (size_t)(to + n - out->p);
+    char *to = fc_put_varint(out->p + out->len, p->count);
+    to = fc_put_varint(to, size);
+    memcpy(to, p->bytes + p->begin, size);
+    out->len = (size_t)(to + size - out->p);
     return true;
 }
 
@@ -200,19 +204,21 @@ static bool is_valid(const pack *p)
 
 pack *pack_read(const char **from, const char *end)
 {
-    uint32_t count, n;
+    uint32_t count, size;
     const char *at = fc_get_varint32(*from, end, &count);
-    at = at ? fc_get_varint32(at, end, &n) : NULL;
-    if (at == NULL || n > (size_t)(end - at))
+    if (at == NULL)
         return NULL;
-    pack *p = pack_with_capacity(n > CAPACITY_MIN ? n : CAPACITY_MIN);
-    memcpy(p->bytes, at, n);
+    at = fc_get_varint32(at, end, &size);
+    if (at == NULL || size > (size_t)(end - at))
+        return NULL;
+    pack *p = pack_with_capacity(size > CAPACITY_MIN ? size : CAPACITY_MIN);
+    memcpy(p->bytes, at, size);
     p->count = count;
-    p->end = n;
+    p->end = size;
     if (!is_valid(p)) {
         free(p);
         return NULL;
     }
-    *from = at + n;
+    *from = at + size;
     return p;
 }

@@ -79,7 +79,8 @@ static inline void pack_replace(pack **p, uint32_t at, fc_slice text)
     uint32_t begin = (*p)->begin;
     pack_get(*p, at, &next);
     pack_remove(p, at, next, 1);
-    pack_insert(p, at - begin + (*p)->begin, text);
+    uint32_t offset = at - begin; /* The removal may have moved the entries. */
+    pack_insert(p, (*p)->begin + offset, text);
 }
 
 /* Moves entry `index`, which is at offset `at`, and all later entries into a new pack. */

@@ -5,14 +5,14 @@
 #include "fc/base/slice.h"
 #include "internal.h"
 
-bool ranks_is_before(double score, fc_slice name, const zset_bound *e)
+bool ranks_is_before(double score, fc_slice name, const zset_bound *bound)
 {
-    if (e->by == AFTER_ALL)
+    if (bound->by == AFTER_ALL)
         return true;
-    if (e->by != BY_NAME && score != e->score)
-        return score < e->score;
-    int cmp = e->by == BY_SCORE ? 0 : fc_slice_compare(name, e->name);
-    return cmp < 0 || (cmp == 0 && e->after);
+    if (bound->by != BY_NAME && score != bound->score)
+        return score < bound->score;
+    int cmp = bound->by == BY_SCORE ? 0 : fc_slice_compare(name, bound->name);
+    return cmp < 0 || (cmp == 0 && bound->after);
 }
 
 rank_node *ranks_new_node(ranks *r, double score, fc_slice name)
@@ -21,13 +21,13 @@ rank_node *ranks_new_node(ranks *r, double score, fc_slice name)
     uint32_t height = 1;
     for (uint64_t rng = fc_hash_next(&r->rng); height < RANKS_HEIGHT && (rng & 3) == 0; rng >>= 2)
         height++;
-    uint32_t names = (uint32_t)(offsetof(rank_node, links) + height * sizeof(rank_link));
-    rank_node *m = ks_malloc(names + name.n);
-    m->member = (member){.n = (uint32_t)name.n, .name = names};
+    uint32_t name_at = (uint32_t)(offsetof(rank_node, links) + height * sizeof(rank_link));
+    rank_node *m = ks_malloc(name_at + name.n);
+    m->member = (member){.n = (uint32_t)name.n, .name = name_at};
     m->score = score;
     m->height = height;
     if (name.n)
-        memcpy((char *)m + names, name.p, name.n);
+        memcpy((char *)m + name_at, name.p, name.n);
     return m;
 }
 
@@ -38,7 +38,7 @@ typedef struct path {
     rank_node *before;
 } path;
 
-static path path_to(ranks *r, const zset_bound *e)
+static path path_to(ranks *r, const zset_bound *bound)
 {
     path search = {0};
     rank_link *links = r->head;
@@ -46,7 +46,7 @@ static path path_to(ranks *r, const zset_bound *e)
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;) {
         while (links[level].next) {
             rank_node *m = links[level].next;
-            if (!ranks_is_before(m->score, member_name(&m->member), e))
+            if (!ranks_is_before(m->score, member_name(&m->member), bound))
                 break;
             rank += links[level].span;
             links = m->links;
@@ -65,8 +65,8 @@ static zset_bound bound_at(const rank_node *m)
 
 void ranks_add(ranks *r, rank_node *m)
 {
-    zset_bound e = bound_at(m);
-    path search = path_to(r, &e);
+    zset_bound bound = bound_at(m);
+    path search = path_to(r, &bound);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
         rank_link *link = search.links[level];
         /* The number of members between this link's node and the insertion point. */
@@ -87,8 +87,8 @@ void ranks_add(ranks *r, rank_node *m)
 
 void ranks_remove(ranks *r, rank_node *m)
 {
-    zset_bound e = bound_at(m);
-    path search = path_to(r, &e);
+    zset_bound bound = bound_at(m);
+    path search = path_to(r, &bound);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
         rank_link *link = search.links[level];
         if (level < m->height)
@@ -102,7 +102,7 @@ void ranks_remove(ranks *r, rank_node *m)
         r->last = m->before;
 }
 
-uint32_t ranks_below(const ranks *r, const zset_bound *e) { return path_to((ranks *)(uintptr_t)r, e).ranks[0]; }
+uint32_t ranks_below(const ranks *r, const zset_bound *bound) { return path_to((ranks *)(uintptr_t)r, bound).ranks[0]; }
 
 rank_node *ranks_at(const ranks *r, uint32_t rank)
 {

@@ -39,7 +39,7 @@ typedef struct zset_bound {
 } zset_bound;
 
 /* Returns whether a member with this score and name sorts before the bound. */
-bool ranks_is_before(double score, fc_slice name, const zset_bound *e);
+bool ranks_is_before(double score, fc_slice name, const zset_bound *bound);
 
 /* Allocates an unlinked node with a random height. */
 rank_node *ranks_new_node(ranks *r, double score, fc_slice name);
@@ -47,5 +47,5 @@ rank_node *ranks_new_node(ranks *r, double score, fc_slice name);
 void ranks_add(ranks *r, rank_node *m);
 void ranks_remove(ranks *r, rank_node *m);
 /* Returns the number of members before the bound. */
-uint32_t ranks_below(const ranks *r, const zset_bound *e);
+uint32_t ranks_below(const ranks *r, const zset_bound *bound);
 rank_node *ranks_at(const ranks *r, uint32_t rank);

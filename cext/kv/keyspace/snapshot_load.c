@@ -12,12 +12,17 @@ typedef struct record {
     stream_counters counters;
 } record;
 
+/* Reads a string with an 8-byte length, and returns its end. Returns NULL if it is truncated or `p` is NULL. */
 static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
 {
-    if (p == NULL || end - p < 8 || fc_get64(p) > (uint64_t)(end - p - 8))
+    if (p == NULL || end - p < 8)
         return NULL;
-    *s = (fc_slice){p + 8, fc_get64(p)};
-    return s->p + s->n;
+    uint64_t length = fc_get64(p);
+    p += 8;
+    if (length > (uint64_t)(end - p))
+        return NULL;
+    *s = (fc_slice){p, length};
+    return p + length;
 }
 
 /* Presizes a database for `keys` keys, but for no more than fc_keyspace_reserve announced. */
@@ -73,7 +78,7 @@ static const char *read_record(const char *p, const char *end, record *r)
     r->type = (uint8_t)*p++;
     r->flags = (uint8_t)*p++;
     p = fc_get_varint(p, end, &r->version);
-    if (p != NULL && r->flags & EXPIRES)
+    if (p != NULL && (r->flags & EXPIRES))
         p = fc_get_varint(p, end, &r->expires);
     if (p != NULL)
         p = fc_get_slice(p, end, &r->key);
@@ -150,8 +155,9 @@ static const char *load_record(fc_keyspace *k, const char *p, const char *end)
     p = read_record(p, end, &r);
     if (p != NULL && FC_UNLIKELY(k->salvaging)) {
         /* A damaged snapshot may have lost its header, so recover the log index from the highest key version. */
-        k->index = r.version > k->index ? r.version : k->index;
-        if (r.flags & SNAPSHOT_IN_PARTS && k->parts_suspect) {
+        if (r.version > k->index)
+            k->index = r.version;
+        if ((r.flags & SNAPSHOT_IN_PARTS) && k->parts_suspect) {
             load_suspect(k, &r);
             return p;
         }
@@ -172,7 +178,10 @@ static const char *prefetch_records(const fc_keyspace *k, const char *p, const c
     fc_slice keys[PREFETCH_COUNT];
     uint32_t count = 0;
     record r = {0};
-    while (count < PREFETCH_COUNT && p < end && ((uint8_t)*p < KV_TYPES || *p == SNAPSHOT_DATABASE)) {
+    while (count < PREFETCH_COUNT && p < end) {
+        bool is_key_record = (uint8_t)*p < KV_TYPES || *p == SNAPSHOT_DATABASE;
+        if (!is_key_record)
+            break;
         const char *next = read_record(p, end, &r);
         if (next == NULL)
             break;

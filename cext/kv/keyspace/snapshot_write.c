@@ -87,22 +87,23 @@ bool ks_queue_view(fc_keyspace *k, uint8_t db, const entry *e)
         k->snapshot.view_capacity = k->snapshot.view_capacity ? 2 * k->snapshot.view_capacity : 4;
         k->snapshot.views = ks_realloc(k->snapshot.views, k->snapshot.view_capacity * sizeof(view));
     }
-    view *p = &k->snapshot.views[k->snapshot.view_n];
-    *p = (view){.value = e->value, .type = e->type};
-    fc_grow_init(&p->head, SIZE_MAX);
-    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !add_length(&p->head))
+    view *added = &k->snapshot.views[k->snapshot.view_n];
+    *added = (view){.value = e->value, .type = e->type};
+    fc_grow_init(&added->head, SIZE_MAX);
+    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &added->head) || !add_length(&added->head))
         return false;
     k->snapshot.view_n++;
-    ks_ops_of(p->type)->view_begin(p->value);
+    ks_ops_of(added->type)->view_begin(added->value);
     return true;
 }
 
 bool ks_snapshot_adopt(fc_keyspace *k, const void *value)
 {
-    view *p = k->snapshot.on ? view_of(k, value) : NULL;
-    if (p != NULL)
-        p->orphaned = true;
-    return p != NULL;
+    view *found = k->snapshot.on ? view_of(k, value) : NULL;
+    if (found == NULL)
+        return false;
+    found->orphaned = true;
+    return true;
 }
 
 void ks_end_first_view(fc_keyspace *k)
@@ -119,15 +120,15 @@ void ks_end_first_view(fc_keyspace *k)
 /* Writes the next part of the first queued collection, and its key record after the last part. */
 static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 {
-    const view *p = &k->snapshot.views[0];
+    const view *first = &k->snapshot.views[0];
     size_t begin = out->len;
     static const char head[1 + LENGTH_BYTES] = {SNAPSHOT_PART};
     if (!fc_grow_add(out, head, sizeof head))
         return false;
-    int more = ks_ops_of(p->type)->view_write(p->value, bytes, out);
+    int more = ks_ops_of(first->type)->view_write(first->value, bytes, out);
     fc_put64(out->p + begin + 1, out->len - begin - sizeof head);
     if (more == 0) {
-        more = fc_grow_add(out, p->head.p, p->head.len) ? 0 : -1;
+        more = fc_grow_add(out, first->head.p, first->head.len) ? 0 : -1;
         ks_end_first_view(k);
     }
     return more >= 0;
@@ -202,10 +203,10 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
 static bool emit_buffered(fc_keyspace *k, fc_grow *out)
 {
     fc_grow *buffered = &k->snapshot.buffered;
-    size_t n = fc_get64(buffered->p + k->snapshot.emitted);
-    if (!fc_grow_add(out, buffered->p + k->snapshot.emitted + LENGTH_BYTES, n))
+    size_t length = fc_get64(buffered->p + k->snapshot.emitted);
+    if (!fc_grow_add(out, buffered->p + k->snapshot.emitted + LENGTH_BYTES, length))
         return false;
-    k->snapshot.emitted += LENGTH_BYTES + n;
+    k->snapshot.emitted += LENGTH_BYTES + length;
     if (k->snapshot.emitted == buffered->len) {
         fc_grow_reset(buffered, 1u << 16);
         k->snapshot.emitted = 0;
@@ -228,8 +229,9 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
     k->snapshot.since = k->index;
     k->snapshot.saved = dict_new(false, &k->key);
     fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
-    char head[8 + NUMBERS_MAX + TABLES * FC_VARINT64_MAX];
-    char *p = head + 8;
+    /* The header is buffered like any other record, after its length. */
+    char head[LENGTH_BYTES + NUMBERS_MAX + TABLES * FC_VARINT64_MAX];
+    char *p = head + LENGTH_BYTES;
     *p++ = SNAPSHOT_HEADER;
     *p++ = SNAPSHOT_FORMAT;
     p = fc_put_varint(p, k->now_ms);
@@ -237,7 +239,7 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
     p = fc_put_varint(p, k->index);
     for (uint8_t db = 0; db < TABLES; db++)
         p = fc_put_varint(p, fc_keyspace_database_stats(k, db).keys);
-    fc_put64(head, (uint64_t)(p - head - 8));
+    fc_put64(head, (uint64_t)(p - head - LENGTH_BYTES));
     if (!fc_grow_add(&k->snapshot.buffered, head, (size_t)(p - head)))
         fc_out_of_memory(0);
     return 0;

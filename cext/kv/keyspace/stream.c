@@ -65,7 +65,10 @@ stream *stream_new(void)
 
 stream_id stream_first(const stream *s)
 {
-    return stream_count(s) ? stream_id_at(s, stream_after(s, list_seek(s->entries, 0))) : STREAM_ID_MIN;
+    if (stream_count(s) == 0)
+        return STREAM_ID_MIN;
+    list_pos header = list_seek(s->entries, 0);
+    return stream_id_at(s, stream_after(s, header));
 }
 
 stream_id stream_top(const stream *s) { return stream_count(s) ? id_of(list_end(s->entries, true)) : STREAM_ID_MIN; }
@@ -85,7 +88,8 @@ void stream_add(stream *s, stream_id id, const fc_slice *texts, uint32_t count)
     fc_grow item;
     fc_grow_init(&item, SIZE_MAX);
     put_id(head, id);
-    bool ok = fc_grow_add(&item, head, (size_t)(fc_put_varint(head + ID_BYTES, count) - head));
+    char *head_end = fc_put_varint(head + ID_BYTES, count);
+    bool ok = fc_grow_add(&item, head, (size_t)(head_end - head));
     for (uint32_t i = 0; i < count; i++)
         ok = ok && write_text(&item, texts[i]);
     if (!ok)
@@ -146,7 +150,8 @@ list_pos stream_search(const list *l, bool (*is_before)(fc_slice item, const voi
     uint32_t high = l->used - 1;
     while (low < high) {
         uint32_t middle = low + (high - low + 1) / 2;
-        if (is_before(pack_get(pack_of(l, middle), pack_of(l, middle)->begin, NULL), bound))
+        const pack *node = pack_of(l, middle);
+        if (is_before(pack_get(node, node->begin, NULL), bound))
             low = middle;
         else
             high = middle - 1;
@@ -216,8 +221,10 @@ static void undo_track(const undo_record *r)
 {
     stream *s = r->target;
     stream *before = r->old;
-    while (before->groups == NULL && !free_part(&s->groups, UINT32_MAX))
-        ;
+    if (before->groups == NULL) { /* The trial may have created the first group. */
+        while (!free_part(&s->groups, UINT32_MAX))
+            ;
+    }
     s->counters = before->counters;
     free(before);
 }
@@ -236,7 +243,9 @@ static int write_stream(const void *value, fc_grow *out)
 {
     const stream *s = value;
     int error = ks_list_ops.write(s->entries, out);
-    return error == 0 && s->groups ? ks_list_ops.write(s->groups, out) : error;
+    if (error != 0 || s->groups == NULL)
+        return error;
+    return ks_list_ops.write(s->groups, out);
 }
 
 static void begin_view(void *value)
@@ -252,7 +261,9 @@ static int write_view(void *value, size_t bytes, fc_grow *out)
 {
     stream *s = value;
     int more = ks_list_ops.view_write(s->entries, bytes, out);
-    return more == 0 && s->groups_in_view ? ks_list_ops.view_write(s->groups, bytes, out) : more;
+    if (more != 0 || !s->groups_in_view)
+        return more;
+    return ks_list_ops.view_write(s->groups, bytes, out);
 }
 
 static void end_view(void *value)
@@ -268,7 +279,8 @@ static bool is_entry(fc_slice item)
     if (item.n <= ID_BYTES)
         return false;
     uint64_t count;
-    const char *end = item.p + item.n, *p = fc_get_varint(item.p + ID_BYTES, end, &count);
+    const char *end = item.p + item.n;
+    const char *p = fc_get_varint(item.p + ID_BYTES, end, &count);
     fc_slice text;
     for (; p != NULL && count > 0; count--)
         p = fc_get_slice(p, end, &text);
@@ -334,7 +346,7 @@ const char *stream_read_counters(stream_counters *counters, const char *p, const
 {
     if (end - p < (ptrdiff_t)STREAM_COUNTERS_BYTES)
         return NULL;
-    *counters = (stream_counters){fc_get64(p + ID_BYTES), id_of((fc_slice){p, ID_BYTES})};
+    *counters = (stream_counters){.max_deleted = id_of((fc_slice){p, ID_BYTES}), .added = fc_get64(p + ID_BYTES)};
     return p + STREAM_COUNTERS_BYTES;
 }
 

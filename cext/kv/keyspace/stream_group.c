@@ -60,7 +60,12 @@ static uint64_t word_at(fc_slice item, size_t i) { return fc_load_be64(item.p + 
 static stream_id id_at(fc_slice item, size_t i) { return (stream_id){word_at(item, i), word_at(item, i + 1)}; }
 
 /* Returns the sorted part of an item. Keys other than names have a fixed size, so their values never affect order. */
-static fc_slice sort_key(fc_slice item) { return (fc_slice){item.p, item.n - (item.p[WORD] == NUMBER ? WORD : 0)}; }
+static fc_slice sort_key(fc_slice item)
+{
+    if (item.p[WORD] == NUMBER)
+        item.n -= WORD;
+    return item;
+}
 
 static fc_slice name_in(fc_slice item) { return (fc_slice){item.p + PREFIX_BYTES, item.n - PREFIX_BYTES - WORD}; }
 static uint64_t number_in(fc_slice item) { return fc_load_be64(item.p + item.n - WORD); }
@@ -70,8 +75,10 @@ static bool is_before(fc_slice item, const void *bound)
     const record *key = bound;
     item = sort_key(item);
     int order = memcmp(item.p, key->head, item.n < key->n ? item.n : key->n);
-    if (order != 0 || item.n < key->n)
-        return order <= 0;
+    if (order != 0)
+        return order < 0;
+    if (item.n < key->n)
+        return true;
     return fc_slice_compare((fc_slice){item.p + key->n, item.n - key->n}, key->name) < 0;
 }
 
@@ -80,8 +87,12 @@ static list_pos seek(const list *l, record key) { return stream_search(l, is_bef
 /* Returns the item at `at` if it starts with key.head, or else a slice with a NULL pointer. */
 static fc_slice match(const list *l, list_pos at, record key)
 {
-    fc_slice item = stream_list_ends_at(l, at) ? (fc_slice){NULL, 0} : list_get(l, at);
-    return item.n >= key.n && memcmp(item.p, key.head, key.n) == 0 ? item : (fc_slice){NULL, 0};
+    if (stream_list_ends_at(l, at))
+        return (fc_slice){NULL, 0};
+    fc_slice item = list_get(l, at);
+    if (item.n < key.n || memcmp(item.p, key.head, key.n) != 0)
+        return (fc_slice){NULL, 0};
+    return item;
 }
 
 static fc_slice get(const list *l, record key) { return match(l, seek(l, key), key); }
@@ -116,8 +127,12 @@ static record state_key(uint64_t scope, uint64_t number) { return with_word(pref
 /* Returns the number that `name` has in the scope, or 0. */
 static uint64_t find_number(const list *l, uint64_t scope, fc_slice name)
 {
-    fc_slice item = l ? get(l, with_name(prefix(scope, NUMBER), name)) : (fc_slice){NULL, 0};
-    return item.p && fc_slice_equal(name_in(item), name) ? number_in(item) : 0;
+    if (l == NULL)
+        return 0;
+    fc_slice item = get(l, with_name(prefix(scope, NUMBER), name));
+    if (item.p == NULL || !fc_slice_equal(name_in(item), name))
+        return 0;
+    return number_in(item);
 }
 
 /* Gives `name` the number after the highest one in the scope, and returns it. */
@@ -140,7 +155,10 @@ static void remove_number(list *l, uint64_t scope, fc_slice name, uint64_t numbe
 
 static stream_iter names_in(const list *l, uint64_t scope)
 {
-    return (stream_iter){.records = l, .at = l ? seek(l, prefix(scope, NUMBER)) : (list_pos){0}, .group = scope};
+    stream_iter it = {.records = l, .group = scope};
+    if (l != NULL)
+        it.at = seek(l, prefix(scope, NUMBER));
+    return it;
 }
 
 /* Returns the next item if it starts with `key`, and advances the iterator past it. */
@@ -166,12 +184,13 @@ uint64_t stream_count_names(stream_iter it)
 static bool load_group(const list *l, uint64_t number, stream_group *g)
 {
     fc_slice item = get(l, state_key(0, number));
-    if (item.p)
-        *g = (stream_group){.number = number,
-                            .last_id = id_at(item, 1),
-                            .pending = word_at(item, 3),
-                            .entries_read = (int64_t)word_at(item, 4)};
-    return item.p != NULL;
+    if (item.p == NULL)
+        return false;
+    *g = (stream_group){.number = number,
+                        .last_id = id_at(item, 1),
+                        .pending = word_at(item, 3),
+                        .entries_read = (int64_t)word_at(item, 4)};
+    return true;
 }
 
 bool stream_group_find(const stream *s, fc_slice name, stream_group *g)
@@ -203,8 +222,9 @@ stream_group stream_group_create(stream *s, fc_slice name, stream_id last_id, in
 void stream_group_destroy(stream *s, const stream_group *g, fc_slice name)
 {
     record scope = prefix(g->number, 0);
-    scope.n = WORD;
-    for (list_pos at = seek(s->groups, scope); match(s->groups, at, scope).p;)
+    scope.n = WORD; /* Without its kind, the prefix matches all records of the group's scope. */
+    list_pos at = seek(s->groups, scope);
+    while (match(s->groups, at, scope).p)
         at = list_remove(s->groups, at);
     remove_number(s->groups, 0, name, g->number);
 }
@@ -214,9 +234,10 @@ stream_iter stream_groups(const stream *s) { return names_in(s->groups, 0); }
 bool stream_next_group(stream_iter *it, fc_slice *name, stream_group *g)
 {
     fc_slice item = next_item(it, prefix(0, NUMBER));
-    if (item.p)
-        *name = name_in(item);
-    return item.p && load_group(it->records, number_in(item), g);
+    if (item.p == NULL)
+        return false;
+    *name = name_in(item);
+    return load_group(it->records, number_in(item), g);
 }
 
 /* --- lag ---------------------------------------------------------------------------------------------------------- */
@@ -268,15 +289,18 @@ static record pending_key(uint64_t group, stream_id id) { return with_id(prefix(
 static bool load_consumer(const list *l, uint64_t group, uint64_t number, stream_consumer *c)
 {
     fc_slice item = get(l, state_key(group, number));
-    if (item.p)
-        *c = (stream_consumer){.number = number, .seen_ms = word_at(item, 1), .pending = word_at(item, 2)};
-    return item.p != NULL;
+    if (item.p == NULL)
+        return false;
+    *c = (stream_consumer){.number = number, .seen_ms = word_at(item, 1), .pending = word_at(item, 2)};
+    return true;
 }
 
 static void save_consumer(list *l, uint64_t group, const stream_consumer *c)
 {
     record key = state_key(group, c->number);
-    put(l, key, with_word(with_word(key, c->seen_ms), c->pending));
+    record r = with_word(key, c->seen_ms);
+    r = with_word(r, c->pending);
+    put(l, key, r);
 }
 
 bool stream_consumer_find(const stream *s, const stream_group *g, fc_slice name, stream_consumer *c)
@@ -330,21 +354,23 @@ stream_iter stream_consumers(const stream *s, const stream_group *g) { return na
 bool stream_next_consumer(stream_iter *it, fc_slice *name, stream_consumer *c)
 {
     fc_slice item = next_item(it, prefix(it->group, NUMBER));
-    if (item.p)
-        *name = name_in(item);
-    return item.p && load_consumer(it->records, it->group, number_in(item), c);
+    if (item.p == NULL)
+        return false;
+    *name = name_in(item);
+    return load_consumer(it->records, it->group, number_in(item), c);
 }
 
 /* --- pending entries ---------------------------------------------------------------------------------------------- */
 
 static bool read_pending(fc_slice item, stream_pending *p)
 {
-    if (item.p)
-        *p = (stream_pending){.id = id_at(item, 0),
-                              .consumer = word_at(item, 2),
-                              .delivered_ms = word_at(item, 3),
-                              .deliveries = word_at(item, 4)};
-    return item.p != NULL;
+    if (item.p == NULL)
+        return false;
+    *p = (stream_pending){.id = id_at(item, 0),
+                          .consumer = word_at(item, 2),
+                          .delivered_ms = word_at(item, 3),
+                          .deliveries = word_at(item, 4)};
+    return true;
 }
 
 /* Adds an entry to its consumer's index and count, or removes it from them. */
@@ -376,7 +402,9 @@ void stream_pending_put(stream *s, stream_group *g, const stream_pending *p)
 {
     stream_pending old = {0};
     record key = pending_key(g->number, p->id);
-    record r = with_word(with_word(with_word(key, p->consumer), p->delivered_ms), p->deliveries);
+    record r = with_word(key, p->consumer);
+    r = with_word(r, p->delivered_ms);
+    r = with_word(r, p->deliveries);
     list_pos at = seek(s->groups, key);
     bool exists = read_pending(match(s->groups, at, key), &old);
     if (exists)
@@ -405,15 +433,18 @@ bool stream_pending_remove(stream *s, stream_group *g, stream_id id)
 stream_iter stream_pending_from(const stream *s, const stream_group *g, uint64_t consumer, stream_id from)
 {
     record key = consumer ? with_id(owned_prefix(g->number, consumer), from) : pending_key(g->number, from);
-    return (stream_iter){s->groups, seek(s->groups, key), g->number, consumer};
+    return (stream_iter){.records = s->groups, .at = seek(s->groups, key), .group = g->number, .consumer = consumer};
 }
 
 bool stream_next_pending(stream_iter *it, stream_pending *p)
 {
     if (it->consumer == 0)
         return read_pending(next_item(it, prefix(it->group, PENDING)), p);
-    fc_slice item = next_item(it, owned_prefix(it->group, it->consumer));
-    return item.p && read_pending(get(it->records, pending_key(it->group, id_at(item, 1))), p);
+    fc_slice owned = next_item(it, owned_prefix(it->group, it->consumer));
+    if (owned.p == NULL)
+        return false;
+    record key = pending_key(it->group, id_at(owned, 1));
+    return read_pending(get(it->records, key), p);
 }
 
 stream_id stream_pending_last(const stream *s, const stream_group *g)
@@ -425,8 +456,11 @@ stream_id stream_pending_last(const stream *s, const stream_group *g)
 
 uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice consumer, uint64_t entries)
 {
-    uint64_t pair = 2 * sizeof((record){0}).head;
-    return entries * pair + (find_number(s->groups, g->number, consumer) ? 0 : pair + 2 * consumer.n);
+    uint64_t two_records = 2 * sizeof((record){0}).head;
+    uint64_t bytes = entries * two_records; /* Each entry has an OWNED and a PENDING record. */
+    if (find_number(s->groups, g->number, consumer) == 0)
+        bytes += two_records + 2 * consumer.n;
+    return bytes;
 }
 
 /* --- serialization ------------------------------------------------------------------------------------------------ */
@@ -483,9 +517,10 @@ bool stream_groups_are_valid(const stream *s)
     stream_group g;
     uint64_t records = 1;
     for (list_pos at = list_after(l, list_seek(l, 0)); !stream_list_ends_at(l, at); at = list_after(l, at)) {
-        if (!is_well_formed(list_get(l, at)) || fc_slice_compare(before, sort_key(list_get(l, at))) >= 0)
+        fc_slice item = list_get(l, at);
+        if (!is_well_formed(item) || fc_slice_compare(before, sort_key(item)) >= 0)
             return false;
-        before = sort_key(list_get(l, at));
+        before = sort_key(item);
     }
     for (stream_iter it = stream_groups(s); stream_next_group(&it, &name, &g);)
         if (!is_consistent(s, &g, &records))

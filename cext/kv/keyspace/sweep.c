@@ -17,8 +17,8 @@ static void free_last(fc_keyspace *k, table *t)
 bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
 {
     if (k->lazy_free_n > 0) {
-        lazy_free *d = &k->lazy_free[k->lazy_free_n - 1];
-        if (ks_ops_of(d->type)->free(d->value, items))
+        lazy_free *pending = &k->lazy_free[k->lazy_free_n - 1];
+        if (ks_ops_of(pending->type)->free(pending->value, items))
             k->lazy_free_n--;
         return true;
     }
@@ -55,23 +55,23 @@ void ks_expire_entry(fc_keyspace *k, entry *e)
 
 uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit)
 {
-    uint64_t n = 0;
+    uint64_t removed = 0;
     uint8_t selected = k->db;
     FOR_DATABASES (k, db)
-        for (; n < limit; n++) {
-            fc_timer *t = fc_wheel_pop(&k->tables[db]->wheel, k->now_ms);
-            if (t == NULL)
+        for (; removed < limit; removed++) {
+            fc_timer *timer = fc_wheel_pop(&k->tables[db]->wheel, k->now_ms);
+            if (timer == NULL)
                 break;
             use_database(k, db);
-            ks_expire_entry(k, entry_of_timer(t));
+            ks_expire_entry(k, entry_of_timer(timer));
         }
     FOR_DATABASES (k, db)
         if (k->tables[db]->expiring != NULL) {
             use_database(k, db);
-            n += ks_remove_expired_fields(k, limit - n);
+            removed += ks_remove_expired_fields(k, limit - removed);
         }
     use_database(k, selected);
-    return n;
+    return removed;
 }
 
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
@@ -115,7 +115,7 @@ bool fc_keyspace_needs_sweep(const fc_keyspace *k)
 
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
 {
-    uint32_t n = 0;
+    uint32_t total = 0;
     uint64_t until = fc_monotonic_ns() + budget_ns;
     bool more = true;
     if (k->trial.on)
@@ -124,13 +124,13 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     ks_compact_queued(k, true);
     while (more) {
         uint32_t removed = (uint32_t)ks_remove_expired(k, 64);
-        n += removed;
+        total += removed;
         bool freed = ks_lazy_free_step(k, 1024);
         more = (removed > 0 || freed) && fc_monotonic_ns() < until;
     }
     if (k->ready.len > 0)
         ks_report_ready(k);
-    return n;
+    return total;
 }
 
 uint64_t fc_keyspace_paused_until(const fc_keyspace *k) { return k->paused_until_ms; }

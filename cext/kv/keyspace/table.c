@@ -12,28 +12,29 @@
 
 /* --- segments ----------------------------------------------------------------------------------------------------- */
 
+/* Allocates segment i of the bucket array, which has 2^i empty buckets. */
 static bucket *alloc_segment(uint32_t i)
 {
-    size_t n = sizeof(bucket) << i;
+    size_t bytes = sizeof(bucket) << i;
     void *p;
-    if (n >= MAP_MIN) {
-        p = mmap(NULL, n, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (bytes >= MAP_MIN) {
+        p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
         if (p == MAP_FAILED)
-            fc_out_of_memory(n);
-        madvise(p, n, MADV_HUGEPAGE); /* Huge pages avoid a TLB miss on each lookup. */
+            fc_out_of_memory(bytes);
+        madvise(p, bytes, MADV_HUGEPAGE); /* Huge pages avoid a TLB miss on each lookup. */
         return p;
     }
-    p = aligned_alloc(sizeof(bucket), n);
+    p = aligned_alloc(sizeof(bucket), bytes);
     if (p == NULL)
-        fc_out_of_memory(n);
-    return memset(p, 0, n);
+        fc_out_of_memory(bytes);
+    return memset(p, 0, bytes);
 }
 
 static void free_segment(bucket *p, uint32_t i)
 {
-    size_t n = sizeof(bucket) << i;
-    if (n >= MAP_MIN)
-        munmap(p, n);
+    size_t bytes = sizeof(bucket) << i;
+    if (bytes >= MAP_MIN)
+        munmap(p, bytes);
     else
         free(p);
 }
@@ -48,12 +49,16 @@ static inline bucket *bucket_at(const table *t, uint64_t i)
     return t->segment[s] + (i + 1 - (UINT64_C(1) << s));
 }
 
+/* Returns the highest power of two that does not exceed `n`, which must not be 0. */
+static inline uint64_t floor_power_of_two(uint64_t n) { return UINT64_C(1) << (63 - __builtin_clzll(n)); }
+
 /* Returns the mask that maps a hash to its bucket. Buckets that have split use one more bit. */
 static inline uint64_t mask_of(const table *t, uint64_t hash)
 {
-    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(t->buckets));
+    uint64_t half = floor_power_of_two(t->buckets);
     uint64_t mask = half - 1;
-    return (hash & mask) < t->buckets - half ? mask + half : mask;
+    bool has_split = (hash & mask) < t->buckets - half;
+    return has_split ? mask + half : mask;
 }
 
 static inline bucket *home_of(const table *t, uint64_t hash) { return bucket_at(t, hash & mask_of(t, hash)); }
@@ -63,12 +68,15 @@ static inline uint8_t tag_of(uint64_t hash) { return (uint8_t)(hash >> 56); }
 static void append(bucket *b, entry *e)
 {
     while (b->used == BUCKET_SLOTS) {
-        if (b->next == NULL)
-            b->next = memset(ks_malloc(sizeof *b), 0, sizeof *b);
+        if (b->next == NULL) {
+            b->next = ks_malloc(sizeof *b);
+            memset(b->next, 0, sizeof *b);
+        }
         b = b->next;
     }
     b->slot[b->used] = e;
-    b->tag[b->used++] = tag_of(e->hash);
+    b->tag[b->used] = tag_of(e->hash);
+    b->used++;
 }
 
 /* Empties a bucket and reinserts its entries for the current table size. */
@@ -92,7 +100,7 @@ static void rehash_bucket(table *t, bucket *full)
 static void prefetch_next_split(const table *t)
 {
     uint64_t i = t->buckets;
-    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(i));
+    uint64_t half = floor_power_of_two(i);
     const bucket *b = bucket_at(t, i - half);
     for (uint32_t j = 0; j < b->used; j++)
         __builtin_prefetch(b->slot[j]);
@@ -106,10 +114,11 @@ static uint64_t add_bucket(table *t)
     return t->buckets++;
 }
 
+/* Adds a bucket, and splits the one whose keys it shares. */
 static void grow(table *t)
 {
     uint64_t i = add_bucket(t);
-    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(i));
+    uint64_t half = floor_power_of_two(i);
     rehash_bucket(t, bucket_at(t, i - half));
     prefetch_next_split(t);
 }
@@ -122,10 +131,12 @@ void table_reserve(table *t, uint64_t keys)
 
 static void shrink(table *t)
 {
-    uint64_t i = --t->buckets;
+    t->buckets--;
+    uint64_t i = t->buckets;
     rehash_bucket(t, bucket_at(t, i));
     uint32_t s = segment_of(i);
-    if (i + 1 == UINT64_C(1) << s) {
+    bool starts_segment = i + 1 == UINT64_C(1) << s;
+    if (starts_segment) {
         free_segment(t->segment[s], s);
         t->segment[s] = NULL;
     }
@@ -165,9 +176,10 @@ entry *table_find(const table *t, uint64_t hash, fc_slice key)
         memcpy(&tags, b->tag, sizeof tags);
         /* Compare all one-byte hash tags of the bucket at once: XOR turns matches into zero bytes, and `hits` marks
          * those. This bit trick can yield false positives, which is_key rejects. */
-        uint64_t x = tags ^ wanted;
-        uint64_t hits = (x - 0x0101010101010101ull) & ~x & 0x8080808080808080ull;
-        for (hits &= (UINT64_C(1) << (8 * b->used)) - 1; hits; hits &= hits - 1) {
+        uint64_t differences = tags ^ wanted;
+        uint64_t hits = (differences - 0x0101010101010101ull) & ~differences & 0x8080808080808080ull;
+        hits &= (UINT64_C(1) << (8 * b->used)) - 1;
+        for (; hits; hits &= hits - 1) {
             entry *e = b->slot[__builtin_ctzll(hits) / 8];
             if (is_key(e, hash, key))
                 return e;
@@ -208,9 +220,11 @@ entry **table_slot(const table *t, const entry *e)
 void table_remove(table *t, const entry *e)
 {
     /* Find the bucket that holds the entry (`owner`), and the last two buckets of its chain (`before` and `b`). */
-    bucket *b = home_of(t, e->hash), *before = NULL, *owner = NULL;
+    bucket *b = home_of(t, e->hash);
+    bucket *before = NULL;
+    bucket *owner = NULL;
     uint32_t at = 0;
-    for (;; before = b, b = b->next) {
+    for (;;) {
         for (uint32_t i = 0; owner == NULL && i < b->used; i++)
             if (b->slot[i] == e) {
                 owner = b;
@@ -218,8 +232,12 @@ void table_remove(table *t, const entry *e)
             }
         if (b->next == NULL)
             break;
+        before = b;
+        b = b->next;
     }
-    uint32_t last = --b->used; /* Move the last entry of the bucket chain into the removed entry's slot. */
+    /* Move the last entry of the bucket chain into the removed entry's slot. */
+    b->used--;
+    uint32_t last = b->used;
     owner->slot[at] = b->slot[last];
     owner->tag[at] = b->tag[last];
     if (last == 0 && before != NULL) {
@@ -245,12 +263,16 @@ bucket *table_last(const table *t) { return bucket_at(t, t->buckets - 1); }
 
 void table_drop_last(table *t)
 {
-    uint64_t i = --t->buckets;
-    uint32_t s = segment_of(i);
-    for (bucket *b = bucket_at(t, i)->next, *next; b != NULL; b = next) {
-        next = b->next;
-        free(b);
+    t->buckets--;
+    uint64_t i = t->buckets;
+    bucket *overflow = bucket_at(t, i)->next;
+    while (overflow != NULL) {
+        bucket *next = overflow->next;
+        free(overflow);
+        overflow = next;
     }
-    if (i + 1 == UINT64_C(1) << s)
+    uint32_t s = segment_of(i);
+    bool starts_segment = i + 1 == UINT64_C(1) << s;
+    if (starts_segment)
         free_segment(t->segment[s], s);
 }

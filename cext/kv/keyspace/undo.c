@@ -119,8 +119,10 @@ void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n
         return;
     }
     save_bytes(&external->n, sizeof external->n);
-    if (offset < external->n && n > 0)
-        save_bytes(external->p + offset, n < external->n - offset ? n : external->n - offset);
+    if (offset < external->n && n > 0) {
+        size_t existing = external->n - offset;
+        save_bytes(external->p + offset, n < existing ? n : existing);
+    }
 }
 
 /* --- whole databases ---------------------------------------------------------------------------------------------- */

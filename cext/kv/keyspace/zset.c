@@ -29,14 +29,17 @@ bool zset_free(void *value, uint32_t items)
 static uint64_t zset_bytes(const void *value)
 {
     const zset *z = value;
-    return sizeof *z + (z->pack ? sizeof *z->pack + pack_used(z->pack) : sizeof *z->ranks + members_bytes(z->table));
+    if (z->pack)
+        return sizeof *z + sizeof *z->pack + pack_used(z->pack);
+    return sizeof *z + sizeof *z->ranks + members_bytes(z->table);
 }
 
 static uint64_t zset_footprint(const void *value)
 {
     const zset *z = value;
-    return ks_chunk_size(sizeof *z) +
-           (z->pack ? pack_footprint(z->pack) : ks_chunk_size(sizeof *z->ranks) + members_footprint(z->table));
+    if (z->pack)
+        return ks_chunk_size(sizeof *z) + pack_footprint(z->pack);
+    return ks_chunk_size(sizeof *z) + ks_chunk_size(sizeof *z->ranks) + members_footprint(z->table);
 }
 
 /* --- pack encoding (sorted entries) ------------------------------------------------------------------------------- */
@@ -49,6 +52,8 @@ static zset_item packed_item(const pack *p, uint32_t at, uint32_t *next)
     return item;
 }
 
+/* Searches the pack for a member. If it exists, stores its offset, that of the next entry, and its score unless `score`
+ * is NULL. */
 static bool find_packed(const pack *p, fc_slice name, uint32_t *at, uint32_t *next, double *score)
 {
     for (*at = p->begin; *at < p->end; *at = *next) {
@@ -62,13 +67,14 @@ static bool find_packed(const pack *p, fc_slice name, uint32_t *at, uint32_t *ne
     return false;
 }
 
-static uint32_t packed_below(const pack *p, const zset_bound *e, uint32_t *offset)
+/* Returns the number of members before the bound, and stores the offset at which they end. */
+static uint32_t packed_below(const pack *p, const zset_bound *bound, uint32_t *offset)
 {
     uint32_t count = 0;
     uint32_t next;
     for (*offset = p->begin; *offset < p->end; *offset = next, count++) {
         zset_item item = packed_item(p, *offset, &next);
-        if (!ranks_is_before(item.score, item.name, e))
+        if (!ranks_is_before(item.score, item.name, bound))
             break;
     }
     return count;
@@ -231,39 +237,39 @@ void zset_remove_ranks(zset *z, uint32_t from, uint32_t to)
     }
 }
 
-uint32_t zset_below(const zset *z, const zset_bound *e)
+uint32_t zset_below(const zset *z, const zset_bound *bound)
 {
     uint32_t offset;
-    return z->pack ? packed_below(z->pack, e, &offset) : ranks_below(z->ranks, e);
+    return z->pack ? packed_below(z->pack, bound, &offset) : ranks_below(z->ranks, bound);
 }
 
 zset_iter zset_from(const zset *z, uint32_t rank, bool reverse)
 {
     uint32_t count = zset_count(z);
-    zset_iter w = {.z = z, .reverse = reverse};
+    zset_iter iter = {.z = z, .reverse = reverse};
     if (rank >= count)
-        return w;
-    w.left = reverse ? rank + 1 : count - rank;
+        return iter;
+    iter.left = reverse ? rank + 1 : count - rank;
     if (z->pack)
-        w.offset = pack_offset(z->pack, rank);
+        iter.offset = pack_offset(z->pack, rank);
     else
-        w.at = ranks_at(z->ranks, rank);
-    return w;
+        iter.at = ranks_at(z->ranks, rank);
+    return iter;
 }
 
-bool zset_next(zset_iter *w, zset_item *item)
+bool zset_next(zset_iter *iter, zset_item *item)
 {
-    if (w->left == 0)
+    if (iter->left == 0)
         return false;
-    w->left--;
-    if (w->z->pack) {
+    iter->left--;
+    if (iter->z->pack) {
         uint32_t next;
-        *item = packed_item(w->z->pack, w->offset, &next);
-        if (w->left > 0)
-            w->offset = w->reverse ? pack_before(w->z->pack, w->offset) : next;
+        *item = packed_item(iter->z->pack, iter->offset, &next);
+        if (iter->left > 0)
+            iter->offset = iter->reverse ? pack_before(iter->z->pack, iter->offset) : next;
     } else {
-        *item = (zset_item){member_name(&w->at->member), w->at->score};
-        w->at = w->reverse ? w->at->before : w->at->links[0].next;
+        *item = (zset_item){member_name(&iter->at->member), iter->at->score};
+        iter->at = iter->reverse ? iter->at->before : iter->at->links[0].next;
     }
     return true;
 }

@@ -42,7 +42,7 @@ bool zset_remove(zset *z, fc_slice name);
 void zset_remove_ranks(zset *z, uint32_t from, uint32_t to);
 
 /* Returns the number of members before the bound. */
-uint32_t zset_below(const zset *z, const zset_bound *e);
+uint32_t zset_below(const zset *z, const zset_bound *bound);
 
 /* An iterator that starts at a rank. Usage: zset_iter w = zset_from(z, rank, reverse); while (zset_next(&w, &item))
  * ... */
@@ -53,7 +53,7 @@ typedef struct zset_iter {
     bool reverse;
 } zset_iter;
 zset_iter zset_from(const zset *z, uint32_t rank, bool reverse);
-bool zset_next(zset_iter *w, zset_item *item);
+bool zset_next(zset_iter *iter, zset_item *item);
 
 /* Returns a member by storage index, for sampling and scanning. The index equals the member's rank only in the compact
  * encoding of small sets. */
