@@ -125,7 +125,8 @@ bool crdt_context_write(const context *c, fc_grow *out)
     const dot_range *ranges = ranges_of(c, &count);
     for (size_t i = 0; i < count; i++) {
         const dot_range *range = &ranges[i];
-        if (!crdt_put_varint(out, range->actor) || !crdt_put_varint(out, range->from) || !crdt_put_varint(out, range->to - range->from))
+        if (!crdt_put_varint(out, range->actor) || !crdt_put_varint(out, range->from) ||
+            !crdt_put_varint(out, range->to - range->from))
             return false;
     }
     return !c->error && crdt_put_varint(out, 0);

@@ -21,8 +21,8 @@ static bool next_entry(fc_slice *s, actor_entry *entry)
 {
     uint64_t age, sum, deleted;
     fc_slice at = *s;
-    bool complete = crdt_get_varint(&at, &entry->actor) && crdt_get_varint(&at, &entry->time) && crdt_get_varint(&at, &age) &&
-        crdt_get_varint(&at, &sum) && crdt_get_varint(&at, &deleted);
+    bool complete = crdt_get_varint(&at, &entry->actor) && crdt_get_varint(&at, &entry->time) &&
+                    crdt_get_varint(&at, &age) && crdt_get_varint(&at, &sum) && crdt_get_varint(&at, &deleted);
     if (!complete || age > entry->time)
         return false;
     entry->deleted_time = entry->time - age;

@@ -77,7 +77,7 @@ static inline uint64_t first_deadline(const zset *z)
     return zset_next(&iter, &item) ? (uint64_t)item.score : UINT64_MAX;
 }
 
-/* An iterator. Usage: dict_iter w = {0}; while (dict_next(d, &w, &item)) ... */
+/* An iterator. Usage: dict_iter iter = {0}; while (dict_next(d, &iter, &item)) ... */
 typedef struct dict_iter {
     uint32_t index, offset;
     char digits[FC_RESP_INTEGER_MAX]; /* The name of an item from a set of integers, until the next step. */

@@ -44,8 +44,8 @@ void zset_remove_ranks(zset *z, uint32_t from, uint32_t to);
 /* Returns the number of members before the bound. */
 uint32_t zset_below(const zset *z, const zset_bound *bound);
 
-/* An iterator that starts at a rank. Usage: zset_iter w = zset_from(z, rank, reverse); while (zset_next(&w, &item))
- * ... */
+/* An iterator that starts at a rank.
+ * Usage: zset_iter iter = zset_from(z, rank, reverse); while (zset_next(&iter, &item)) ... */
 typedef struct zset_iter {
     const zset *z;
     const rank_node *at;

@@ -79,7 +79,8 @@ static void read_header(fc_rdb_parser *p, rdb_reader *r)
     if (at < HEADER_BYTES || p->version == 0)
         rdb_fail(r, header.p, "the file does not start with an RDB header, such as REDIS0010");
     else if (!rdb_is_known_version(p->version))
-        rdb_fail_unsupported(r, header.p + version_at, "the RDB version is newer than those of Redis 8.8 and Valkey 9.1");
+        rdb_fail_unsupported(r, header.p + version_at,
+                             "the RDB version is newer than those of Redis 8.8 and Valkey 9.1");
 }
 
 static void read_checksum(const fc_rdb_parser *p, rdb_reader *r, const char *opcode_at)
@@ -89,8 +90,8 @@ static void read_checksum(const fc_rdb_parser *p, rdb_reader *r, const char *opc
         rdb_fail(r, opcode_at + 1, "the checksum does not match the data before it");
 }
 
-/* Skips a module's auxiliary data, and returns the module's name. The name is stored in the highest bits of the module's
- * ID, with 6 bits per letter. */
+/* Skips a module's auxiliary data, and returns the module's name. The name is stored in the highest bits of the
+ * module's ID, with 6 bits per letter. */
 static fc_slice read_module_data(fc_rdb_parser *p, rdb_reader *r)
 {
     static const char LETTERS[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";

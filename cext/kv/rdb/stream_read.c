@@ -273,7 +273,14 @@ static void read_producers(rdb_reader *r)
 void *rdb_read_stream(rdb_reader *r, uint8_t type)
 {
     const fc_grow empty = {.max = SIZE_MAX};
-    loader l = {.r = r, .type = type, .s = stream_new(), .name = empty, .shared = empty, .entry = empty, .texts = empty, .pending = empty};
+    loader l = {.r = r,
+                .type = type,
+                .s = stream_new(),
+                .name = empty,
+                .shared = empty,
+                .entry = empty,
+                .texts = empty,
+                .pending = empty};
     for (uint64_t n = rdb_read_length(r); n > 0 && r->error == NULL; n--)
         read_node(&l);
     read_counters(&l);
