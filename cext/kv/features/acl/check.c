@@ -265,7 +265,8 @@ const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_co
 
 bool kvs_acl_is_outdated(server *s, const batch *b, const item *it)
 {
-    if (!s->topology->users_may_lag || (it->kind != ITEM_COMMAND && it->kind != ITEM_RETRY))
+    bool is_command = it->kind == ITEM_COMMAND || it->kind == ITEM_RETRY;
+    if (!s->topology->users_may_lag || !is_command)
         return false;
     if (kvs_acl_is_revoked(it->client))
         return true;

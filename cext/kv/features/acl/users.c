@@ -193,9 +193,13 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
 bool kvs_acl_is_revoked(const client *c)
 {
     const acl_user *u = user_of(c);
-    return u->deleted || c->login.at_ms == LOGIN_REVOKED ||
-           (c->s->topology->users_may_lag && c->authenticated && u->generation > c->login.generation &&
-            c->login.at_ms >= acl_of(c->s)->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
+    if (u->deleted || c->login.at_ms == LOGIN_REVOKED)
+        return true;
+    /* A change that arrives after an unconfirmed login may have preceded it (logins.c). */
+    bool is_unconfirmed =
+        c->s->topology->users_may_lag && c->authenticated && c->login.at_ms >= acl_of(c->s)->confirmed_ms;
+    bool has_changed = u->generation > c->login.generation;
+    return is_unconfirmed && has_changed && !accepts(u, c->login.hash, sizeof c->login.hash);
 }
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */

@@ -74,34 +74,39 @@ static bool is_complete(const fc_command *c, const fc_command *spec, uint32_t ar
     return has_arity(c, argc) && has_arity(spec, argc);
 }
 
-/* Runs a command for a script, or refuses it. Either way, x->reply receives the reply. */
+/* Returns the error with which a script's command is refused, or NULL. `c` and `spec` are NULL if it is unknown. */
+static const char *find_refusal(scripts *x, const fc_command *c, const fc_command *spec, const fc_slice *args,
+                                uint32_t argc)
+{
+    if (!c || !spec)
+        return "ERR Unknown Redis command called from script";
+    if (!is_complete(c, spec, argc))
+        return "ERR Wrong number of args calling Redis command from script";
+    if (spec->flags & FC_COMMAND_NOSCRIPT)
+        return "ERR This Redis command is not allowed from script";
+    const char *denial = x->s->access->authorize(x->client, args, argc, IN_SCRIPT);
+    if (denial)
+        return denial;
+    if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c))
+        return "ERR Write commands are not allowed from read-only scripts.";
+    return as_server_command(c) ? NULL : find_placement_error(x, c, args, argc);
+}
+
 static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
-    fc_resp_out *out = &x->reply;
     const fc_command *c = kvs_command_find(args[0]);
-    const fc_command *spec = kvs_spec_of(args, argc);
-    const char *refusal;
     if (c && fc_command_first_key(c) >= argc && kvs_find_keyless(c))
         c = &kvs_find_keyless(c)->c;
-    if (!c || !spec) {
-        PUT_ERROR(out, "ERR Unknown Redis command called from script");
-    } else if (!is_complete(c, spec, argc)) {
-        PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
-    } else if (spec->flags & FC_COMMAND_NOSCRIPT) {
-        PUT_ERROR(out, "ERR This Redis command is not allowed from script");
-    } else if ((refusal = x->s->access->authorize(x->client, args, argc, IN_SCRIPT))) {
-        fc_resp_put_error(out, refusal, strlen(refusal));
-    } else if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c)) {
-        PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
-    } else if (as_server_command(c)) {
-        RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
-        run_server_command(x, c, args, argc);
-    } else if ((refusal = find_placement_error(x, c, args, argc))) {
-        fc_resp_put_error(out, refusal, strlen(refusal));
-    } else {
-        RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
-        kvs_script_execute(x, c, args, argc, out);
+    const char *refusal = find_refusal(x, c, kvs_spec_of(args, argc), args, argc);
+    if (refusal) {
+        fc_resp_put_error(&x->reply, refusal, strlen(refusal));
+        return;
     }
+    RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
+    if (as_server_command(c))
+        run_server_command(x, c, args, argc);
+    else
+        kvs_script_execute(x, c, args, argc, &x->reply);
 }
 
 /* Raises the table {err = message} as a failed redis.call does, or returns it as redis.pcall does. */
