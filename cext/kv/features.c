@@ -1,5 +1,6 @@
 /* The features of the server, in the order in which their hooks run (core/feature.h). FEATURE(name) stands for the
- * variable kvs_name_feature, which that feature's file defines. The order matters in these cases:
+ * variable kvs_name_feature, which that feature's file defines. The list also has the parts of topologies that need
+ * state, hooks or commands. The order matters in these cases:
  *
  *     admit        tracking must see every request, also one that acl refuses; monitor must not show such a request
  *     key_event    transaction notices a new key before a subscriber is told

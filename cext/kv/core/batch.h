@@ -1,4 +1,14 @@
-/* Batches of client commands that share one log entry and are executed when it is committed. */
+/* Batches of client commands that share one log entry and are executed when it is committed.
+ *
+ * A batch has one owner: a list of its shard (shard.h), the client whose transaction it collects, the batch of effects
+ * that has `owns_source`, the running script whose output it is, or the server's pool of spares.
+ *
+ * A request is one item or, for a transaction, an ITEM_TRANSACTION and the `count` items after it. Each request of a
+ * shard's batch counts once in its client's `pending`, which keeps that client allocated, and is completed exactly
+ * once: executed, rejected, or dropped because the client has left.
+ *
+ * Executing a batch must change the keyspace exactly as replaying its `entry` does, because other replicas and a
+ * restart have only those bytes. */
 #pragma once
 
 #include "fc/base/grow.h"
@@ -13,12 +23,12 @@ typedef struct shard shard;
 
 typedef enum item_kind {
     ITEM_COMMAND,
-    ITEM_RETRY,
-    ITEM_TRANSACTION,
-    ITEM_PART,
-    ITEM_BARRIER, /* Has no reply. Delays a server command until this replica has caught up (CMD_READS_STATE). */
-    ITEM_RESULT,  /* A script that has already run, or a refused request. `at` is the offset of its script_result in
-                     batch.unlogged. */
+    ITEM_RETRY,       /* Another attempt at the command on which the client is blocked. */
+    ITEM_TRANSACTION, /* Has no command of its own. */
+    ITEM_PART,        /* One shard's part of a command on several shards (topology.finish_part). */
+    ITEM_BARRIER,     /* Has no reply. Delays a server command until this replica has caught up (CMD_READS_STATE). */
+    ITEM_RESULT,      /* A script that has already run, or a refused request. `at` is the offset of its script_result in
+                         batch.unlogged. */
 } item_kind;
 
 typedef struct item {
@@ -29,7 +39,7 @@ typedef struct item {
     uint32_t reply_seq; /* Position of the reply in the client's reply order. */
     uint8_t kind;
     uint8_t db;
-    bool logged;
+    bool logged;  /* Its bytes are in batch.entry instead of batch.unlogged. */
     bool is_part; /* ITEM_RESULT: the request was an ITEM_PART. */
     bool script;  /* The command runs before it is logged; see needs_interpreter. */
     /* For a transaction: WATCH has already been checked, so the versions of the watched keys are not stored or checked
@@ -67,13 +77,18 @@ typedef enum batch_state {
 typedef struct batch {
     batch_state state;
     struct batch *next;
-    uint64_t position;   /* Log position. A read-only batch has the position of the preceding entry. */
+    /* Valid once the batch is submitted: the log position that must be committed before it runs. A read-only batch has
+     * that of the preceding entry. A follower may have yet to learn it. */
+    uint64_t position;
     uint64_t read_round; /* The ReadIndex round that a read-only batch waits for, or 0. */
     /* The value of server.settings_version when the permissions of the first command were checked. */
     uint64_t settings_version;
-    fc_grow entry;    /* The encoded log entry. */
+    /* The encoded log entry, which is empty if nothing needs to be logged. Its timestamp is renewed when it is
+     * submitted, unless scripts have seen it. */
+    fc_grow entry;
     fc_grow unlogged; /* Arguments of commands that are not logged: reads and server commands. */
-    item *items;
+    item
+        *items; /* In the order of arrival. They locate their bytes by offset, because the buffers move as they grow. */
     uint32_t count, capacity;
     uint64_t read_ns;        /* Monotonic time at which its first request was read. */
     size_t accounted_bytes;  /* Bytes of this batch that have been added to server.batches.waiting_bytes. */
@@ -82,7 +97,7 @@ typedef struct batch {
     uint32_t amplifiers;     /* Number of those commands that have FC_COMMAND_AMPLIFIES. */
     bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
-    /* The batch must run tentatively before it is logged (scripting/effects.c), because the outcome of a request
+    /* The batch must run tentatively before it is logged (script_role), because the outcome of a request
      * decides what is logged. That is so for scripts, for transactions that could run out of memory halfway, and in a
      * cluster for writes that could take very long. */
     bool needs_trial;
@@ -105,7 +120,7 @@ typedef struct batch {
     bool owns_source; /* All of the source's items have run, so it has left the queue. */
     int refused;      /* On a follower: the error with which the leader's log refused it, or 0. */
 
-    /* The following fields are used only in replicated mode (kv/topology/replicated/forward.h). */
+    /* The following fields are used only in a shard that forwards (kv/topology/replicated/forward.h). */
     uint64_t sequence;    /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
     uint64_t script_seed; /* With forwarded scripts: the random seed by which the follower recognises their entry. */
     uint64_t origin, session; /* On the leader: the follower that sent the batch; otherwise 0. */
@@ -172,8 +187,7 @@ bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it);
  * Pub/Sub messages, which must have been appended just before. Returns false if memory is exhausted. */
 bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
 script_result kvs_batch_result(const batch *b, const item *it);
-/* Appends a command, which will run in the client's database. Returns false, without adding it, if memory is exhausted.
- */
+/* Appends a command, to run in the client's database. Returns false, without adding it, if memory is exhausted. */
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
 /* Appends a retry of a blocked command, whose arguments were encoded by kvs_args_pack. */
 bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded);
@@ -196,6 +210,7 @@ void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const c
 bool kvs_is_expensive(shard *sh, const batch *b, const item *request);
 /* Returns an empty batch from the server's pool, or NULL if memory is exhausted. */
 batch *kvs_batch_take(server *s);
+/* Returns a batch, and its source if it owns that, to the pool. REQUIRES: it is on no list. */
 void kvs_batch_recycle(server *s, batch *b);
 batch *kvs_batch_new(void);
 void kvs_batch_free(batch *b);

@@ -1,4 +1,15 @@
-/* The state of a client connection. */
+/* The state of a client. It goes through these stages, and never back:
+ *
+ *     open        It is in server.connections. Its requests run in order whenever `held` is 0.
+ *     closing     Further requests are discarded. The replies to earlier ones are still sent. It may skip this stage.
+ *     conn.dead   It has left server.connections and all registries. Its pending writes still run, without replies.
+ *     closed      The event loop no longer refers to it. It is freed once `pending` is 0 and `resume` is not queued.
+ *
+ * Closing a client therefore never frees it at once, whereas kvs_client_complete_pending may. An internal client has
+ * no connection, and starts as closed.
+ *
+ * Replies leave in the order of their requests. If one cannot be sent, the connection is closed, because the client
+ * would pair all later replies with the wrong requests. */
 #pragma once
 
 #include "batch.h"
@@ -84,8 +95,8 @@ typedef struct reply_queue {
     buffered_reply **reorder;
     uint32_t reorder_capacity, reorder_count, reorder_data_count;
     size_t reorder_bytes;
-    fc_grow pushes; /* Out-of-band messages that wait for the end of an unsent reply. */
-    uint8_t mode;
+    fc_grow pushes;              /* Out-of-band messages that wait for the end of an unsent reply. */
+    uint8_t mode;                /* A reply_mode. */
     uint64_t over_soft_limit_ms; /* Loop time since which the output has exceeded the soft limit, or 0. */
 } reply_queue;
 
@@ -99,15 +110,15 @@ typedef struct pipeline_state {
     uint64_t read_ns;     /* Monotonic time at which the latest requests were read. */
 } pipeline_state;
 
-/* See commands/transaction.c. */
+/* See transaction_role. */
 typedef struct multi_state {
     uint8_t db;      /* After MULTI, the database that the queued SELECT commands will have selected. */
     bool executing;  /* The commands of the client's transaction are being executed. */
     bool failed;     /* A command since MULTI was rejected. */
     bool has_login;  /* The transaction ends with AUTH, or HELLO with that option. */
-    batch *commands; /* Commands queued since MULTI. */
+    batch *commands; /* The commands queued since MULTI, which the client owns. NULL outside a transaction. */
     uint32_t slot;   /* In a cluster, the hash slot of all watched and queued keys. */
-    fc_grow watched;
+    fc_grow watched; /* The watched keys and their versions, encoded as in a log entry. */
     uint32_t watched_count;
 } multi_state;
 
@@ -124,18 +135,20 @@ struct client {
     client *next, *prev;
     client *next_held; /* Next in the list of clients that are waiting to retry a request (HELD_RETRY). */
     uint64_t id;
-    fc_resp_request request;
-    fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
+    fc_resp_request request; /* A request that must wait stays in the input, and is parsed again later. */
+    fc_grow in;              /* Input buffer. Unprocessed requests start at in_at. */
     size_t in_at;
     principal *user; /* Never NULL. The default user until the client authenticates. */
     fc_task resume;  /* Flushes output and continues with buffered requests. */
     reply_queue replies;
-    uint32_t pending; /* Commands that are still waiting for their replies. */
-    pipeline_state pipeline;
-    bool is_broadcasting; /* The running command is executed by every node, because it is in the log. */
-    uint8_t held;
-    uint8_t protocol;
-    uint8_t db; /* The selected database. */
+    /* Its requests that are in batches, or that topology.intercept has taken. While there are any, a later request must
+     * queue behind them or wait (HELD_ORDER), unless it cannot depend on them (CMD_OVERTAKES). */
+    uint32_t pending;
+    pipeline_state pipeline; /* Its flags about pending commands are cleared when `pending` reaches 0. */
+    bool is_broadcasting;    /* The running command is executed by every node, because it is in the log. */
+    uint8_t held;            /* HELD_* flags. Clearing the last one schedules `resume`. */
+    uint8_t protocol;        /* The RESP version: 2 or 3. */
+    uint8_t db;              /* The selected database. */
     multi_state multi;
     bool awaits_login; /* The client is counted in s->connections.logins. */
     bool authenticated, no_evict, no_touch;
@@ -147,7 +160,7 @@ struct client {
     bool processing;    /* The client's requests are being processed, so server.out may hold replies to it. */
     /* The value of server.snapshots.failures when this client requested a snapshot, used to detect later failures. */
     uint32_t snapshot_failures;
-    blocked_state *blocked;
+    blocked_state *blocked; /* Owned by the blocking role. While it is not NULL, the client has HELD_BLOCKED. */
     bool is_tracking;  /* The client relies on invalidation messages, so it must be closed if any may have been lost. */
     bool caches_reads; /* It may cache what its current request reads, so scripts record the keys that they read. */
     membership_list memberships[REGISTRY_KINDS];
@@ -177,6 +190,7 @@ client *kvs_client_new(server *s);
 client *kvs_client_for_call(server *s, fc_kv_call *call);
 /* Returns the connected client with this ID, or NULL. */
 client *kvs_client_find(const server *s, uint64_t id);
+/* Stops executing the client's requests for one HELD_* reason, until kvs_client_release ends that reason. */
 void kvs_client_hold(client *c, uint8_t reason);
 /* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */
 static inline bool defer_request(client *c, uint8_t reason)

@@ -1,15 +1,21 @@
-/* The state of a key-value server, shared by all of its components.
+/* The state of a key-value server. The core takes each request along this path:
  *
- * A request passes through these files:
+ *     connection.c      reads and parses it
+ *     dispatch.c        has the features (feature.h) admit it, and the topology (topology.h) find its shard
+ *     batch.c           adds a write to the shard's open batch, which encodes a log entry
+ *     propose.c         passes that entry to the log (log.h) at the end of the loop iteration
+ *     commit.c          learns that the entry is committed
+ *     apply.c           executes it
+ *     client_output.c   sends the replies in the order of their requests
  *
- *     client.c     reads and parses it
- *     dispatch.c   checks it, has the topology (topology.h) find its shard, and either executes it or adds it to a
- * batch batch.c      encodes the batch as a log entry propose.c    proposes the entry to the log (standalone_log.c or
- * kv/topology/cluster/replica.c) commit.c     learns that it is committed apply.c      executes the committed entry and
- * replies
+ * A read that needs no log is executed by dispatch.c. docs/architecture.md has a diagram.
  *
- * commands/ has the commands that need more than a keyspace. kv/cluster, kv/snapshot and kv/scripting have replication
- * and routing, snapshots, and Lua scripting. */
+ * One thread owns the server and everything that it points to. Other threads get only snapshot blocks, keyspaces that
+ * are being loaded or freed, and the write-ahead log. Between two loop iterations:
+ *
+ *   - `current` is NULL and `out` is empty, because replies have been sent or moved to their clients' queues.
+ *   - A keyspace holds exactly the effects of its shard's applied entries, unless `scripting` names that shard.
+ *   - batches.waiting_bytes is the sum of batch.accounted_bytes over the batches of all shards. */
 #pragma once
 
 #include <pthread.h>
@@ -36,11 +42,11 @@ typedef struct output_limit {
 } output_limit;
 enum { CLASS_NORMAL, CLASS_REPLICA, CLASS_PUBSUB, CLIENT_CLASSES };
 
-/* The listeners and their clients (client.c). */
+/* The listeners and their clients (listener.c, connection.c). */
 typedef struct connection_list {
     struct fc_listener *listeners;
-    client *first, *last;
-    client *held_first;
+    client *first, *last; /* The clients whose connections are open, oldest first. */
+    client *held_first;   /* Exactly the clients with HELD_RETRY, linked by client.next_held. */
     uint64_t next_id;
     char *in;             /* Read buffer shared by the clients that have no buffered input. */
     fc_budget logins;     /* The clients that have not authenticated, by address. */
@@ -69,7 +75,7 @@ typedef struct batch_pool {
 
 typedef enum script_state { SCRIPT_IDLE, SCRIPT_RUNNING, SCRIPT_BUSY } script_state;
 
-/* See kv/core/snapshot_save.c. */
+/* See snapshot_schedule.c. */
 typedef struct snapshot_schedule {
     uint32_t failures;              /* Number of failed attempts to write a snapshot. */
     struct snapshot_writer *writer; /* The snapshot being written, or NULL. */
@@ -139,12 +145,14 @@ struct fc_kvserver {
 
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
-    char node[41];
+    char node[41];       /* The node's name: 40 hex digits that never change. */
 
     connection_list connections;
     client *current; /* The client whose command is running. */
 
     fc_resp_out out; /* Replies to the current client that have not been sent yet. */
+    /* The arguments of the command that is being examined. Decoding any other command overwrites them, and may move the
+     * array. They point into a client's input or into a batch. */
     fc_slice *args;
     uint32_t args_max;
 
@@ -153,16 +161,18 @@ struct fc_kvserver {
     bool writes_may_publish; /* A write may cause Pub/Sub messages, so it must keep its order with PUBLISH. */
     bool publishes_expiry;   /* Subscribers are told when keys expire, so that must not be put off. */
 
-    const fc_command *get;
-    shard *scripting;           /* The shard in which a script is running or suspended, or NULL. */
+    const fc_command *get; /* GET, which has a fast path. */
+    /* The shard in which a script is running or suspended, or NULL. Its keyspace has tentative changes, so nothing else
+     * may read it, apply entries to it or save it. */
+    shard *scripting;
     script_state remote_script; /* Whether the node to which this one forwards is running a long script. */
     command_timing timing;
 
-    shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
+    shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. Elements may be NULL. */
     uint32_t shards_end;             /* One more than the highest shard number. */
     batch_pool batches;
     uint64_t draining_ms; /* Loop time at which draining began, or 0. */
-    bool stopped;
+    bool stopped;         /* The logs are closed, and no task may be scheduled any more. */
 
     node_eviction eviction;
     reclaimer reclaimer;
@@ -182,7 +192,7 @@ struct fc_kvserver {
 
     uint32_t intercepted_count; /* Requests that topology.intercept has taken, and has not replied to yet. */
 
-    uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */
+    uint64_t settings_version; /* Version of the overrides (kv/admin/config/overrides.h) that are in effect. */
     uint64_t users_version;    /* Its value when a user last changed. */
     /* With topology.users_may_lag: the node has not caught up with a leader since it started. Its users are those of
      * its last snapshot, which may be much older than those that it had before the restart. */

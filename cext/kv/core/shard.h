@@ -1,7 +1,15 @@
-/* A shard is a keyspace together with its log and its snapshots.
+/* A shard is a keyspace together with its log and its snapshots. The server owns it.
  *
  * A standalone node has one shard. A cluster node has one for each Raft group that it is a member of: group 0 stores
- * the cluster metadata, and every other group stores a range of hash slots. */
+ * the cluster metadata, and every other group stores a range of hash slots.
+ *
+ * A batch moves through the shard's lists from left to right, and is on exactly one of them:
+ *
+ *     open_batch --> queued --> proposed --> executed and recycled
+ *                    reads ----------------> executed and recycled
+ *
+ * `proposed`, `queued` and `open_batch`, in this order, hold the requests in the order in which they will take effect.
+ * Only a change of leader, or a refusal by the log, moves a batch back to `queued`. */
 #pragma once
 
 #include "batch.h"
@@ -30,27 +38,35 @@ typedef struct read_queue {
 
 struct shard {
     server *s;
-    uint32_t number; /* Group number; 0 on a standalone node. */
-    fc_keyspace *keyspace;
-    kv_log *log; /* NULL if there is no log, in which case writes are applied immediately. */
+    uint32_t number;       /* Group number; 0 on a standalone node. */
+    fc_keyspace *keyspace; /* Never NULL. A snapshot from another node replaces it, so keep no copy of the pointer. */
+    /* NULL if a leader keeps its data only in memory, and applies writes immediately; or if a replica has not joined
+     * its group yet, and takes no requests. */
+    kv_log *log;
 
     /* --- the role, which only the topology changes --- */
     bool is_metadata; /* The shard stores the cluster's metadata instead of users' keys. */
     bool is_leader;   /* This node orders the shard's writes, and has applied all entries of earlier leaders. */
     bool forwards;    /* While another node leads, this one still serves clients, by forwarding their batches. */
-    /* With `forwards`: this node has known the outcome of all its earlier batches since the last change of leader. */
+    /* With `forwards`: this node knows the outcome of every batch that it has sent to an earlier leader. */
     bool is_synced;
     bool is_cut_off; /* With `forwards`: requests are no longer held, because no leader was found in time. */
     int error;       /* The fatal error that stopped this replica, or 0. */
 
-    batch *open_batch; /* The batch that takes new commands, or NULL. */
-    /* Batches that are closed to new commands, but cannot be proposed until pending scripts have run. */
+    /* --- pending batches, which the shard owns --- */
+    batch *open_batch; /* The only batch that takes new writes, or NULL. It may be empty. */
+    /* Batches that are closed to new commands, oldest first. They wait for a script, for room in the log or for a
+     * leader. Only the first one can have running scripts. */
     batch *queued;
-    batch *proposed, **proposed_end; /* Batches that are in the log but not committed yet. */
-    uint64_t last_proposed;
-    uint64_t progress_ms; /* Loop time at which a batch last completed, or at which none was waiting. */
+    /* Batches that the log has accepted, oldest first. They are executed strictly in this order, so one that is ready
+     * waits for those before it. `proposed_end` points to the NULL that ends the list. */
+    batch *proposed, **proposed_end;
     read_queue reads;
-    uint64_t confirmed_round; /* The last completed ReadIndex round. */
+    /* The position of the newest submitted batch. A read that is queued behind it runs once that is committed. */
+    uint64_t last_proposed;
+    uint64_t confirmed_round; /* The last completed ReadIndex round. Rounds complete in order. */
+    uint64_t progress_ms;     /* Loop time at which a batch last completed, or at which none was waiting. */
+    /* Submits the waiting batches at the end of the loop iteration. Whatever lets one of them proceed schedules it. */
     fc_task propose;
     uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
     /* Scripts are delayed by the `linger` timer so that more of them share one commit. The delay ends early once this
@@ -58,20 +74,25 @@ struct shard {
     uint32_t awaited;
     fc_timer linger;
 
-    uint64_t applied;   /* Number of applied writes, which is the last write's fc_call.index. */
-    uint64_t committed; /* Position of the last entry that is both committed and applied. */
-    /* On a standalone node: the log position of the last entry that was applied before being committed. */
+    /* --- what the keyspace holds --- */
+    /* Number of applied writes, which is the last write's fc_call.index. Replicas agree on it at each position. */
+    uint64_t applied;
+    /* Position of the last entry that is both committed and applied. Applying an entry never lowers it. */
+    uint64_t committed;
+    /* Position of the last entry that was applied before its commit, which only a shard without replicas does. While it
+     * exceeds `committed`, a crash could lose part of the keyspace, so no snapshot starts. */
     uint64_t speculative;
     uint64_t applied_bytes; /* Total size of the applied entries. */
-    uint64_t written_ms;    /* Timestamp of the last applied entry. */
+    uint64_t written_ms;    /* Timestamp of the last applied entry. TTLs are checked against it (expiry.c). */
 
     fc_kv_entry_id *skipped; /* Log entries that are not applied on any replica (see fc_kvserver_skip_entry). */
     uint32_t skipped_count;
     uint64_t watch_failures; /* Replayed transactions that were aborted by WATCH. */
     shard_eviction eviction;
 
-    bool snapshot_requested;
-    snapshot_header snapshot; /* Header of the latest snapshot. */
+    /* --- snapshots --- */
+    bool snapshot_requested;  /* It stays set until a snapshot starts, and is set again if that fails. */
+    snapshot_header snapshot; /* Header of the latest complete snapshot. The log has all entries after it. */
     uint64_t applied_bytes_at_snapshot;
 };
 
