@@ -15,7 +15,7 @@ UNTRUSTED = {
     "tasks": f"{SERVERS} proto/json.c proto/jobtext.c",
     "realtime": f"{SERVERS} fanout/ proto/websocket/ proto/json.c proto/jws.c shm/channels/",
     "kv": f"{SERVERS} proto/resp/request.c proto/resp/inline.c kv/commands/ kv/features/ kv/admin/ "
-    "kv/core/client.c kv/core/dispatch.c kv/rdb/items.c "
+    "kv/core/client.c kv/core/connection.c kv/core/dispatch.c kv/rdb/items.c "
     "kv/rdb/stream_read.c kv/rdb/value_read.c kv/topology/cluster/peers.c raft/host/frame.c raft/host/handshake.c raft/host/link.c",
 }
 """The files and directories that parse or act on the bytes that each service's clients and peers send."""
