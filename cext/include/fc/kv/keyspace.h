@@ -138,8 +138,8 @@ typedef struct fc_command {
     uint32_t unreported; /* Flags that Redis does not give the command. COMMAND and the ACL categories omit them. */
     uint32_t categories; /* ACL categories, without those that follow from the flags. */
     const char *summary; /* Description for COMMAND DOCS. */
-    /* Argument syntax, parsed by cext/kv/features/introspection/syntax.c. NULL for a command without arguments, and for a
-     * subcommand that is not implemented. */
+    /* Argument syntax, parsed by cext/kv/features/introspection/syntax.c. NULL for a command without arguments, and for
+     * a subcommand that is not implemented. */
     const char *syntax;
     const char *group; /* As in COMMAND DOCS, such as string, sorted-set or generic. */
     const char *since; /* Redis version that added the command, or "fastcore". */

@@ -7,7 +7,6 @@
 #include "interpreter.h"
 #include "kv/core/eviction.h"
 #include "kv/core/reply.h"
-#include "kv/topology/cluster/cluster.h"
 
 /* Compiled code is discarded above this many bytes. Clients resend their scripts after NOSCRIPT, and libraries are
  * compiled again from the keyspace. */
@@ -267,7 +266,7 @@ static const char *check_flags(const scripts *x, const script_call *call)
 {
     if (call->flags & SCRIPT_UNDECLARED)
         return NULL;
-    if ((call->flags & SCRIPT_NO_CLUSTER) && is_sharded(x->s))
+    if ((call->flags & SCRIPT_NO_CLUSTER) && x->s->topology->cluster_enabled)
         return "ERR Can not run script on cluster, 'no-cluster' flag is set.";
     if (call->flags & SCRIPT_NO_WRITES)
         return NULL;

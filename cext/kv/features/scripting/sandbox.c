@@ -9,8 +9,9 @@
 #include <lua-bitop.h>
 
 /* Defines the string kvs_<name>_lua, which holds the text of <name>.lua. */
-#define EMBED(name)                                                                                                   \
-    __asm__(".pushsection .rodata\nkvs_" #name "_lua: .incbin \"kv/features/scripting/" #name ".lua\"\n.byte 0\n.popsection"); \
+#define EMBED(name)                                                                           \
+    __asm__(".pushsection .rodata\nkvs_" #name "_lua: .incbin \"kv/features/scripting/" #name \
+            ".lua\"\n.byte 0\n.popsection");                                                  \
     extern const char kvs_##name##_lua[] __attribute__((visibility("hidden")))
 
 EMBED(sandbox);
