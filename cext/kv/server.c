@@ -18,9 +18,7 @@
 #include "kv/core/reclaim.h"
 #include "kv/core/snapshot.h"
 #include "kv/core/timing.h"
-#include "kv/topology/cluster/routing.h"
 #include "kv/topology/replicated/replicated.h"
-#include "kv/topology/sharded/leaderless_keys.h"
 #include "kv/topology/sharded/sharded.h"
 #include "kv/topology/standalone/standalone.h"
 

@@ -12,7 +12,6 @@
 #include "kv/features/latency.h"
 #include "kv/features/memory.h"
 #include "kv/features/tracking.h"
-#include "kv/topology/cluster/routing.h"
 #include "kv/topology/commands/role.h"
 
 static void append_bytes(info_buffer *t, const char *name, uint64_t bytes)

@@ -9,7 +9,6 @@
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
 #include "kv/features/acl/acl.h"
-#include "kv/topology/cluster/routing.h"
 #include "parameter.h"
 #include "user_file.h"
 
