@@ -15,7 +15,7 @@
  * never match, because replication does not use client connections. */
 static bool is_type(const client *c, fc_slice type)
 {
-    return arg_is(type, "pubsub") ? subscription_count(c) > 0 : arg_is(type, "normal") && !subscription_count(c);
+    return arg_is(type, subscription_count(c) ? "pubsub" : "normal");
 }
 
 /* Returns false after replying with an error. */
@@ -28,6 +28,7 @@ static bool check_type(fc_slice type, fc_resp_out *out)
     return false;
 }
 
+/* Returns whether the client matches the validated arguments of CLIENT LIST. */
 static bool is_listed(const client *c, const fc_slice *args, uint32_t argc)
 {
     if (argc == 2)
@@ -45,18 +46,21 @@ static bool is_listed(const client *c, const fc_slice *args, uint32_t argc)
 static void client_list(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    bool by_type = argc == 4 && arg_is(args[2], "type"), by_id = argc >= 4 && arg_is(args[2], "id");
+    bool by_type = argc == 4 && arg_is(args[2], "type");
+    bool by_id = argc >= 4 && arg_is(args[2], "id");
     if (argc > 2 && !by_type && !by_id) {
         PUT_ERROR(out, "ERR syntax error");
         return;
     }
     if (by_type && !check_type(args[3], out))
         return;
-    for (uint32_t i = 3; by_id && i < argc; i++)
-        if (!arg_number(args[i], &(int64_t){0})) {
+    for (uint32_t i = 3; by_id && i < argc; i++) {
+        int64_t id;
+        if (!arg_number(args[i], &id)) {
             PUT_ERROR(out, "ERR Invalid client ID");
             return;
         }
+    }
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX / 2);
     for (client *other = c->s->connections.first; other; other = other->next)
@@ -66,68 +70,99 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
     free(text.p);
 }
 
-/* Returns 1 if `other` matches all filters of CLIENT KILL, 0 if it does not, or -1 after replying with a syntax
- * error. */
-static int matches_kill_filters(client *c, client *other, const fc_slice *args, uint32_t argc, bool *skip_me)
+typedef enum filter_result {
+    FILTER_INVALID, /* An error has been written as the reply. */
+    FILTER_EXCLUDES,
+    FILTER_MATCHES,
+} filter_result;
+
+static filter_result match_if(bool condition) { return condition ? FILTER_MATCHES : FILTER_EXCLUDES; }
+
+/* Applies one filter of CLIENT KILL, other than SKIPME, to `other`. */
+static filter_result apply_kill_filter(server *s, client *other, fc_slice name, fc_slice value)
 {
-    bool chosen = true;
-    for (uint32_t i = 2; i + 1 < argc; i += 2) {
-        char address[CLIENT_ADDRESS_MAX];
+    if (arg_is(name, "id")) {
         int64_t id;
-        if (arg_is(args[i], "id")) {
-            if (!arg_number(args[i + 1], &id) || id < 1) {
-                PUT_ERROR(&c->s->out, "ERR client-id should be greater than 0");
-                return -1;
-            }
-            chosen &= (uint64_t)id == other->id;
-        } else if (arg_is(args[i], "maxage")) {
-            if (!arg_number(args[i + 1], &id) || id < 1) {
-                PUT_ERROR(&c->s->out, "ERR maxage should be greater than 0");
-                return -1;
-            }
-            chosen &= (fc_loop_now_ms(c->s->loop) - other->info.connected_ms) / 1000 >= (uint64_t)id;
-        } else if (arg_is(args[i], "addr") || arg_is(args[i], "laddr")) {
-            (arg_is(args[i], "addr") ? kvs_client_address : kvs_client_local_address)(other, address);
-            chosen &= arg_is(args[i + 1], address);
-        } else if (arg_is(args[i], "type")) {
-            if (!check_type(args[i + 1], &c->s->out))
-                return -1;
-            chosen &= is_type(other, args[i + 1]);
-        } else if (arg_is(args[i], "user")) {
-            const acl_user *user = kvs_acl_find_user(c->s, args[i + 1]);
-            if (!user) {
-                kvs_reply_error(&c->s->out, "ERR No such user '%.*s'", (int)(args[i + 1].n < 128 ? args[i + 1].n : 128),
-                                args[i + 1].p);
-                return -1;
-            }
-            chosen &= other->user == &user->principal;
-        } else if (arg_is(args[i], "skipme") && (arg_is(args[i + 1], "yes") || arg_is(args[i + 1], "no"))) {
-            *skip_me = arg_is(args[i + 1], "yes");
-        } else {
-            PUT_ERROR(&c->s->out, "ERR syntax error");
-            return -1;
+        if (!arg_number(value, &id) || id < 1) {
+            PUT_ERROR(&s->out, "ERR client-id should be greater than 0");
+            return FILTER_INVALID;
         }
+        return match_if((uint64_t)id == other->id);
+    }
+    if (arg_is(name, "maxage")) {
+        int64_t max_age_s;
+        if (!arg_number(value, &max_age_s) || max_age_s < 1) {
+            PUT_ERROR(&s->out, "ERR maxage should be greater than 0");
+            return FILTER_INVALID;
+        }
+        uint64_t age_s = (fc_loop_now_ms(s->loop) - other->info.connected_ms) / 1000;
+        return match_if(age_s >= (uint64_t)max_age_s);
+    }
+    if (arg_is(name, "addr") || arg_is(name, "laddr")) {
+        char address[CLIENT_ADDRESS_MAX];
+        if (arg_is(name, "addr"))
+            kvs_client_address(other, address);
+        else
+            kvs_client_local_address(other, address);
+        return match_if(arg_is(value, address));
+    }
+    if (arg_is(name, "type")) {
+        if (!check_type(value, &s->out))
+            return FILTER_INVALID;
+        return match_if(is_type(other, value));
+    }
+    if (arg_is(name, "user")) {
+        const acl_user *user = kvs_acl_find_user(s, value);
+        if (!user) {
+            kvs_reply_error(&s->out, "ERR No such user '%.*s'", (int)(value.n < 128 ? value.n : 128), value.p);
+            return FILTER_INVALID;
+        }
+        return match_if(other->user == &user->principal);
+    }
+    PUT_ERROR(&s->out, "ERR syntax error");
+    return FILTER_INVALID;
+}
+
+/* Applies the filters of CLIENT KILL to `other`, and validates all of them. The option SKIPME sets *skip_me. */
+static filter_result apply_kill_filters(server *s, client *other, const fc_slice *args, uint32_t argc, bool *skip_me)
+{
+    bool matches_all = true;
+    for (uint32_t i = 2; i + 1 < argc; i += 2) {
+        fc_slice name = args[i];
+        fc_slice value = args[i + 1];
+        if (arg_is(name, "skipme") && (arg_is(value, "yes") || arg_is(value, "no"))) {
+            *skip_me = arg_is(value, "yes");
+            continue;
+        }
+        filter_result result = apply_kill_filter(s, other, name, value);
+        if (result == FILTER_INVALID)
+            return FILTER_INVALID;
+        if (result == FILTER_EXCLUDES)
+            matches_all = false;
     }
     if (argc % 2) {
-        PUT_ERROR(&c->s->out, "ERR syntax error");
-        return -1;
+        PUT_ERROR(&s->out, "ERR syntax error");
+        return FILTER_INVALID;
     }
-    return chosen;
+    return match_if(matches_all);
 }
 
 static void client_kill(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     int64_t killed = 0;
-    bool legacy_form = argc == 3, skip_me = !legacy_form;
-    const fc_slice by_address[] = {args[0], args[1], {"addr", 4}, args[argc - 1]};
+    bool legacy_form = argc == 3; /* CLIENT KILL ip:port */
+    bool skip_me = !legacy_form;
     for (client *other = c->s->connections.first, *next; other; other = next) {
         next = other->next;
-        int chosen = legacy_form ? matches_kill_filters(c, other, by_address, 4, &skip_me)
-                                 : matches_kill_filters(c, other, args, argc, &skip_me);
-        if (chosen < 0)
+        filter_result result;
+        if (legacy_form)
+            result = apply_kill_filter(c->s, other, (fc_slice){"addr", 4}, args[2]);
+        else
+            result = apply_kill_filters(c->s, other, args, argc, &skip_me);
+        if (result == FILTER_INVALID)
             return;
-        if (!chosen || (other == c && skip_me))
+        if (result == FILTER_EXCLUDES || (other == c && skip_me))
             continue;
         killed++;
         if (other == c)
@@ -201,12 +236,16 @@ static void client_reply(client *c, fc_slice mode)
 
 static void client_setinfo(client *c, const fc_slice *args)
 {
-    bool name = arg_is(args[2], "lib-name");
-    if (!name && !arg_is(args[2], "lib-ver"))
-        kvs_reply_error(&c->s->out, "ERR Unrecognized option '%.*s'", (int)(args[2].n < 64 ? args[2].n : 64),
-                        args[2].p);
-    else if (kvs_client_set_attribute(c, name ? &c->info.lib_name : &c->info.lib_version, args[3],
-                                      name ? "lib-name" : "lib-ver"))
+    fc_slice option = args[2];
+    fc_slice value = args[3];
+    bool is_set = false;
+    if (arg_is(option, "lib-name"))
+        is_set = kvs_client_set_attribute(c, &c->info.lib_name, value, "lib-name");
+    else if (arg_is(option, "lib-ver"))
+        is_set = kvs_client_set_attribute(c, &c->info.lib_version, value, "lib-ver");
+    else
+        kvs_reply_error(&c->s->out, "ERR Unrecognized option '%.*s'", (int)(option.n < 64 ? option.n : 64), option.p);
+    if (is_set)
         PUT_OK(&c->s->out);
 }
 
@@ -272,8 +311,10 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
         client_unblock(c, args, argc);
     } else if (arg_is(subcommand, "reply")) {
         client_reply(c, args[2]);
-    } else if (arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) {
-        set_switch(c, arg_is(subcommand, "no-evict") ? &c->no_evict : &c->no_touch, args[2]);
+    } else if (arg_is(subcommand, "no-evict")) {
+        set_switch(c, &c->no_evict, args[2]);
+    } else if (arg_is(subcommand, "no-touch")) {
+        set_switch(c, &c->no_touch, args[2]);
     } else if (arg_is(subcommand, "pause") && argc <= 4) {
         client_pause(c, args, argc);
     } else if (arg_is(subcommand, "unpause")) {

@@ -22,6 +22,30 @@ static void auth(client *c, const fc_slice *args, uint32_t argc)
         PUT_OK(out);
 }
 
+/* Applies the options of HELLO, which follow the protocol version. Returns false after replying with an error. */
+static bool apply_hello_options(client *c, const fc_slice *args, uint32_t argc)
+{
+    uint32_t i = 2;
+    while (i < argc) {
+        fc_slice option = args[i];
+        uint32_t operands = argc - i - 1;
+        if (arg_is(option, "auth") && operands >= 2) {
+            if (!kvs_acl_authenticate(c, args[i + 1], args[i + 2]))
+                return false;
+            i += 3;
+        } else if (arg_is(option, "setname") && operands >= 1) {
+            if (!kvs_client_set_attribute(c, &c->info.name, args[i + 1], "Client names"))
+                return false;
+            i += 2;
+        } else {
+            kvs_reply_error(&c->s->out, "ERR Syntax error in HELLO option '%.*s'",
+                            (int)(option.n < 128 ? option.n : 128), option.p);
+            return false;
+        }
+    }
+    return true;
+}
+
 static void hello(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -35,21 +59,8 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "NOPROTO unsupported protocol version");
         return;
     }
-    for (uint32_t i = 2; i < argc;) {
-        if (arg_is(args[i], "auth") && argc - i > 2) {
-            if (!kvs_acl_authenticate(c, args[i + 1], args[i + 2]))
-                return;
-            i += 3;
-        } else if (arg_is(args[i], "setname") && argc - i > 1) {
-            if (!kvs_client_set_attribute(c, &c->info.name, args[i + 1], "Client names"))
-                return;
-            i += 2;
-        } else {
-            kvs_reply_error(out, "ERR Syntax error in HELLO option '%.*s'", (int)(args[i].n < 128 ? args[i].n : 128),
-                            args[i].p);
-            return;
-        }
-    }
+    if (!apply_hello_options(c, args, argc))
+        return;
     if (!c->authenticated) {
         PUT_ERROR(out,
                   "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
@@ -57,7 +68,8 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
                   "the same time");
         return;
     }
-    c->protocol = out->protocol = (uint8_t)version;
+    c->protocol = (uint8_t)version;
+    out->protocol = c->protocol;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
     put_text_field(out, "server", "redis");
     put_text_field(out, "version", REDIS_VERSION);
@@ -96,12 +108,16 @@ static void quit(client *c, const fc_slice *args, uint32_t argc)
 static void reset(client *c, const fc_slice *args, uint32_t argc)
 {
     RUN_HOOK(client_reset, c);
-    c->protocol = c->s->out.protocol = 2;
+    c->protocol = 2;
+    c->s->out.protocol = 2;
     c->db = 0;
     if (c->replies.mode == REPLY_OFF)
         c->replies.mode = REPLY_ON;
-    c->no_evict = c->no_touch = c->readonly = false;
-    c->read = c->write = -1;
+    c->no_evict = false;
+    c->no_touch = false;
+    c->readonly = false;
+    c->read = -1;
+    c->write = -1;
     kvs_acl_reset_client(c);
     kvs_client_update_limits(c);
     free(c->info.name);

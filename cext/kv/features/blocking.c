@@ -40,6 +40,7 @@ static void unblock(client *c, const char *error);
 static void on_key_ready(server *s, uint8_t db, fc_slice key);
 static void retry_all(server *s);
 
+/* Returns whether the blocked client waits in database `db`, and can still receive a reply. */
 static bool is_listening(const client *c, uint8_t db) { return c->db == db && !c->conn.peer_closed && !c->closing; }
 
 static fc_group_state group_state(const client *c, fc_slice key)
@@ -51,11 +52,12 @@ static fc_group_state group_state(const client *c, fc_slice key)
  * the command needs, or the client's consumer group has new entries or is gone. */
 static bool can_serve(const client *c, uint8_t db, fc_slice key)
 {
-    const blocked_state *w = c->blocked;
+    const blocked_state *blocked = c->blocked;
     if (!is_listening(c, db))
         return false;
-    return w->group.p ? group_state(c, key) != FC_GROUP_IDLE
-                      : fc_keyspace_type_matches(w->shard->keyspace, db, w->command, key, kvs_clock_ms(c->s));
+    if (blocked->group.p)
+        return group_state(c, key) != FC_GROUP_IDLE;
+    return fc_keyspace_type_matches(blocked->shard->keyspace, db, blocked->command, key, kvs_clock_ms(c->s));
 }
 
 /* Returns whether the blocked client reads from `group`. */
@@ -91,29 +93,39 @@ static bool only_reads(const client *c) { return !(c->blocked->command->flags & 
  * replica, because it is woken when the replica catches up, and its timeout is confirmed. One without BLOCK may not. */
 static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t argc)
 {
-    fc_stream_read r;
-    if (fc_stream_read_parse(args, argc, &r) != NULL)
+    fc_stream_read request;
+    if (fc_stream_read_parse(args, argc, &request) != NULL)
         return false;
-    for (const fc_slice *key = args + r.first; key < args + r.first + r.keys; key++)
-        if (!arg_is(key[r.keys], ">") ||
-            fc_keyspace_group_state(sh->keyspace, c->db, *key, args[r.group], kvs_clock_ms(c->s)) != FC_GROUP_IDLE ||
-            (!r.blocks && (!sh->is_leader || exec_mode_of(c, sh, false, kvs_levels_of(c, *key).read) != EXEC_LOCAL)))
+    const fc_slice *keys = args + request.first;
+    const fc_slice *ids = keys + request.keys;
+    for (uint32_t i = 0; i < request.keys; i++) {
+        if (!arg_is(ids[i], ">"))
             return false;
+        fc_group_state state =
+            fc_keyspace_group_state(sh->keyspace, c->db, keys[i], args[request.group], kvs_clock_ms(c->s));
+        if (state != FC_GROUP_IDLE)
+            return false;
+        if (request.blocks)
+            continue;
+        bool is_current = sh->is_leader && exec_mode_of(c, sh, false, kvs_levels_of(c, keys[i]).read) == EXEC_LOCAL;
+        if (!is_current)
+            return false;
+    }
     return true;
 }
 
 static bool finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    uint32_t at[KEYS_MAX];
+    uint32_t positions[KEYS_MAX];
     if (reads_streams(command))
         return groups_are_idle(c, sh, args, argc);
     if (!sh->is_leader) /* Its replica may be stale, so only the log can tell that the keys are missing. */
         return false;
-    int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
-    for (int i = 0; i < n; i++)
-        if (fc_keyspace_version(sh->keyspace, c->db, args[at[i]], kvs_shard_read_time(sh)))
+    int key_count = fc_command_keys(command, args, argc, positions, KEYS_MAX);
+    for (int i = 0; i < key_count; i++)
+        if (fc_keyspace_version(sh->keyspace, c->db, args[positions[i]], kvs_shard_read_time(sh)))
             return false;
-    return n > 0 && n < (int)KEYS_MAX;
+    return key_count > 0 && key_count < (int)KEYS_MAX;
 }
 
 /* Returns the timeout of a validated command; 0 means none. It is given in seconds as the last argument, or as the
@@ -129,33 +141,39 @@ static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint
     return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
 }
 
-/* Replaces each "$" or "+" of XREAD with the stream's current last ID, so that retries return the entries added since.
- */
+/* Replaces each "$" or "+" of XREAD with the stream's current last ID, so that retries return the entries that are
+ * added later. `keys` has the positions of the keys in `args`, and `ids` receives the texts of the IDs. */
 static void resolve_last_ids(shard *sh, uint8_t db, const uint32_t *keys, uint32_t count, fc_slice *args,
                              char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
 {
     for (uint32_t i = 0; i < count; i++) {
         fc_slice *id = &args[keys[i] + count];
-        if (id->n == 1 && (id->p[0] == '$' || id->p[0] == '+'))
-            *id = (fc_slice){ids[i],
-                             fc_keyspace_last_id(sh->keyspace, db, args[keys[i]], kvs_shard_read_time(sh), ids[i])};
+        bool means_last = id->n == 1 && (id->p[0] == '$' || id->p[0] == '+');
+        if (!means_last)
+            continue;
+        size_t length = fc_keyspace_last_id(sh->keyspace, db, args[keys[i]], kvs_shard_read_time(sh), ids[i]);
+        *id = (fc_slice){ids[i], length};
     }
 }
 
+/* Queues `command` with the arguments of the blocked command, unless a retry is already pending. */
 static void queue_retry_as(client *c, const fc_command *command)
 {
-    blocked_state *w = c->blocked;
-    batch *b = w->retry_pending ? NULL : kvs_shard_open_batch(w->shard);
-    if (!b || !kvs_batch_add_retry(b, c, command, (fc_slice){w->args.p, w->args.len}))
+    blocked_state *blocked = c->blocked;
+    if (blocked->retry_pending)
         return;
-    fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
+    batch *b = kvs_shard_open_batch(blocked->shard);
+    if (!b || !kvs_batch_add_retry(b, c, command, (fc_slice){blocked->args.p, blocked->args.len}))
+        return;
+    fc_slice key = registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry);
+    fc_kv_write write = kvs_levels_of(c, key).write;
     /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
     if (is_logged(command) && write < b->write)
         b->write = write;
-    w->retry_pending = true;
-    w->confirming = command != w->command;
-    c->written_shards |= shard_bit(w->shard);
-    kvs_shard_on_enqueued(w->shard, b, c);
+    blocked->retry_pending = true;
+    blocked->confirming = command != blocked->command;
+    c->written_shards |= shard_bit(blocked->shard);
+    kvs_shard_on_enqueued(blocked->shard, b, c);
 }
 
 /* Returns whether another node has a client that has waited longer for the key, and should therefore be served first.
@@ -163,14 +181,16 @@ static void queue_retry_as(client *c, const fc_command *command)
 static bool must_yield(const membership *m)
 {
     const client *c = m->client;
-    for (const remote_clients *r = m->entry->remote; r; r = r->next)
-        if ((uint8_t)r->value == c->db && r->value < waiter_rank(m->since_us, c->db) &&
-            !reads_streams(c->blocked->command)) {
-            if (!m->entry->yielded_ms)
-                m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
-            state_of(c->s)->yielding = true;
-            return true;
-        }
+    for (const remote_clients *remote = m->entry->remote; remote; remote = remote->next) {
+        uint8_t remote_db = (uint8_t)remote->value; /* The value is a waiter_rank. */
+        bool has_waited_longer = remote_db == c->db && remote->value < waiter_rank(m->since_us, c->db);
+        if (!has_waited_longer || reads_streams(c->blocked->command))
+            continue;
+        if (!m->entry->yielded_ms)
+            m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
+        state_of(c->s)->yielding = true;
+        return true;
+    }
     return false;
 }
 
@@ -184,6 +204,7 @@ static void queue_retries(client *const *clients, size_t count)
             queue_retry(clients[i]);
 }
 
+/* Reports, as fc_command.run does for a blocking command, that there is no data. */
 static int keep_blocking(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return 1;
@@ -207,47 +228,48 @@ static void on_timeout(fc_timer *timer, void *ctx)
         unblock(c, NULL);
 }
 
-static void block(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
+static void free_blocked_state(blocked_state *blocked)
+{
+    free(blocked->args.p);
+    free(blocked);
+}
+
+/* Returns the state of a client that blocks in a command, with copies of its arguments and of its consumer group, which
+ * is NULL if there is none. Returns NULL if the arguments are too large or memory is exhausted. */
+static blocked_state *new_blocked_state(client *c, shard *sh, const fc_command *command, const fc_slice *args,
+                                        uint32_t argc, const fc_slice *group)
+{
+    blocked_state *blocked = calloc(1, sizeof *blocked + (group ? group->n : 0));
+    if (!blocked)
+        return NULL;
+    *blocked = (blocked_state){.client = c, .shard = sh, .command = command, .timer.fn = on_timeout};
+    if (group) {
+        char *copy = (char *)(blocked + 1);
+        memcpy(copy, group->p, group->n);
+        blocked->group = (fc_slice){copy, group->n};
+    }
+    fc_grow_init(&blocked->args, ARGS_MAX);
+    if (kvs_args_pack(&blocked->args, c->db, args, argc))
+        return blocked;
+    free_blocked_state(blocked);
+    return NULL;
+}
+
+/* Adds the client to the waiters of each key. Returns false if that fails for one of them. */
+static bool register_keys(client *c, const fc_slice *args, const uint32_t *positions, int count)
+{
+    for (int i = 0; i < count; i++)
+        if (kvs_registry_add(c, BLOCKING_KEYS, args[positions[i]]) < 0)
+            return false;
+    return true;
+}
+
+/* Holds the client's further requests until it is unblocked, or until `timeout` milliseconds have passed, unless that
+ * is 0. */
+static void start_waiting(client *c, blocked_state *blocked, uint64_t timeout)
 {
     server *s = c->s;
-    uint32_t at[KEYS_MAX];
-    char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
-    int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
-    /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
-    if (!shard_serves_clients(sh)) {
-        reply_redirect(s, slot_of_key(s, args[at[0]]));
-        return;
-    }
-    /* Do not block a client that has disconnected: an element popped for it later would be lost. */
-    if (c->read_eof || c->conn.peer_closed || c->closing) {
-        kvs_client_close_after_reply(c);
-        return;
-    }
-    if (reads_streams(command) && keys < (int)KEYS_MAX)
-        resolve_last_ids(sh, c->db, at, (uint32_t)keys, args, ids);
-    fc_stream_read stream = {0};
-    if (reads_streams(command))
-        fc_stream_read_parse(args, argc, &stream);
-    size_t group_n = stream.group ? args[stream.group].n : 0;
-    blocked_state *w = calloc(1, sizeof *w + group_n);
-    if (w) {
-        *w = (blocked_state){.client = c, .shard = sh, .command = command, .timer.fn = on_timeout};
-        fc_grow_init(&w->args, ARGS_MAX);
-        if (stream.group)
-            w->group = (fc_slice){memcpy(w + 1, args[stream.group].p, group_n), group_n};
-    }
-    bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, c->db, args, argc);
-    for (int i = 0; ok && i < keys; i++)
-        ok = kvs_registry_add(c, BLOCKING_KEYS, args[at[i]]) >= 0;
-    if (!ok) {
-        PUT_ERROR(&s->out, "ERR the blocking command has too many keys to wait on, or its arguments are too large");
-        kvs_registry_remove_all(c, BLOCKING_KEYS);
-        if (w)
-            free(w->args.p);
-        free(w);
-        return;
-    }
-    c->blocked = w;
+    c->blocked = blocked;
     s->stats.blocked++;
     if (s->stats.blocked == 1)
         kvs_update_active_features(s);
@@ -256,9 +278,46 @@ static void block(client *c, shard *sh, const fc_command *command, fc_slice *arg
     fc_conn_resume(&c->conn);
     if (c->conn.readable)
         fc_conn_schedule_read(&c->conn);
-    uint64_t timeout = reads_streams(command) ? stream.timeout_ms : timeout_ms(command, args, argc);
     if (timeout)
-        fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
+        fc_loop_timer(s->loop, &blocked->timer, fc_loop_now_ms(s->loop) + timeout);
+}
+
+static void block(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    uint32_t positions[KEYS_MAX];
+    int key_count = fc_command_keys(command, args, argc, positions, KEYS_MAX);
+    /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
+    if (!shard_serves_clients(sh)) {
+        reply_redirect(s, slot_of_key(s, args[positions[0]]));
+        return;
+    }
+    /* Do not block a client that has disconnected: an element popped for it later would be lost. */
+    if (c->read_eof || c->conn.peer_closed || c->closing) {
+        kvs_client_close_after_reply(c);
+        return;
+    }
+
+    char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
+    fc_stream_read stream = {0};
+    blocked_state *blocked = NULL;
+    if (key_count < (int)KEYS_MAX) {
+        if (reads_streams(command)) {
+            resolve_last_ids(sh, c->db, positions, (uint32_t)key_count, args, ids);
+            fc_stream_read_parse(args, argc, &stream);
+        }
+        const fc_slice *group = stream.group ? &args[stream.group] : NULL;
+        blocked = new_blocked_state(c, sh, command, args, argc, group);
+    }
+    if (!blocked || !register_keys(c, args, positions, key_count)) {
+        PUT_ERROR(&s->out, "ERR the blocking command has too many keys to wait on, or its arguments are too large");
+        kvs_registry_remove_all(c, BLOCKING_KEYS);
+        if (blocked)
+            free_blocked_state(blocked);
+        return;
+    }
+    uint64_t timeout = reads_streams(command) ? stream.timeout_ms : timeout_ms(command, args, argc);
+    start_waiting(c, blocked, timeout);
 }
 
 /* Returns the client that should be served after `link->client`, or NULL. */
@@ -269,10 +328,15 @@ static client *next_client(const membership *link)
     fc_group_state state = c->blocked->group.p ? group_state(c, key) : FC_GROUP_MISSING;
     if (state == FC_GROUP_IDLE)
         return NULL;
-    for (const membership *m = link->next; m; m = m->next)
-        if (state == FC_GROUP_READY ? is_listening(m->client, c->db) && reads_group(m->client, c->blocked->group)
-                                    : can_serve(m->client, c->db, key))
+    for (const membership *m = link->next; m; m = m->next) {
+        bool is_next;
+        if (state == FC_GROUP_READY) /* The remaining entries go to another reader of the same group. */
+            is_next = is_listening(m->client, c->db) && reads_group(m->client, c->blocked->group);
+        else
+            is_next = can_serve(m->client, c->db, key);
+        if (is_next)
             return must_yield(m) ? NULL : m->client;
+    }
     return NULL;
 }
 
@@ -280,26 +344,31 @@ static client *next_client(const membership *link)
  * that stays non-empty triggers no new notification. Returns the number of clients. */
 static uint32_t choose_next_clients(const client *c, client *chosen[KEYS_MAX])
 {
+    const membership *first = c->memberships[BLOCKING_KEYS].first;
+    if (!first || only_reads(c))
+        return 0;
     uint32_t count = 0;
-    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
-        count += (chosen[count] = next_client(link)) != NULL;
+    for (const membership *link = first; link; link = link->client_next) {
+        client *next = next_client(link);
+        if (next)
+            chosen[count++] = next;
+    }
     return count;
 }
 
 static void clear_blocked(client *c)
 {
-    blocked_state *w = c->blocked;
-    if (!w)
+    blocked_state *blocked = c->blocked;
+    if (!blocked)
         return;
     /* If the client disconnects during a retry, the end of that retry cannot wake the next clients. */
     client *next[KEYS_MAX];
-    uint32_t count = w->retry_pending ? choose_next_clients(c, next) : 0;
+    uint32_t count = blocked->retry_pending ? choose_next_clients(c, next) : 0;
     c->blocked = NULL;
     c->pipeline.read_ns = c->s->loop->now_ns; /* Requests behind a blocked command waited by their own choice. */
     kvs_registry_remove_all(c, BLOCKING_KEYS);
-    fc_loop_timer_cancel(c->s->loop, &w->timer);
-    free(w->args.p);
-    free(w);
+    fc_loop_timer_cancel(c->s->loop, &blocked->timer);
+    free_blocked_state(blocked);
     c->s->stats.blocked--;
     queue_retries(next, count);
 }
@@ -315,11 +384,11 @@ static void put_unblock_reply(fc_resp_out *out, const char *error)
 static void unblock(client *c, const char *error)
 {
     server *s = c->s;
-    blocked_state *w = c->blocked;
+    blocked_state *blocked = c->blocked;
     /* The blocked command is being retried and may still find data, so reply only when that retry ends. */
-    if (w->retry_pending) {
-        w->last_retry = true;
-        w->error = error;
+    if (blocked->retry_pending) {
+        blocked->last_retry = true;
+        blocked->error = error;
         return;
     }
     /* Use a separate buffer, because another client's unfinished reply may have filled the shared one. */
@@ -334,21 +403,26 @@ static void unblock(client *c, const char *error)
     kvs_client_release(c, HELD_BLOCKED);
 }
 
-bool kvs_is_being_served(const client *c)
+static bool can_serve_any_key(const client *c)
 {
-    for (const membership *m = c->memberships[BLOCKING_KEYS].first; m && c->blocked->retry_pending; m = m->client_next)
-        if (can_serve(c, c->db, registry_entry_name(m->entry)))
+    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link; link = link->client_next)
+        if (can_serve(c, c->db, registry_entry_name(link->entry)))
             return true;
     return false;
 }
 
+bool kvs_is_being_served(const client *c) { return c->blocked && c->blocked->retry_pending && can_serve_any_key(c); }
+
 /* Marks the clients whose blocking pops are in a list of batches, so that they neither block nor are retried. */
-static void dismiss_pending_consumers(server *s, const batch *b)
+static void dismiss_pending_consumers(server *s, const batch *first)
 {
-    for (; b; b = b->next)
-        for (uint32_t i = b->first; i < b->count && !b->origin; i += 1 + b->items[i].count)
+    for (const batch *b = first; b; b = b->next) {
+        if (b->origin) /* Its clients are connected to another node. */
+            continue;
+        for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
             if (kvs_request_is_blocking_pop(s, b, &b->items[i]))
                 kvs_client_close_after_reply(b->items[i].client);
+    }
 }
 
 static void dismiss_consumers(shard *sh)
@@ -375,8 +449,9 @@ static void on_database_ready(server *s, uint8_t db)
     fc_grow names;
     fc_grow_init(&names, SIZE_MAX);
     for (uint32_t i = 0; i < r->capacity; i++)
-        for (const registry_entry *p = r->slots[i]; p; p = p->next)
-            if (!fc_grow_add(&names, (const char *)&p->n, sizeof p->n) || !fc_grow_add(&names, p->name, p->n))
+        for (const registry_entry *entry = r->slots[i]; entry; entry = entry->next)
+            if (!fc_grow_add(&names, (const char *)&entry->n, sizeof entry->n) ||
+                !fc_grow_add(&names, entry->name, entry->n))
                 fc_out_of_memory(0);
     for (size_t at = 0; at < names.len;) {
         uint32_t n;
@@ -387,18 +462,20 @@ static void on_database_ready(server *s, uint8_t db)
     free(names.p);
 }
 
+/* Retries the clients that a key with new data can serve: all that only read, one reader of each consumer group, and
+ * the first that pops. If key.p is NULL, any key of the database may have data. */
 static void on_key_ready(server *s, uint8_t db, fc_slice key)
 {
     if (FC_UNLIKELY(!key.p)) {
         on_database_ready(s, db);
         return;
     }
-    const registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
+    const registry_entry *entry = kvs_registry_find(s, BLOCKING_KEYS, key);
     handled_groups handled;
     fc_grow chosen;
     handled.count = 0;
     fc_grow_init(&chosen, SIZE_MAX);
-    for (const membership *m = p ? p->first : NULL; m; m = m->next) {
+    for (const membership *m = entry ? entry->first : NULL; m; m = m->next) {
         const client *c = m->client;
         if (!is_listening(c, db) || is_handled(&handled, c))
             continue;
@@ -408,7 +485,8 @@ static void on_key_ready(server *s, uint8_t db, fc_slice key)
             continue;
         if (!must_yield(m) && !fc_grow_add(&chosen, (const char *)&m->client, sizeof m->client))
             fc_out_of_memory(0);
-        if (!only_reads(c) && !c->blocked->group.p)
+        bool pops = !only_reads(c) && !c->blocked->group.p;
+        if (pops) /* Its retry wakes the next client if data is left; see choose_next_clients. */
             break;
     }
     queue_retries((client **)(void *)chosen.p, chosen.len / sizeof(client *));
@@ -418,10 +496,10 @@ static void on_key_ready(server *s, uint8_t db, fc_slice key)
 /* Retries the clients of `key` whose turn has come after a client of another node. */
 static void on_remote_waiter_changed(server *s, fc_slice key)
 {
-    registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
-    if (!p || !p->yielded_ms || s->scripting)
+    registry_entry *entry = kvs_registry_find(s, BLOCKING_KEYS, key);
+    if (!entry || !entry->yielded_ms || s->scripting)
         return;
-    p->yielded_ms = 0;
+    entry->yielded_ms = 0;
     for (uint8_t db = 0; db < FC_DATABASES; db++)
         on_key_ready(s, db, key);
 }
@@ -435,13 +513,13 @@ static void stop_yielding(server *s)
     bool overdue = false;
     state_of(s)->yielding = false;
     for (uint32_t i = 0; i < r->capacity; i++)
-        for (registry_entry *p = r->slots[i], *next; p; p = next) {
-            next = p->next;
-            if (p->yielded_ms && fc_loop_now_ms(s->loop) >= p->yielded_ms + s->settings.stall_ms) {
-                p->yielded_ms = 0;
+        for (registry_entry *entry = r->slots[i], *next; entry; entry = next) {
+            next = entry->next;
+            if (entry->yielded_ms && fc_loop_now_ms(s->loop) >= entry->yielded_ms + s->settings.stall_ms) {
+                entry->yielded_ms = 0;
                 overdue = true;
-                kvs_registry_drop_remote(s, BLOCKING_KEYS, p, 0);
-            } else if (p->yielded_ms) {
+                kvs_registry_drop_remote(s, BLOCKING_KEYS, entry, 0);
+            } else if (entry->yielded_ms) {
                 state_of(s)->yielding = true;
             }
         }
@@ -455,59 +533,67 @@ static void retry_all(server *s)
         on_database_ready(s, db);
 }
 
+/* Retries at most `limit` clients that wait for `key` in a command on the same type of value as `write`, and at most
+ * one per consumer group. REQUIRES: limit <= RETRIES_MAX. */
+static void retry_waiters(server *s, uint8_t db, const fc_command *write, fc_slice key, uint32_t limit)
+{
+    const registry_entry *entry = kvs_registry_find(s, BLOCKING_KEYS, key);
+    if (!entry)
+        return;
+    client *chosen[RETRIES_MAX];
+    uint32_t count = 0;
+    handled_groups handled;
+    handled.count = 0;
+    for (const membership *m = entry->first; m && limit; m = m->next) {
+        client *c = m->client;
+        if (!is_listening(c, db))
+            continue;
+        bool is_same_type = !strcmp(c->blocked->command->group, write->group);
+        if (!is_same_type || is_handled(&handled, c))
+            continue;
+        mark_handled(&handled, c);
+        if (!must_yield(m))
+            chosen[count++] = c;
+        limit--;
+    }
+    queue_retries(chosen, count);
+}
+
 /* Queues retries for the clients that are blocked on the keys of a write that was just batched. The retries share the
  * write's log entry, which saves a second commit. */
 static void retry_after_write(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    uint32_t at[KEYS_MAX];
     if (FC_LIKELY(!s->registries[BLOCKING_KEYS].count) || !(command->flags & FC_COMMAND_GROWS))
         return;
-    int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
-    for (int i = 0; i < n; i++) {
-        registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, args[at[i]]);
-        /* Retry at most one blocked client per element that the write can add (its arguments after the key), and one
-         * per consumer group. */
-        uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX, count = 0;
-        client *chosen[RETRIES_MAX];
-        handled_groups handled;
-        handled.count = 0;
-        for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
-            if (is_listening(m->client, db) && !strcmp(m->client->blocked->command->group, command->group) &&
-                !is_handled(&handled, m->client)) {
-                mark_handled(&handled, m->client);
-                if (!must_yield(m))
-                    chosen[count++] = m->client;
-                limit--;
-            }
-        queue_retries(chosen, count);
-    }
-}
-
-static bool can_serve_any_key(const client *c)
-{
-    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link; link = link->client_next)
-        if (can_serve(c, c->db, registry_entry_name(link->entry)))
-            return true;
-    return false;
+    /* Retry at most one blocked client per element that the write can add, which are its arguments after the key. */
+    uint32_t elements = argc - 2;
+    uint32_t limit = elements < RETRIES_MAX ? elements : RETRIES_MAX;
+    uint32_t positions[KEYS_MAX];
+    int key_count = fc_command_keys(command, args, argc, positions, KEYS_MAX);
+    for (int i = 0; i < key_count; i++)
+        retry_waiters(s, db, command, args[positions[i]], limit);
 }
 
 static void retry_done(client *c, bool served)
 {
-    blocked_state *w = c->blocked;
-    if (!w)
+    blocked_state *blocked = c->blocked;
+    if (!blocked)
         return; /* The client disconnected during the retry. */
-    w->retry_pending = false;
-    if (!served && w->confirming && can_serve_any_key(c)) {
+    blocked->retry_pending = false;
+    /* Data has arrived during a retry that did not run the command, so run it before the timeout takes effect. */
+    if (!served && blocked->confirming && can_serve_any_key(c)) {
         queue_retry(c);
-        if (c->blocked != w || w->retry_pending)
+        if (c->blocked != blocked || blocked->retry_pending) /* The new retry has ended the wait, or will do so. */
             return;
     }
     client *next[KEYS_MAX];
-    queue_retries(next, choose_next_clients(c, next));
-    if (!served && !w->last_retry && !c->closing)
+    uint32_t count = choose_next_clients(c, next);
+    queue_retries(next, count);
+    bool keeps_waiting = !served && !blocked->last_retry && !c->closing;
+    if (keeps_waiting)
         return;
-    if (!served && w->last_retry)
-        put_unblock_reply(&c->s->out, w->error);
+    if (!served && blocked->last_retry)
+        put_unblock_reply(&c->s->out, blocked->error);
     clear_blocked(c);
     kvs_client_release(c, HELD_BLOCKED);
 }

@@ -1,3 +1,4 @@
+/* Keyspace notifications: publishes the events of keys on the channels that notify-keyspace-events selects. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +11,7 @@ enum {
     MODULE = 1 << 16, /* This class is valid, but has no events because there are no modules. */
     KEYSPACE_CHANNELS = 1 << 17,
     KEYEVENT_CHANNELS = 1 << 18,
+    KEYSPACE_CLASSES = MODULE - 1, /* The mask of the FC_NOTIFY_* classes. */
     CLASS_A = FC_NOTIFY_GENERIC | FC_NOTIFY_STRING | FC_NOTIFY_LIST | FC_NOTIFY_SET | FC_NOTIFY_HASH | FC_NOTIFY_ZSET |
         FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED | FC_NOTIFY_STREAM | MODULE,
 };
@@ -59,7 +61,7 @@ static uint32_t published_classes(const server *s)
 {
     uint32_t flags = *flags_of(s);
     bool has_channels = flags & (KEYSPACE_CHANNELS | KEYEVENT_CHANNELS);
-    return has_channels ? flags & (MODULE - 1) : 0;
+    return has_channels ? flags & KEYSPACE_CLASSES : 0;
 }
 
 void kvs_notifications_set(server *s, const char *text)
@@ -80,9 +82,11 @@ static void publish(server *s, const char *kind, uint8_t db, fc_slice suffix, fc
     char *name = capacity <= sizeof small ? small : malloc(capacity);
     if (!name) /* Pub/Sub delivers at most once, so the message may be dropped. */
         return;
-    char *end = fc_slice_write(name + snprintf(name, capacity, "__%s@%u__:", kind, db), suffix);
+    int prefix_length = snprintf(name, capacity, "__%s@%u__:", kind, db);
+    char *end = fc_slice_write(name + prefix_length, suffix);
     fc_slice channel = {name, (size_t)(end - name)};
-    if (s->pubsub->deliver(s, false, channel, text) && to_peers) /* The count includes other nodes' subscribers. */
+    uint32_t receivers = s->pubsub->deliver(s, false, channel, text); /* This includes other nodes' subscribers. */
+    if (receivers && to_peers)
         s->topology->publish_read_event(s, channel, text);
     if (name != small)
         free(name);

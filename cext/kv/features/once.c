@@ -15,6 +15,8 @@
 #define REPLY_MAX (64u << 20)
 #define ONCE_PREFIX "fastcore:once:"
 
+enum { TOKEN_AT = 1, TTL_AT = 2 }; /* Positions in the arguments of ONCE. */
+
 /* The SET command that saves the reply of a ONCE request under its idempotency token. */
 typedef struct once_record {
     char key[sizeof ONCE_PREFIX + TOKEN_BYTES_MAX];
@@ -23,16 +25,22 @@ typedef struct once_record {
 
 extern feature kvs_once_feature;
 
+static bool can_wrap(const fc_command *inner, const fc_slice *args, uint32_t argc)
+{
+    if (!inner || !is_logged(inner) || is_wrapper(inner))
+        return false;
+    return !(inner->flags & FC_COMMAND_ALL) && !kvs_may_block(inner, args, argc);
+}
+
 static const char *validate(const server *s, const fc_slice *args, uint32_t argc)
 {
     const fc_command *inner = kvs_command_find(args[WRAPPED_AT]);
     int64_t ms;
-    if (!args[1].n || args[1].n > TOKEN_BYTES_MAX)
+    if (!args[TOKEN_AT].n || args[TOKEN_AT].n > TOKEN_BYTES_MAX)
         return "ERR the ONCE token must have 1 to 512 bytes";
-    if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
+    if (!arg_number(args[TTL_AT], &ms) || ms <= 0 || ms > INT64_MAX / 2)
         return "ERR the time to keep the reply of ONCE must be a positive number of milliseconds below 2^62";
-    if (!inner || !is_logged(inner) || is_wrapper(inner) || (inner->flags & FC_COMMAND_ALL) ||
-        kvs_may_block(inner, args + WRAPPED_AT, argc - WRAPPED_AT))
+    if (!can_wrap(inner, args + WRAPPED_AT, argc - WRAPPED_AT))
         return "ERR ONCE must wrap a non-blocking command that writes specific keys";
     if (has_intercepted_key(s, inner, args + WRAPPED_AT, argc - WRAPPED_AT))
         return "ERR Leaderless keys cannot be used with ONCE";
@@ -42,9 +50,9 @@ static const char *validate(const server *s, const fc_slice *args, uint32_t argc
 static void record_reply(once_record *record, const fc_slice *args, fc_slice reply)
 {
     size_t prefix = sizeof ONCE_PREFIX - 1;
-    const fc_slice set[] = {{"set", 3}, {record->key, prefix + args[1].n}, reply, {"px", 2}, args[2]};
+    const fc_slice set[] = {{"set", 3}, {record->key, prefix + args[TOKEN_AT].n}, reply, {"px", 2}, args[TTL_AT]};
     memcpy(record->key, ONCE_PREFIX, prefix);
-    memcpy(record->key + prefix, args[1].p, args[1].n);
+    memcpy(record->key + prefix, args[TOKEN_AT].p, args[TOKEN_AT].n);
     memcpy(record->args, set, sizeof set);
 }
 
@@ -53,9 +61,10 @@ static bool put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64
     once_record record;
     fc_slice reply = {NULL, 0};
     record_reply(&record, args, reply);
+    fc_slice key = record.args[1];
     /* Check the version first, so that a new token does not count as a miss. */
-    if (!fc_keyspace_version(sh->keyspace, db, record.args[1], now_ms) ||
-        fc_keyspace_get(sh->keyspace, db, record.args[1], now_ms, &reply) < 0)
+    if (!fc_keyspace_version(sh->keyspace, db, key, now_ms) ||
+        fc_keyspace_get(sh->keyspace, db, key, now_ms, &reply) < 0)
         return false;
     fc_resp_put_raw(&sh->s->out, reply.p, reply.n);
     return true;
@@ -79,11 +88,11 @@ static void run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *c
         return;
     /* Capture the reply in a separate RESP2 buffer. The reply is stored for retries, so it must not depend on this
      * client's protocol version or on the output buffer limit. */
-    fc_resp_out clients = *out;
+    fc_resp_out client_out = *out;
     *out = fc_resp_out_growing(REPLY_MAX, 2);
     kvs_run_command(sh, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT, call);
     fc_resp_out reply = *out;
-    *out = clients;
+    *out = client_out;
     if (reply.failed) {
         reply.failed = false;
         reply.n = 0;
@@ -99,7 +108,7 @@ static const char *prepare(client *c, fc_slice *args, uint32_t argc)
 {
     const char *error = validate(c->s, args, argc);
     if (!error)
-        args[1] = c->s->access->scope_token(c, args[1]);
+        args[TOKEN_AT] = c->s->access->scope_token(c, args[TOKEN_AT]);
     return error;
 }
 

@@ -8,6 +8,8 @@
 #include "kv/core/reply.h"
 #include "kv/core/subcommands.h"
 
+#define FRAMING_BYTES_MAX 1024u /* Room for what the RESP encoding adds to a message. */
+
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 
 static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
@@ -15,8 +17,9 @@ static void confirm(client *c, const char *event, registry_kind kind, const fc_s
     /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC, if any. */
     fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol);
     fc_resp_out *out = c->multi.executing && c->replies.mode == REPLY_ON ? &c->s->out : &push;
-    uint32_t count = kind == SHARD_CHANNELS ? c->memberships[kind].count
-                                            : c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
+    uint32_t count = c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
+    if (kind == SHARD_CHANNELS) /* As in Redis, they are counted separately. */
+        count = c->memberships[SHARD_CHANNELS].count;
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
     kvs_reply_text(out, event);
     if (name)
@@ -40,7 +43,7 @@ static void announce(server *s)
 
 static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
-    bool before = subscription_count(c) > 0;
+    bool was_subscriber = subscription_count(c) > 0;
     for (uint32_t i = 1; i < argc; i++)
         if (args[i].n > UINT16_MAX) {
             PUT_ERROR(&c->s->out, "ERR cannot subscribe: a channel name must not exceed 65535 bytes");
@@ -56,58 +59,79 @@ static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, re
     if (!c->s->stats.subscribers)
         FOR_SHARDS (c->s, sh)
             fc_keyspace_skip_expired_events(sh->keyspace);
-    c->s->stats.subscribers += !before && subscription_count(c);
+    if (!was_subscriber && subscription_count(c))
+        c->s->stats.subscribers++;
     announce(c->s);
+}
+
+/* Ends all subscriptions of one kind. There is a confirmation for each, or one without a name if there are none. */
+static void remove_subscriptions_of_kind(client *c, registry_kind kind, const char *event)
+{
+    if (!c->memberships[kind].count)
+        confirm(c, event, kind, NULL);
+    while (c->memberships[kind].count) {
+        registry_entry *entry = c->memberships[kind].first->entry;
+        /* Copy the channel name for the reply, because unsubscribing may free the original. */
+        char *copy = malloc(entry->n + 1);
+        fc_slice name = {copy, copy ? entry->n : 0};
+        if (copy)
+            memcpy(copy, entry->name, entry->n);
+        kvs_registry_remove(c, kind, registry_entry_name(entry));
+        confirm(c, event, kind, &name);
+        free(copy);
+    }
 }
 
 static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
-    bool before = subscription_count(c) > 0;
+    bool was_subscriber = subscription_count(c) > 0;
+    if (argc == 1)
+        remove_subscriptions_of_kind(c, kind, event);
     for (uint32_t i = 1; i < argc; i++) {
         kvs_registry_remove(c, kind, args[i]);
         confirm(c, event, kind, &args[i]);
     }
-    if (argc == 1 && !c->memberships[kind].count)
-        confirm(c, event, kind, NULL);
-    while (argc == 1 && c->memberships[kind].count) {
-        registry_entry *p = c->memberships[kind].first->entry;
-        /* Copy the channel name for the reply, because unsubscribing may free the original. */
-        char *copy = malloc(p->n + 1);
-        fc_slice name = {copy, copy ? p->n : 0};
-        if (copy)
-            memcpy(copy, p->name, p->n);
-        kvs_registry_remove(c, kind, registry_entry_name(p));
-        confirm(c, event, kind, &name);
-        free(copy);
-    }
-    c->s->stats.subscribers -= before && !subscription_count(c);
+    if (was_subscriber && !subscription_count(c))
+        c->s->stats.subscribers--;
     announce(c->s);
 }
 
 static void unsubscribe_all(client *c)
 {
-    c->s->stats.subscribers -= subscription_count(c) > 0;
+    if (subscription_count(c))
+        c->s->stats.subscribers--;
     for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
         kvs_registry_remove_all(c, kind);
 }
 
-static void subscribe(client *c, const fc_slice *a, uint32_t n) { add_subscriptions(c, a, n, CHANNELS, "subscribe"); }
-static void psubscribe(client *c, const fc_slice *a, uint32_t n) { add_subscriptions(c, a, n, PATTERNS, "psubscribe"); }
-static void ssubscribe(client *c, const fc_slice *a, uint32_t n)
+static void subscribe(client *c, const fc_slice *args, uint32_t argc)
 {
-    add_subscriptions(c, a, n, SHARD_CHANNELS, "ssubscribe");
+    add_subscriptions(c, args, argc, CHANNELS, "subscribe");
 }
-static void unsubscribe(client *c, const fc_slice *a, uint32_t n)
+
+static void psubscribe(client *c, const fc_slice *args, uint32_t argc)
 {
-    remove_subscriptions(c, a, n, CHANNELS, "unsubscribe");
+    add_subscriptions(c, args, argc, PATTERNS, "psubscribe");
 }
-static void punsubscribe(client *c, const fc_slice *a, uint32_t n)
+
+static void ssubscribe(client *c, const fc_slice *args, uint32_t argc)
 {
-    remove_subscriptions(c, a, n, PATTERNS, "punsubscribe");
+    add_subscriptions(c, args, argc, SHARD_CHANNELS, "ssubscribe");
 }
-static void sunsubscribe(client *c, const fc_slice *a, uint32_t n)
+
+static void unsubscribe(client *c, const fc_slice *args, uint32_t argc)
 {
-    remove_subscriptions(c, a, n, SHARD_CHANNELS, "sunsubscribe");
+    remove_subscriptions(c, args, argc, CHANNELS, "unsubscribe");
+}
+
+static void punsubscribe(client *c, const fc_slice *args, uint32_t argc)
+{
+    remove_subscriptions(c, args, argc, PATTERNS, "punsubscribe");
+}
+
+static void sunsubscribe(client *c, const fc_slice *args, uint32_t argc)
+{
+    remove_subscriptions(c, args, argc, SHARD_CHANNELS, "sunsubscribe");
 }
 
 /* --- publishing --------------------------------------------------------------------------------------------------- */
@@ -124,7 +148,8 @@ static const fc_resp_out *encode_message(message *m, uint8_t protocol)
     fc_resp_out *out = &m->encoded[protocol == 3];
     if (out->n || out->failed)
         return out;
-    *out = fc_resp_out_growing(m->channel.n + m->text.n + (m->pattern ? m->pattern->n : 0) + 1024, protocol);
+    size_t content_bytes = m->channel.n + m->text.n + (m->pattern ? m->pattern->n : 0);
+    *out = fc_resp_out_growing(content_bytes + FRAMING_BYTES_MAX, protocol);
     fc_resp_put_aggregate(out, FC_RESP_PUSH, m->pattern ? 4 : 3);
     kvs_reply_text(out, m->kind);
     if (m->pattern)
@@ -134,16 +159,17 @@ static const fc_resp_out *encode_message(message *m, uint8_t protocol)
     return out;
 }
 
-static uint32_t send_to(registry_entry *p, message *m)
+/* Sends a message to the local subscribers of an entry, and returns the number of its subscribers on all nodes. */
+static uint32_t send_to(registry_entry *entry, message *m)
 {
-    for (membership *to = p->first; to; to = to->next) {
+    for (membership *to = entry->first; to; to = to->next) {
         const fc_resp_out *encoded = encode_message(m, to->client->protocol);
         if (!encoded->failed)
             kvs_client_push(to->client, encoded->p, encoded->n);
     }
     fc_resp_out_free(&m->encoded[0]);
     fc_resp_out_free(&m->encoded[1]);
-    return registry_entry_subscribers(p);
+    return registry_entry_subscribers(entry);
 }
 
 static uint32_t deliver(server *s, bool sharded, fc_slice channel, fc_slice text)
@@ -153,12 +179,12 @@ static uint32_t deliver(server *s, bool sharded, fc_slice channel, fc_slice text
     uint32_t reached = exact ? send_to(exact, &direct) : 0;
     const registry *patterns = &s->registries[PATTERNS];
     for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
-        for (registry_entry *p = patterns->slots[i]; p; p = p->next) {
-            fc_slice pattern = registry_entry_name(p);
+        for (registry_entry *entry = patterns->slots[i]; entry; entry = entry->next) {
+            fc_slice pattern = registry_entry_name(entry);
             if (!fc_glob(pattern, channel, false))
                 continue;
             message m = {.kind = "pmessage", .pattern = &pattern, .channel = channel, .text = text};
-            reached += send_to(p, &m);
+            reached += send_to(entry, &m);
         }
     s->stats.published++;
     return reached;
@@ -170,8 +196,9 @@ static uint32_t count_receivers(server *s, bool sharded, fc_slice channel)
     const registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
     uint32_t count = exact ? registry_entry_subscribers(exact) : 0;
     for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
-        for (const registry_entry *p = patterns->slots[i]; p; p = p->next)
-            count += fc_glob(registry_entry_name(p), channel, false) ? registry_entry_subscribers(p) : 0;
+        for (const registry_entry *entry = patterns->slots[i]; entry; entry = entry->next)
+            if (fc_glob(registry_entry_name(entry), channel, false))
+                count += registry_entry_subscribers(entry);
     return count;
 }
 
@@ -190,32 +217,33 @@ static void publish(client *c, const fc_slice *args, uint32_t argc)
 
 /* --- PUBSUB ------------------------------------------------------------------------------------------------------- */
 
+static bool is_listed(const registry_entry *channel, const fc_slice *pattern)
+{
+    return !pattern || fc_glob(*pattern, registry_entry_name(channel), false);
+}
+
+/* Replies with the channels that match `pattern`, or with all of them if it is NULL. */
 static void list_channels(server *s, registry_kind kind, const fc_slice *pattern)
 {
-    const registry *r = &s->registries[kind];
-    /* The first pass counts the channels, and the second writes them. */
-    for (int pass = 0, count = 0; pass < 2; pass++) {
-        for (uint32_t i = 0; i < r->capacity; i++)
-            for (registry_entry *p = r->slots[i]; p; p = p->next) {
-                if (pattern && !fc_glob(*pattern, registry_entry_name(p), false))
-                    continue;
-                if (pass)
-                    fc_resp_put_blob(&s->out, p->name, p->n);
-                else
-                    count++;
-            }
-        if (!pass)
-            fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, (uint64_t)count);
-    }
+    const registry *channels = &s->registries[kind];
+    uint64_t count = 0;
+    for (uint32_t i = 0; i < channels->capacity; i++)
+        for (const registry_entry *entry = channels->slots[i]; entry; entry = entry->next)
+            count += is_listed(entry, pattern);
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, count);
+    for (uint32_t i = 0; i < channels->capacity; i++)
+        for (const registry_entry *entry = channels->slots[i]; entry; entry = entry->next)
+            if (is_listed(entry, pattern))
+                fc_resp_put_blob(&s->out, entry->name, entry->n);
 }
 
 static void count_subscribers(server *s, registry_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2 * (uint64_t)argc);
     for (uint32_t i = 0; i < argc; i++) {
-        registry_entry *p = kvs_registry_find(s, kind, args[i]);
+        registry_entry *entry = kvs_registry_find(s, kind, args[i]);
         fc_resp_put_blob(&s->out, args[i].p, args[i].n);
-        fc_resp_put_integer(&s->out, p ? registry_entry_subscribers(p) : 0);
+        fc_resp_put_integer(&s->out, entry ? registry_entry_subscribers(entry) : 0);
     }
 }
 

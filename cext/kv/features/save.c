@@ -44,9 +44,9 @@ static void background_save(client *c, const fc_slice *args, uint32_t argc)
 static bool save_must_wait(client *c, const fc_slice *args)
 {
     server *s = c->s;
-    FOR_SHARDS (s, sh)
-        sh->snapshot_requested |= !save_of(c)->is_waiting;
     if (!save_of(c)->is_waiting) {
+        FOR_SHARDS (s, sh)
+            sh->snapshot_requested = true;
         c->snapshot_failures = s->snapshots.failures;
         s->snapshots.retry_ms = 0; /* Only automatic retries back off. */
     }
@@ -74,25 +74,29 @@ typedef struct shutdown_options {
 
 static shutdown_options read_options(const fc_slice *args, uint32_t argc)
 {
-    shutdown_options o = {.valid = true};
+    shutdown_options options = {.valid = true};
     bool now = false; /* It has no meaning here, because there is never a wait for lagging replicas. */
     for (uint32_t i = 1; i < argc; i++) {
-        bool *option = arg_is(args[i], "save")     ? &o.save
-                       : arg_is(args[i], "nosave") ? &o.nosave
-                       : arg_is(args[i], "force")  ? &o.force
-                       : arg_is(args[i], "abort")  ? &o.abort
-                       : arg_is(args[i], "now")    ? &now
-                                                   : NULL;
-        if (!option)
+        if (arg_is(args[i], "save"))
+            options.save = true;
+        else if (arg_is(args[i], "nosave"))
+            options.nosave = true;
+        else if (arg_is(args[i], "force"))
+            options.force = true;
+        else if (arg_is(args[i], "abort"))
+            options.abort = true;
+        else if (arg_is(args[i], "now"))
+            now = true;
+        else
             return (shutdown_options){.valid = false};
-        *option = true;
     }
-    o.valid = !(o.save && o.nosave) && !(o.abort && (o.save || o.nosave || o.force || now));
-    return o;
+    bool is_contradictory = options.save && options.nosave;
+    bool combines_abort = options.abort && (options.save || options.nosave || options.force || now);
+    options.valid = !is_contradictory && !combines_abort;
+    return options;
 }
 
-/* On a node without a log, delays writes for at least `ms`, because the snapshot that SHUTDOWN takes would miss them.
- */
+/* On a node without a log, delays writes for at least `ms`, because the snapshot of SHUTDOWN would miss them. */
 static void pause_unlogged_writes(server *s, uint64_t ms)
 {
     if (s->settings.write == FC_KV_MEMORY)
@@ -102,9 +106,10 @@ static void pause_unlogged_writes(server *s, uint64_t ms)
 /* A node without a log writes a snapshot first, so that a failure leaves it running with its data. */
 static bool shutdown_must_wait(client *c, const fc_slice *args)
 {
-    shutdown_options o = read_options(args, c->request.argc);
-    bool saves = o.save || (c->s->settings.write == FC_KV_MEMORY && !o.nosave && !o.abort);
-    if (!o.valid || !saves)
+    shutdown_options options = read_options(args, c->request.argc);
+    bool has_log = c->s->settings.write != FC_KV_MEMORY;
+    bool saves = options.save || (!has_log && !options.nosave && !options.abort);
+    if (!options.valid || !saves)
         return false;
     pause_unlogged_writes(c->s, SAVING_PAUSE_MS);
     return save_must_wait(c, args);
@@ -113,18 +118,18 @@ static bool shutdown_must_wait(client *c, const fc_slice *args)
 static void shut_down(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    shutdown_options o = read_options(args, argc);
-    if (!o.valid) {
+    shutdown_options options = read_options(args, argc);
+    if (!options.valid) {
         PUT_ERROR(&s->out, "ERR syntax error");
-    } else if (o.abort) {
+    } else if (options.abort) {
         kvs_reply_error(&s->out, s->draining_ms ? "ERR A shutdown cannot be aborted" : "ERR No shutdown in progress.");
-    } else if (save_of(c)->is_waiting && s->stats.snapshot_error && !o.force) {
+    } else if (save_of(c)->is_waiting && s->stats.snapshot_error && !options.force) {
         PUT_ERROR(&s->out, SNAPSHOT_FAILED);
     } else if (!s->settings.ops || !s->settings.ops->on_shutdown(s->settings.owner)) {
         PUT_ERROR(&s->out, "ERR SHUTDOWN cannot stop the program that runs this server. Send it SIGTERM");
     } else {
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "shutting down, because a client sent SHUTDOWN");
-        s->snapshots.skip_last = o.nosave;
+        s->snapshots.skip_last = options.nosave;
         pause_unlogged_writes(s, STOPPING_PAUSE_MS);
         kvs_client_hold(c, HELD_ORDER); /* As in Redis, there is no reply. The connection closes when the node stops. */
     }

@@ -16,26 +16,34 @@
 #include "kv/core/routing.h"
 #include "kv/core/subcommands.h"
 
+#define VERSION_BYTES 8u /* In multi.watched, each key is followed by its version. */
+#define HASH_BYTES 8u
+#define HELLO_AUTH_ARGC 5u /* HELLO protover AUTH username password */
+
 /* Returns the name of a key in the registry WATCHED_MISSING_KEYS, which is a secret hash stored in `name`. */
-static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char name[8])
+static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char name[HASH_BYTES])
 {
     fc_put64(name, fc_hash(&s->hash_key, key.p, key.n) + db);
-    return (fc_slice){name, 8};
+    return (fc_slice){name, HASH_BYTES};
 }
 
 /* Makes the client's next EXEC fail, by giving its last watched key a version that no key has. */
-static void invalidate_watches(client *c) { fc_put64(c->multi.watched.p + c->multi.watched.len - 8, UINT64_MAX); }
+static void invalidate_watches(client *c)
+{
+    fc_put64(c->multi.watched.p + c->multi.watched.len - VERSION_BYTES, UINT64_MAX);
+}
 
 /* Aborts the next transaction of each client that watches a missing key, once that key is created. */
 static void on_key_event(shard *sh, uint8_t db, const char *event, fc_slice key)
 {
     if (strcmp(event, "new") != 0)
         return;
-    char name[8];
-    const registry_entry *p = kvs_registry_find(sh->s, WATCHED_MISSING_KEYS, registry_name(sh->s, db, key, name));
-    if (!p)
+    char name[HASH_BYTES];
+    const registry_entry *watchers =
+        kvs_registry_find(sh->s, WATCHED_MISSING_KEYS, registry_name(sh->s, db, key, name));
+    if (!watchers)
         return;
-    for (const membership *m = p->first; m; m = m->next)
+    for (const membership *m = watchers->first; m; m = m->next)
         invalidate_watches(m->client);
 }
 
@@ -82,7 +90,8 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
     }
     c->multi.commands = kvs_batch_take(c->s);
     c->multi.db = c->db;
-    c->multi.failed = c->multi.has_login = false;
+    c->multi.failed = false;
+    c->multi.has_login = false;
     if (c->multi.commands)
         PUT_OK(out);
     else
@@ -91,7 +100,7 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
 
 static bool is_login(const fc_slice *args, uint32_t argc)
 {
-    return arg_is(args[0], "auth") || (arg_is(args[0], "hello") && argc > 4);
+    return arg_is(args[0], "auth") || (arg_is(args[0], "hello") && argc >= HELLO_AUTH_ARGC);
 }
 
 static void queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
@@ -162,37 +171,61 @@ static bool reads_overdue_key(client *c, shard *sh, const batch *b)
 static bool affects_later_requests(server *s, const batch *commands)
 {
     for (const item *it = commands->items; it < commands->items + commands->count; it++) {
+        if (it->command == &kvs_change_command)
+            return true;
         const server_command *handler = as_server_command(it->command);
-        const fc_slice *args = handler ? kvs_batch_args(s, commands, it, &(uint32_t){0}) : NULL;
-        if (it->command == &kvs_change_command || (handler && !(args && is_batchable(handler, args))))
+        if (!handler)
+            continue;
+        uint32_t argc;
+        const fc_slice *args = kvs_batch_args(s, commands, it, &argc);
+        if (!args || !is_batchable(handler, args))
             return true;
     }
     return false;
 }
 
+/* Returns whether the transaction may put Pub/Sub messages in the log. */
 static bool logs_messages(const server *s, const batch *commands)
 {
-    for (const item *it = commands->items; it < commands->items + commands->count; it++)
-        if (it->script || (it->logged && (!it->command->run || s->writes_may_publish)))
+    for (const item *it = commands->items; it < commands->items + commands->count; it++) {
+        if (it->script)
             return true;
+        if (!it->logged)
+            continue;
+        bool is_broadcast = !it->command->run;
+        if (is_broadcast || s->writes_may_publish)
+            return true;
+    }
     return false;
 }
 
-static void submit_transaction(client *c, shard *sh, const batch *commands, bool immediate, fc_kv_write write)
+/* Adds the client's transaction to `b`. With `logs_time`, `b` gets a log entry even if the transaction only reads.
+ * Returns false if memory is exhausted. */
+static bool add_transaction(client *c, shard *sh, batch *b, const batch *commands, bool logs_time)
+{
+    if (commands->entry.len && !kvs_batch_add_limits(b, sh))
+        return false;
+    if (logs_time && !kvs_batch_begin_entry(c->s, b))
+        return false;
+    fc_slice watched = {c->multi.watched.p, c->multi.watched.len};
+    return kvs_batch_add_transaction(b, c, commands, watched, c->multi.watched_count);
+}
+
+/* Runs the transaction now if `needs_no_log` is set and nothing must precede it. Otherwise adds it to a batch. */
+static void submit_transaction(client *c, shard *sh, const batch *commands, bool needs_no_log, fc_kv_write write)
 {
     server *s = c->s;
     bool logs_time = !c->pipeline.only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
     bool is_read = !commands->entry.len && !commands->needs_trial && !logs_time;
-    immediate = immediate && !logs_time && !c->pending;
-    batch *b = immediate ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
-    if (!b || (commands->entry.len && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
-        !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->multi.watched.p, c->multi.watched.len},
-                                   c->multi.watched_count)) {
+    bool runs_now = needs_no_log && !logs_time && !c->pending;
+    batch *b = runs_now ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
+    if (!b || !add_transaction(c, sh, b, commands, logs_time)) {
         PUT_ERROR(&s->out, "OOM not enough memory to execute the transaction");
-    } else if (immediate) {
+    } else if (runs_now) {
         kvs_batch_run_transaction(sh, b);
     } else {
-        b->write = b->write < write ? b->write : write;
+        if (write < b->write) /* Lower levels are stricter. */
+            b->write = write;
         c->written_shards |= shard_bit(sh);
         c->pipeline.logs_messages |= logs_messages(s, commands);
         kvs_shard_on_enqueued(sh, b, c);
@@ -200,20 +233,24 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
             kvs_client_hold(c, HELD_ORDER);
         report_writes(s, commands);
     }
-    if (immediate && b)
+    if (runs_now && b)
         kvs_batch_recycle(s, b);
 }
 
+/* Returns the strictest consistency levels that apply to any of the transaction's keys. */
 static levels transaction_levels(client *c, const batch *commands)
 {
-    levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
-    for (uint32_t i = 0, argc; c->s->settings.rules_count && i < commands->count; i++) {
+    levels strictest = kvs_levels_of(c, (fc_slice){NULL, 0});
+    if (!c->s->settings.rules_count)
+        return strictest;
+    for (uint32_t i = 0; i < commands->count; i++) {
         const item *it = &commands->items[i];
+        uint32_t argc;
         const fc_slice *args = it->command->run ? kvs_batch_args(c->s, commands, it, &argc) : NULL;
         if (args)
-            l = kvs_strictest_levels(c, l, it->command, args, argc);
+            strictest = kvs_strictest_levels(c, strictest, it->command, args, argc);
     }
-    return l;
+    return strictest;
 }
 
 static shard *shard_of(const client *c) { return shard_of_slot(c->s, c->multi.slot); }
@@ -222,22 +259,36 @@ static shard *shard_of(const client *c) { return shard_of_slot(c->s, c->multi.sl
 static bool would_overtake(client *c, const batch *b)
 {
     /* A pending write may yet create a watched key, which only this node would notice. */
-    if ((c->pending && c->memberships[WATCHED_MISSING_KEYS].count) ||
-        (c->pipeline.relays_messages && logs_messages(c->s, b)))
+    if (c->pending && c->memberships[WATCHED_MISSING_KEYS].count)
         return true;
-    shard *sh = c->pipeline.only_reads ? shard_of(c) : NULL;
+    if (c->pipeline.relays_messages && logs_messages(c->s, b))
+        return true;
+    /* Pending reads are overtaken by a transaction that does not join them in their read queue. */
+    if (!c->pipeline.only_reads)
+        return false;
+    shard *sh = shard_of(c);
+    if (!sh)
+        return false;
+    bool may_write = b->entry.len || b->needs_trial;
     bool may_change_shard = c->s->topology->cluster_enabled;
-    return sh && (b->entry.len || b->needs_trial || may_change_shard || reads_overdue_key(c, sh, b));
+    return may_write || may_change_shard || reads_overdue_key(c, sh, b);
 }
 
 /* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
 static bool exec_must_wait(client *c, const fc_slice *args)
 {
+    server *s = c->s;
     const batch *b = c->multi.commands;
-    if (b && (would_overtake(c, b) || (b->entry.len && c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)))
+    if (!b)
+        return false;
+    if (would_overtake(c, b))
         return true;
-    for (uint32_t i = 0; may_be_paused(c->s) && b && i < b->count; i++)
-        if (b->items[i].command->run && kvs_is_paused(c->s, b->items[i].logged))
+    if (b->entry.len && s->batches.waiting_bytes > s->batches.waiting_bytes_max)
+        return true;
+    if (!may_be_paused(s))
+        return false;
+    for (uint32_t i = 0; i < b->count; i++)
+        if (b->items[i].command->run && kvs_is_paused(s, b->items[i].logged))
             return true;
     return false;
 }
@@ -247,26 +298,43 @@ static void put_denial(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_put_error(&c->s->out, args[0].p, args[0].n);
 }
 
+/* Adds a queued command to `checked`, or its error if it is no longer allowed. Returns false if memory is exhausted. */
+static bool add_checked(client *c, batch *checked, const item *it)
+{
+    static const server_command denied = {.c.name = "denied", .run = put_denial};
+    uint32_t argc;
+    const fc_slice *args = kvs_batch_args(c->s, c->multi.commands, it, &argc);
+    if (!args)
+        return false;
+    const char *error = c->s->access->authorize(c, args, argc, IN_EXEC);
+    if (error) {
+        fc_slice text = {error, strlen(error)};
+        return kvs_batch_add(checked, c, &denied.c, ITEM_COMMAND, &text, 1);
+    }
+    if (!kvs_batch_add(checked, c, it->command, ITEM_COMMAND, args, argc))
+        return false;
+    kvs_predict_select(c->s, it->command, args, &c->multi.db);
+    return true;
+}
+
 /* Checks the queued commands again, because the user may have changed, and replaces those that are no longer allowed
  * with their errors. */
 static void check_permissions(client *c)
 {
-    static const server_command denied = {.c.name = "denied", .run = put_denial};
-    batch *queued = c->multi.commands, *checked = kvs_batch_new();
+    batch *queued = c->multi.commands;
+    batch *checked = kvs_batch_new();
     c->multi.db = c->db;
-    c->multi.failed |= !checked;
-    for (uint32_t i = 0, argc; !c->multi.failed && i < queued->count; i++) {
-        const fc_command *command = queued->items[i].command;
-        const fc_slice *args = kvs_batch_args(c->s, queued, &queued->items[i], &argc);
-        const char *error = args ? c->s->access->authorize(c, args, argc, IN_EXEC) : NULL;
-        if (!args || !(error ? kvs_batch_add(checked, c, &denied.c, ITEM_COMMAND, &(fc_slice){error, strlen(error)}, 1)
-                             : kvs_batch_add(checked, c, command, ITEM_COMMAND, args, argc)))
+    if (!checked)
+        c->multi.failed = true;
+    for (uint32_t i = 0; !c->multi.failed && i < queued->count; i++)
+        if (!add_checked(c, checked, &queued->items[i]))
             c->multi.failed = true;
-        else if (!error)
-            kvs_predict_select(c->s, command, args, &c->multi.db);
+    if (c->multi.failed) {
+        kvs_batch_free(checked);
+        return;
     }
-    c->multi.commands = c->multi.failed ? queued : checked;
-    kvs_batch_free(c->multi.failed ? checked : queued);
+    c->multi.commands = checked;
+    kvs_batch_free(queued);
 }
 
 static bool observes_nested_commands(const server *s)
@@ -276,16 +344,29 @@ static bool observes_nested_commands(const server *s)
     return false;
 }
 
+/* Returns whether the watched keys still have their versions on this node. Returns false if memory is exhausted. */
+static bool are_watches_intact(client *c, shard *sh)
+{
+    /* kvs_watches_unchanged takes the format of a log entry, in which the number of keys comes first. */
+    char count[FC_VARINT32_MAX];
+    size_t count_length = (size_t)(fc_put_varint(count, c->multi.watched_count) - count);
+    fc_grow encoded = {.max = SIZE_MAX / 2};
+    bool is_intact = false;
+    if (fc_grow_add(&encoded, count, count_length) && fc_grow_add(&encoded, c->multi.watched.p, c->multi.watched.len)) {
+        const char *p = encoded.p;
+        is_intact = kvs_watches_unchanged(sh, &p, encoded.p + encoded.len, kvs_clock_ms(c->s));
+    }
+    free(encoded.p);
+    return is_intact;
+}
+
 /* Reports a transaction's commands to the features, unless a watched key has already changed. */
 static void report_commands(client *c, shard *sh, const batch *commands)
 {
-    fc_grow watched = {.max = SIZE_MAX / 2};
-    char count[FC_VARINT32_MAX];
-    bool runs = fc_grow_add(&watched, count, (size_t)(fc_put_varint(count, c->multi.watched_count) - count)) &&
-                fc_grow_add(&watched, c->multi.watched.p, c->multi.watched.len) &&
-                kvs_watches_unchanged(sh, &(const char *){watched.p}, watched.p + watched.len, kvs_clock_ms(c->s));
-    free(watched.p);
-    for (uint32_t i = 0, argc; runs && i < commands->count; i++) {
+    if (!are_watches_intact(c, sh))
+        return;
+    for (uint32_t i = 0; i < commands->count; i++) {
+        uint32_t argc;
         const fc_slice *args = kvs_batch_args(c->s, commands, &commands->items[i], &argc);
         if (args)
             RUN_REQUEST_HOOK(c->s, nested_command, c, commands->items[i].db, false, args, argc);
@@ -295,10 +376,13 @@ static void report_commands(client *c, shard *sh, const batch *commands)
 /* Checks limits.memory again, because other clients may have reached it since the commands were queued. */
 static bool is_over_memory_limit(server *s, const batch *commands)
 {
-    for (uint32_t i = 0, argc; s->settings.memory_bytes && commands->grows && i < commands->count; i++) {
+    if (!s->settings.memory_bytes || !commands->grows)
+        return false;
+    for (uint32_t i = 0; i < commands->count; i++) {
         const item *it = &commands->items[i];
         if (!it->logged || !(it->command->flags & FC_COMMAND_GROWS))
             continue;
+        uint32_t argc;
         const fc_slice *args = kvs_batch_args(s, commands, it, &argc);
         if (args && kvs_admit_growth(s, it->command, args, argc) == MEMORY_FULL)
             return true;
@@ -316,17 +400,20 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     if (c->user->restricted)
         check_permissions(c);
     batch *commands = c->multi.commands;
-    commands->needs_trial |=
-        commands->amplifiers && commands->count > 1 && kvs_may_exhaust_memory(s, commands->amplifiers);
+    /* A transaction that runs out of memory halfway must have no effect, which only a trial can ensure. */
+    if (commands->amplifiers && commands->count > 1 && kvs_may_exhaust_memory(s, commands->amplifiers))
+        commands->needs_trial = true;
     levels wanted = transaction_levels(c, commands);
     shard *sh = shard_of(c);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
-    bool immediate = (mode == EXEC_LOCAL && !commands->needs_trial) || (!commands->count && sh && !sh->forwards);
+    bool can_run_here = mode == EXEC_LOCAL || mode == EXEC_VIA_LOG;
+    bool only_checks_watches = !commands->count && sh && !sh->forwards;
+    bool needs_no_log = (mode == EXEC_LOCAL && !commands->needs_trial) || only_checks_watches;
     if (c->multi.failed) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
     } else if (!commands->count && !c->multi.watched_count) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
-    } else if (!sh || (!immediate && mode > EXEC_VIA_LOG)) {
+    } else if (!sh || (!needs_no_log && !can_run_here)) {
         reply_redirect(s, c->multi.slot);
     } else if (commands->entry.len && shard_is_read_only(sh)) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
@@ -339,10 +426,37 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
             report_commands(c, sh, commands);
         /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
         c->multi.commands = NULL;
-        submit_transaction(c, sh, commands, immediate, wanted.write);
+        submit_transaction(c, sh, commands, needs_no_log, wanted.write);
         c->multi.commands = commands;
     }
     end_transaction(c);
+}
+
+/* Records the key's version in multi.watched. Returns false if it does not fit. */
+static bool watch_key(client *c, shard *sh, fc_slice key, uint64_t now_ms)
+{
+    server *s = c->s;
+    uint64_t version = fc_keyspace_version(sh->keyspace, c->db, key, now_ms);
+    char head[FC_VARINT64_MAX];
+    size_t head_length = (size_t)(entry_put_count(head, (uint32_t)key.n, c->db) - head);
+    char encoded_version[VERSION_BYTES];
+    fc_put64(encoded_version, version);
+    if (!fc_grow_reserve(&c->multi.watched, head_length + key.n + VERSION_BYTES))
+        return false;
+    fc_grow_add(&c->multi.watched, head, head_length);
+    fc_grow_add(&c->multi.watched, key.p, key.n);
+    fc_grow_add(&c->multi.watched, encoded_version, VERSION_BYTES);
+    c->multi.watched_count++;
+    if (version)
+        return true;
+
+    /* The key is missing, so this node must look out for its creation. */
+    char name[HASH_BYTES];
+    if (kvs_registry_add(c, WATCHED_MISSING_KEYS, registry_name(s, c->db, key, name)) < 0)
+        invalidate_watches(c);
+    else if (s->registries[WATCHED_MISSING_KEYS].count == 1)
+        kvs_update_observed_events(s);
+    return true;
 }
 
 static void watch(client *c, const fc_slice *args, uint32_t argc)
@@ -361,7 +475,8 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         c->multi.slot = slot;
     }
     shard *sh = shard_of_slot(s, c->multi.slot);
-    if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
+    exec_mode mode = exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE);
+    if (mode == EXEC_WAIT || mode == EXEC_REDIRECT) {
         reply_redirect(s, c->multi.slot);
         unwatch_all(c);
         return;
@@ -369,23 +484,10 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
     /* Only the leader's clock may expire keys. A follower has just had it logged, if that was needed. */
     uint64_t now_ms = sh->is_leader ? kvs_clock_ms(s) : sh->written_ms;
     for (uint32_t i = 1; i < argc; i++) {
-        char length[FC_VARINT64_MAX], version[8], name[8];
-        size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);
-        fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], now_ms));
-        if (!fc_grow_reserve(&c->multi.watched, n + args[i].n + sizeof version)) {
+        if (!watch_key(c, sh, args[i], now_ms)) {
             PUT_ERROR(&s->out, "ERR too many keys are watched: their total size must not exceed limits.request");
             return;
         }
-        fc_grow_add(&c->multi.watched, length, n);
-        fc_grow_add(&c->multi.watched, args[i].p, args[i].n);
-        fc_grow_add(&c->multi.watched, version, sizeof version);
-        c->multi.watched_count++;
-        if (fc_get64(version))
-            continue;
-        if (kvs_registry_add(c, WATCHED_MISSING_KEYS, registry_name(s, c->db, args[i], name)) < 0)
-            invalidate_watches(c);
-        else if (s->registries[WATCHED_MISSING_KEYS].count == 1)
-            kvs_update_observed_events(s);
     }
     PUT_OK(&s->out);
 }

@@ -9,20 +9,25 @@
 #include "kv/core/data_dir.h"
 #include "node_files.h"
 
+#define NAME_DIGITS 40u
+/* The name of a cluster node is this padding, followed by its ID in 16 hex digits. */
+#define ID_PADDING "000000000000000000000000"
+
 int kvs_make_name(uint64_t id, char name[41])
 {
     uint64_t entropy[3] = {0, 0, id};
     if (!id && getrandom(entropy, sizeof entropy, 0) != sizeof entropy)
         return -EIO;
-    snprintf(name, 41, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)entropy[0], entropy[1], entropy[2]);
+    snprintf(name, NAME_DIGITS + 1, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)entropy[0], entropy[1],
+             entropy[2]);
     return 0;
 }
 
 /* Fails if the data directory belongs to a different node. */
 static int check_node(const server *s, fc_kv_diagnostic *diagnostic)
 {
-    bool in_cluster = !strncmp(s->node, "000000000000000000000000", 24);
-    uint64_t id = in_cluster ? strtoull(s->node + 24, NULL, 16) : 0;
+    bool in_cluster = !strncmp(s->node, ID_PADDING, strlen(ID_PADDING));
+    uint64_t id = in_cluster ? strtoull(s->node + strlen(ID_PADDING), NULL, 16) : 0;
     if (id == s->settings.id)
         return 0;
     if (in_cluster)
@@ -42,7 +47,7 @@ int kvs_node_file_read(server *s, fc_kv_diagnostic *diagnostic)
     int error = fc_disk_file(s->disk, "node", FC_FILE_READ, &file);
     if (error)
         return error;
-    error = fc_file_read(file, s->node, 40, 0);
+    error = fc_file_read(file, s->node, NAME_DIGITS, 0);
     fc_file_close(file);
     return error ? error : check_node(s, diagnostic);
 }
@@ -50,7 +55,7 @@ int kvs_node_file_read(server *s, fc_kv_diagnostic *diagnostic)
 int kvs_node_file_create(server *s)
 {
     int error = kvs_make_name(s->settings.id, s->node);
-    return error ? error : kvs_data_dir_replace(s->disk, "node", "node~", (fc_slice){s->node, 40});
+    return error ? error : kvs_data_dir_replace(s->disk, "node", "node~", (fc_slice){s->node, NAME_DIGITS});
 }
 
 uint32_t kvs_wal_part_bytes(const server *s) { return (uint32_t)(s->settings.segment_bytes / 32); }

@@ -18,9 +18,13 @@
     "ERR This Redis instance is not configured to use an ACL file. Set `acl_file` in the configuration to use one. " \
     "Users from ACL SETUSER are persistent without it"
 
+/* Returns how many bytes of an argument an error message quotes. */
 static int shown(fc_slice text) { return (int)(text.n < 128 ? text.n : 128); }
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
+
+/* Returns whether the rule adds or removes a password in plain text. */
+static bool is_password_rule(fc_slice rule) { return rule.n && (rule.p[0] == '>' || rule.p[0] == '<'); }
 
 /* Joins rules into one text, in which passwords are replaced by their hashes. Returns false if it is too long. */
 static bool join_rules(const fc_slice *rules, uint32_t count, fc_grow *to)
@@ -28,7 +32,7 @@ static bool join_rules(const fc_slice *rules, uint32_t count, fc_grow *to)
     for (uint32_t i = 0; i < count; i++) {
         char hashed[1 + PASSWORD_HASH_BYTES];
         fc_slice rule = rules[i];
-        if (rule.n && (rule.p[0] == '>' || rule.p[0] == '<')) {
+        if (is_password_rule(rule)) {
             hashed[0] = rule.p[0] == '>' ? '#' : '!';
             kvs_hash_password((fc_slice){rule.p + 1, rule.n - 1}, hashed + 1);
             rule = (fc_slice){hashed, sizeof hashed};
@@ -47,17 +51,20 @@ static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, b
     bool valid = true;
     for (uint32_t i = 0; valid && i < count; i++) {
         fc_slice rule = rules[i];
-        if (selector.len || (rule.n && rule.p[0] == '(')) {
-            fc_grow_add(&selector, " ", selector.len > 0);
+        bool opens_selector = rule.n && rule.p[0] == '(';
+        bool closes_selector = rule.n && rule.p[rule.n - 1] == ')';
+        if (selector.len || opens_selector) {
+            if (selector.len)
+                fc_grow_add(&selector, " ", 1);
             fc_grow_add(&selector, rule.p, rule.n);
-            if (i + 1 < count && !(rule.n && rule.p[rule.n - 1] == ')'))
+            if (i + 1 < count && !closes_selector)
                 continue;
             rule = list_text(&selector);
             selector.len = 0;
         }
-        bool is_password = rule.n && (rule.p[0] == '>' || rule.p[0] == '<');
-        valid =
-            kvs_rules_apply(trial, rule, all_channels, error) && (is_password || kvs_rules_check_names(rule, error));
+        valid = kvs_rules_apply(trial, rule, all_channels, error);
+        if (valid && !is_password_rule(rule))
+            valid = kvs_rules_check_names(rule, error);
     }
     free(selector.p);
     return valid;
@@ -65,8 +72,9 @@ static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, b
 
 void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch)
 {
-    const acl_user *u = kvs_acl_find_user(s, name);
-    const char *current = u ? u->definition : acl_of(s)->all_channels ? "&*" : "";
+    const acl_user *user = kvs_acl_find_user(s, name);
+    const char *initial = acl_of(s)->all_channels ? "&*" : "";
+    const char *current = user ? user->definition : initial;
     fc_grow text = {.max = DEFINITION_MAX};
     char error[RULE_ERROR_MAX];
     acl_rules trial;
@@ -80,8 +88,8 @@ void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint
         kvs_change_fail(ch, "%s", error);
     } else {
         setting configured = kvs_config_configured(s, SETTING_USER, name);
-        kvs_change_add(ch, acl_of(s)->all_channels ? STEP_RULES_ALL_CHANNELS : STEP_RULES, &configured,
-                       list_text(&text));
+        change_step step = acl_of(s)->all_channels ? STEP_RULES_ALL_CHANNELS : STEP_RULES;
+        kvs_change_add(ch, step, &configured, list_text(&text));
     }
     kvs_rules_free(&trial);
     free(text.p);
@@ -89,16 +97,21 @@ void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint
 
 static bool is_valid_name(fc_slice name)
 {
-    fc_slice rest = name, word;
-    return kvs_next_word(&rest, &word) && word.n == name.n && !memchr(name.p, 0, name.n);
+    fc_slice rest = name;
+    fc_slice word;
+    bool is_one_word = kvs_next_word(&rest, &word) && word.n == name.n;
+    return is_one_word && !memchr(name.p, 0, name.n);
 }
 
 static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, change *ch)
 {
-    change_step step = s->topology->users_may_lag && s->settings.acl_file[0] ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
+    bool others_have_files = s->topology->users_may_lag && s->settings.acl_file[0];
+    change_step step = others_have_files ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
     for (uint32_t i = 0; i < count && ch->steps.len <= s->settings.request_bytes; i++) {
         bool may_exist = names[i].n <= USER_NAME_MAX && is_valid_name(names[i]);
-        setting configured = kvs_config_configured(s, SETTING_USER, may_exist ? names[i] : (fc_slice){" ", 1});
+        /* An invalid name could corrupt the encoding, so the step gets another name that no user can have. */
+        fc_slice name = may_exist ? names[i] : (fc_slice){" ", 1};
+        setting configured = kvs_config_configured(s, SETTING_USER, name);
         if (fc_slice_equal(names[i], DEFAULT_USER))
             kvs_change_fail(ch, "ERR The 'default' user cannot be removed");
         kvs_change_add(ch, may_exist ? step : STEP_DELETE, &configured, (fc_slice){"", 0});
@@ -168,6 +181,7 @@ static void use_file(server *s, bool saves)
 
 /* --- reports ------------------------------------------------------------------------------------------------------ */
 
+/* Replies with the concatenation of `parts`, without leading and trailing spaces. */
 static void put_joined(fc_resp_out *out, const fc_slice *parts, size_t count)
 {
     fc_grow text = {.max = SIZE_MAX / 2};
@@ -178,36 +192,38 @@ static void put_joined(fc_resp_out *out, const fc_slice *parts, size_t count)
     free(text.p);
 }
 
-static void put_selector(fc_resp_out *out, const acl_selector *sel)
+static void put_selector(fc_resp_out *out, const acl_selector *selector)
 {
     PUT_TEXT(out, "commands");
-    put_joined(out, (fc_slice[]){{sel->all_commands ? "+@all " : "-@all ", 6}, list_text(&sel->commands)}, 2);
+    put_joined(out, (fc_slice[]){{selector->all_commands ? "+@all " : "-@all ", 6}, list_text(&selector->commands)}, 2);
     PUT_TEXT(out, "keys");
-    put_joined(out, (fc_slice[]){list_text(&sel->keys)}, 1);
+    put_joined(out, (fc_slice[]){list_text(&selector->keys)}, 1);
     PUT_TEXT(out, "channels");
-    put_joined(out, (fc_slice[]){list_text(&sel->channels)}, 1);
+    put_joined(out, (fc_slice[]){list_text(&selector->channels)}, 1);
 }
 
-static void put_user(fc_resp_out *out, const acl_rules *r)
+static void put_user(fc_resp_out *out, const acl_rules *rules)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 6);
     PUT_TEXT(out, "flags");
-    fc_resp_put_aggregate(out, FC_RESP_SET, 1u + r->nopass + (r->sanitize != NULL));
-    kvs_reply_text(out, r->enabled ? "on" : "off");
-    if (r->nopass)
+    fc_resp_put_aggregate(out, FC_RESP_SET, 1u + rules->nopass + (rules->sanitize != NULL));
+    kvs_reply_text(out, rules->enabled ? "on" : "off");
+    if (rules->nopass)
         PUT_TEXT(out, "nopass");
-    if (r->sanitize)
-        kvs_reply_text(out, r->sanitize);
+    if (rules->sanitize)
+        kvs_reply_text(out, rules->sanitize);
     PUT_TEXT(out, "passwords");
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->passwords.len / (PASSWORD_HASH_BYTES + 1));
-    for (fc_slice rest = list_text(&r->passwords), hash; kvs_next_word(&rest, &hash);)
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, rules->passwords.len / (PASSWORD_HASH_BYTES + 1));
+    fc_slice hashes = list_text(&rules->passwords);
+    fc_slice hash;
+    while (kvs_next_word(&hashes, &hash))
         fc_resp_put_blob(out, hash.p, hash.n);
-    put_selector(out, r->selectors);
+    put_selector(out, rules->selectors);
     PUT_TEXT(out, "selectors");
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->count - 1);
-    for (uint32_t i = 1; i < r->count; i++) {
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, rules->count - 1);
+    for (uint32_t i = 1; i < rules->count; i++) {
         fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
-        put_selector(out, &r->selectors[i]);
+        put_selector(out, &rules->selectors[i]);
     }
 }
 
@@ -215,10 +231,13 @@ static void put_users(server *s, bool with_rules)
 {
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, acl_of(s)->count);
     for (uint32_t i = 0; i < acl_of(s)->count; i++) {
-        const acl_user *u = acl_of(s)->users[i];
-        const fc_slice line[] = {
-            {"user ", 5}, {u->name, strlen(u->name)}, {" ", 1}, {u->definition, strlen(u->definition)}};
-        put_joined(&s->out, with_rules ? line : line + 1, with_rules ? FC_ARRAY_LEN(line) : 1);
+        const acl_user *user = acl_of(s)->users[i];
+        fc_slice name = {user->name, strlen(user->name)};
+        const fc_slice line[] = {{"user ", 5}, name, {" ", 1}, {user->definition, strlen(user->definition)}};
+        if (with_rules)
+            put_joined(&s->out, line, FC_ARRAY_LEN(line));
+        else
+            put_joined(&s->out, &name, 1);
     }
 }
 
@@ -238,33 +257,44 @@ static void put_categories(fc_resp_out *out, const fc_slice *args, uint32_t argc
     }
 }
 
-static void put_denial(fc_resp_out *out, denial d)
+static void put_denial(fc_resp_out *out, denial denied)
 {
-    const char *start = d.reason == DENIED_COMMAND   ? "This user has no permissions to run the '"
-                        : d.reason == DENIED_PATTERN ? "This user has no permissions to use the '"
-                                                     : "This user has no permissions to access the '";
-    const char *end = d.reason == DENIED_COMMAND   ? "' command"
-                      : d.reason == DENIED_KEY     ? "' key"
-                      : d.reason == DENIED_CHANNEL ? "' channel"
-                                                   : "' option";
-    put_joined(out, (fc_slice[]){{start, strlen(start)}, d.object, {end, strlen(end)}}, 3);
+    const char *start = "This user has no permissions to access the '";
+    const char *end = "' option";
+    if (denied.reason == DENIED_COMMAND) {
+        start = "This user has no permissions to run the '";
+        end = "' command";
+    } else if (denied.reason == DENIED_PATTERN) {
+        start = "This user has no permissions to use the '";
+    } else if (denied.reason == DENIED_KEY) {
+        end = "' key";
+    } else if (denied.reason == DENIED_CHANNEL) {
+        end = "' channel";
+    }
+    const fc_slice parts[] = {{start, strlen(start)}, denied.object, {end, strlen(end)}};
+    put_joined(out, parts, FC_ARRAY_LEN(parts));
+}
+
+static void put_verdict(fc_resp_out *out, denial denied)
+{
+    if (denied.reason)
+        put_denial(out, denied);
+    else
+        PUT_OK(out);
 }
 
 static void dry_run(server *s, fc_slice name, const fc_slice *args, uint32_t argc)
 {
-    const acl_user *u = kvs_acl_find_user(s, name);
+    const acl_user *user = kvs_acl_find_user(s, name);
     const fc_command *spec = kvs_spec_of(args, argc);
-    denial d;
-    if (!u)
+    if (!user)
         kvs_reply_error(&s->out, "ERR User '%.*s' not found", shown(name), name.p);
     else if (!spec)
         kvs_reply_error(&s->out, "ERR Command '%.*s' not found", shown(args[0]), args[0].p);
     else if (!has_arity(spec, argc))
         kvs_reply_error(&s->out, "ERR wrong number of arguments for '%s' command", spec->name);
-    else if ((d = kvs_acl_check(u, args, argc)).reason)
-        put_denial(&s->out, d);
     else
-        PUT_OK(&s->out);
+        put_verdict(&s->out, kvs_acl_check(user, args, argc));
 }
 
 static void read_log(server *s, const fc_slice *args, uint32_t argc)
@@ -314,9 +344,9 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(subcommand, "users") || arg_is(subcommand, "list")) {
         put_users(s, arg_is(subcommand, "list"));
     } else if (arg_is(subcommand, "getuser")) {
-        const acl_user *u = kvs_acl_find_user(s, args[2]);
-        if (u)
-            put_user(out, &u->rules);
+        const acl_user *user = kvs_acl_find_user(s, args[2]);
+        if (user)
+            put_user(out, &user->rules);
         else
             fc_resp_put_null(out);
     } else if (arg_is(subcommand, "cat") && argc <= 3) {

@@ -94,6 +94,7 @@ static void get_notifications(const server *s, char value[PARAMETER_TEXT_MAX])
 
 /* --- access control ----------------------------------------------------------------------------------------------- */
 
+/* The value is a position in "allchannels, resetchannels". */
 static int64_t get_all_channels(const server *s) { return !acl_of(s)->all_channels; }
 static void set_all_channels(server *s, int64_t value) { acl_of(s)->all_channels = !value; }
 static int64_t get_protected_mode(const server *s) { return acl_of(s)->protected_mode; }
@@ -110,8 +111,10 @@ static void set_acl_log_max(server *s, int64_t value)
 static void get_password(const server *s, char value[PARAMETER_TEXT_MAX])
 {
     fc_slice hashes = list_text(&acl_of(s)->default_user->rules.passwords);
-    snprintf(value, PARAMETER_TEXT_MAX, "%s%.*s", hashes.n ? "#" : "", hashes.n ? (int)PASSWORD_HASH_BYTES : 0,
-             hashes.p);
+    if (hashes.n)
+        snprintf(value, PARAMETER_TEXT_MAX, "#%.*s", (int)PASSWORD_HASH_BYTES, hashes.p);
+    else
+        value[0] = 0;
 }
 
 /* Replaces a password with its hash. The current result of CONFIG GET stays as it is, because tools write it back. */
@@ -130,30 +133,45 @@ static const char *check_password(const server *s, fc_slice text, char value[PAR
 
 static const char *const CLASS_NAMES[CLIENT_CLASSES] = {"normal", "slave", "pubsub"};
 
+/* Returns the class of clients with this name, or CLIENT_CLASSES if there is none. */
+static int find_client_class(fc_slice name)
+{
+    if (arg_is(name, "replica"))
+        return CLASS_REPLICA;
+    for (int i = 0; i < CLIENT_CLASSES; i++)
+        if (arg_is(name, CLASS_NAMES[i]))
+            return i;
+    return CLIENT_CLASSES;
+}
+
 /* Updates the classes that `text` names. Returns the reason why it is invalid, or NULL. */
 static const char *parse_output_limits(fc_slice text, output_limit limits[CLIENT_CLASSES])
 {
-    for (fc_slice name, hard, soft, seconds; kvs_next_word(&text, &name);) {
+    fc_slice name;
+    while (kvs_next_word(&text, &name)) {
+        fc_slice hard, soft, seconds;
         if (!kvs_next_word(&text, &hard) || !kvs_next_word(&text, &soft) || !kvs_next_word(&text, &seconds))
             return "Wrong number of arguments in buffer limit configuration.";
-        int class = arg_is(name, "replica") ? CLASS_REPLICA : 0;
-        while (class < CLIENT_CLASSES && !arg_is(name, "replica") && !arg_is(name, CLASS_NAMES[class]))
-            class++;
-        if (class == CLIENT_CLASSES)
+        int client_class = find_client_class(name);
+        if (client_class == CLIENT_CLASSES)
             return "Invalid client class specified in buffer limit configuration.";
-        int64_t v[3];
-        if (!kvs_parse_memory(hard, &v[0]) || !kvs_parse_memory(soft, &v[1]) || !arg_number(seconds, &v[2]) || v[2] < 0)
+        int64_t hard_bytes, soft_bytes, soft_s;
+        bool has_sizes = kvs_parse_memory(hard, &hard_bytes) && kvs_parse_memory(soft, &soft_bytes);
+        if (!has_sizes || !arg_number(seconds, &soft_s) || soft_s < 0)
             return "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
-        limits[class] = (output_limit){(uint64_t)v[0], (uint64_t)v[1], (uint64_t)v[2]};
+        limits[client_class] = (output_limit){(uint64_t)hard_bytes, (uint64_t)soft_bytes, (uint64_t)soft_s};
     }
     return NULL;
 }
 
 static void format_output_limits(const output_limit limits[CLIENT_CLASSES], char value[PARAMETER_TEXT_MAX])
 {
-    for (size_t i = 0, n = 0; i < CLIENT_CLASSES; i++)
-        n += (size_t)snprintf(value + n, PARAMETER_TEXT_MAX - n, "%s%s %" PRIu64 " %" PRIu64 " %" PRIu64, i ? " " : "",
-                              CLASS_NAMES[i], limits[i].hard, limits[i].soft, limits[i].soft_s);
+    size_t length = 0;
+    for (size_t i = 0; i < CLIENT_CLASSES; i++) {
+        const char *separator = i ? " " : "";
+        length += (size_t)snprintf(value + length, PARAMETER_TEXT_MAX - length, "%s%s %" PRIu64 " %" PRIu64 " %" PRIu64,
+                                   separator, CLASS_NAMES[i], limits[i].hard, limits[i].soft, limits[i].soft_s);
+    }
 }
 
 static void get_output_limits(const server *s, char value[PARAMETER_TEXT_MAX])

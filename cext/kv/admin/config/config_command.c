@@ -22,22 +22,32 @@ static fc_slice match(const char *name, const fc_slice *patterns, uint32_t count
     return (fc_slice){NULL, 0};
 }
 
-static void get(server *s, const fc_slice *patterns, uint32_t count)
+static void put_parameter(server *s, uint32_t index, fc_slice name)
 {
-    fc_slice names[2 * PARAMETERS_MAX];
-    uint32_t end = 0, found = 0;
-    for (const parameter *p; (p = kvs_parameter_at(end / 2)); end++) {
-        names[end] = match(end % 2 ? p->alias : p->name, patterns, count);
-        found += names[end].p != NULL;
+    char value[PARAMETER_TEXT_MAX];
+    kvs_parameter_get(s, index, value);
+    fc_resp_put_blob(&s->out, name.p, name.n);
+    kvs_reply_text(&s->out, value);
+}
+
+/* Implements CONFIG GET. A parameter is listed twice if both its name and its alias match. */
+static void get(server *s, const fc_slice *patterns, uint32_t pattern_count)
+{
+    fc_slice names[PARAMETERS_MAX];
+    fc_slice aliases[PARAMETERS_MAX];
+    uint32_t found = 0;
+    for (uint32_t i = 0; kvs_parameter_at(i); i++) {
+        names[i] = match(kvs_parameter_at(i)->name, patterns, pattern_count);
+        aliases[i] = match(kvs_parameter_at(i)->alias, patterns, pattern_count);
+        found += names[i].p != NULL;
+        found += aliases[i].p != NULL;
     }
     fc_resp_put_aggregate(&s->out, FC_RESP_MAP, found);
-    for (uint32_t i = 0; i < end; i++) {
-        char value[PARAMETER_TEXT_MAX];
-        if (!names[i].p)
-            continue;
-        kvs_parameter_get(s, i / 2, value);
-        fc_resp_put_blob(&s->out, names[i].p, names[i].n);
-        kvs_reply_text(&s->out, value);
+    for (uint32_t i = 0; kvs_parameter_at(i); i++) {
+        if (names[i].p)
+            put_parameter(s, i, names[i]);
+        if (aliases[i].p)
+            put_parameter(s, i, aliases[i]);
     }
 }
 
@@ -71,7 +81,8 @@ static bool check_names(const fc_slice *args, uint32_t argc, change *ch)
 static void add_password(server *s, uint32_t index, const char *value, change *ch)
 {
     char current[PARAMETER_TEXT_MAX];
-    const fc_slice rules[] = {{"resetpass", 9}, value[0] ? (fc_slice){value, strlen(value)} : (fc_slice){"nopass", 6}};
+    const char *rule = value[0] ? value : "nopass";
+    const fc_slice rules[] = {{"resetpass", 9}, {rule, strlen(rule)}};
     kvs_parameter_get(s, index, current);
     if (logs_settings(s) || strcmp(value, current))
         kvs_acl_prepare_rules(s, DEFAULT_USER, rules, FC_ARRAY_LEN(rules), ch);
@@ -99,6 +110,7 @@ static void add_steps(server *s, const fc_slice *args, uint32_t argc, change *ch
 
 static bool is_get(const fc_slice *args) { return arg_is(args[1], "get"); }
 
+/* Returns whether `ch` takes the place of the request: CONFIG SET has failed, or has steps that must be logged. */
 static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
 {
     if (!arg_is(args[1], "set") || argc < 4)

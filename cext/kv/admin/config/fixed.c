@@ -36,9 +36,15 @@ static void get_acl_file(const server *s, char value[PARAMETER_TEXT_MAX])
     snprintf(value, PARAMETER_TEXT_MAX, "%.255s", s->settings.acl_file);
 }
 
+/* Returns the value of appendfsync that is closest to the default write level. */
 static int64_t get_fsync_policy(const server *s)
 {
-    return s->settings.write == FC_KV_FLUSHED ? 1 : s->settings.write == FC_KV_MEMORY ? 2 : 0;
+    enum { FSYNC_EVERYSEC, FSYNC_ALWAYS, FSYNC_NO }; /* Positions in the parameter's choices. */
+    if (s->settings.write == FC_KV_FLUSHED)
+        return FSYNC_ALWAYS;
+    if (s->settings.write == FC_KV_MEMORY)
+        return FSYNC_NO;
+    return FSYNC_EVERYSEC;
 }
 
 const parameter kvs_fixed_parameters[] = {

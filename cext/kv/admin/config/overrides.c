@@ -13,13 +13,16 @@
 /* Returns the position of the first setting that is not before the given one. */
 static uint32_t position_of(const setting_list *list, setting_kind kind, fc_slice name)
 {
-    uint32_t low = 0, high = list->count;
+    uint32_t low = 0;
+    uint32_t high = list->count;
     while (low < high) {
-        const setting *middle = &list->items[(low + high) / 2];
-        if (middle->kind != kind ? middle->kind < kind : fc_slice_compare(middle->name, name) < 0)
-            low = (low + high) / 2 + 1;
+        uint32_t middle = (low + high) / 2;
+        const setting *entry = &list->items[middle];
+        bool is_before = entry->kind < kind || (entry->kind == kind && fc_slice_compare(entry->name, name) < 0);
+        if (is_before)
+            low = middle + 1;
         else
-            high = (low + high) / 2;
+            high = middle;
     }
     return low;
 }
@@ -31,15 +34,24 @@ setting *kvs_settings_find(const setting_list *list, setting_kind kind, fc_slice
     return found ? &list->items[at] : NULL;
 }
 
-void kvs_settings_put(setting_list *list, setting item)
+void kvs_settings_put(setting_list *list, setting entry)
 {
-    uint32_t at = position_of(list, item.kind, item.name);
-    if (!kvs_settings_find(list, item.kind, item.name)) {
+    uint32_t at = position_of(list, entry.kind, entry.name);
+    if (!kvs_settings_find(list, entry.kind, entry.name)) {
         if (list->count == list->capacity && !FC_ARRAY_GROW(list->items, list->capacity, 16))
             fc_out_of_memory(0);
-        memmove(list->items + at + 1, list->items + at, (list->count++ - at) * sizeof item);
+        memmove(list->items + at + 1, list->items + at, (list->count - at) * sizeof entry);
+        list->count++;
     }
-    list->items[at] = item;
+    list->items[at] = entry;
+}
+
+/* REQUIRES: `entry` points into the list. */
+static void remove_setting(setting_list *list, setting *entry)
+{
+    list->count--;
+    size_t following = (size_t)(list->items + list->count - entry);
+    memmove(entry, entry + 1, following * sizeof *entry);
 }
 
 static void add_bytes(fc_grow *to, const char *p, size_t n)
@@ -54,15 +66,16 @@ static void add_field(fc_grow *to, fc_slice text)
     add_bytes(to, "", 1);
 }
 
-static void add_setting(fc_grow *to, const setting *item)
+static void add_setting(fc_grow *to, const setting *entry)
 {
     char digits[FC_RESP_INTEGER_MAX];
-    add_bytes(to, &(char){(char)item->kind}, 1);
-    add_field(to, item->name);
-    add_field(to, (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)item->changed_ms)});
-    add_field(to, item->value);
+    add_bytes(to, &(char){(char)entry->kind}, 1);
+    add_field(to, entry->name);
+    add_field(to, (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)entry->changed_ms)});
+    add_field(to, entry->value);
 }
 
+/* Removes a field and its terminating NUL byte from the start of *text. Returns false if there is none. */
 static bool take_field(fc_slice *text, fc_slice *field)
 {
     const char *end = text->n ? memchr(text->p, 0, text->n) : NULL;
@@ -73,20 +86,25 @@ static bool take_field(fc_slice *text, fc_slice *field)
     return true;
 }
 
-static bool take_setting(fc_slice *text, setting *item)
+static bool take_setting(fc_slice *text, setting *entry)
 {
-    fc_slice name, time;
+    fc_slice kind_and_name, time;
     int64_t changed_ms;
-    if (!take_field(text, &name) || !name.n || !take_field(text, &time) || !arg_number(time, &changed_ms))
+    if (!take_field(text, &kind_and_name) || !kind_and_name.n)
         return false;
-    *item = (setting){(setting_kind)name.p[0], {name.p + 1, name.n - 1}, (uint64_t)changed_ms, {"", 0}};
-    return take_field(text, &item->value);
+    if (!take_field(text, &time) || !arg_number(time, &changed_ms))
+        return false;
+    entry->kind = (setting_kind)kind_and_name.p[0];
+    entry->name = (fc_slice){kind_and_name.p + 1, kind_and_name.n - 1};
+    entry->changed_ms = (uint64_t)changed_ms;
+    return take_field(text, &entry->value);
 }
 
 void kvs_settings_decode(setting_list *list, fc_slice text)
 {
-    for (setting item; take_setting(&text, &item);)
-        kvs_settings_put(list, item);
+    setting entry;
+    while (take_setting(&text, &entry))
+        kvs_settings_put(list, entry);
 }
 
 void kvs_settings_encode(const setting_list *list, fc_grow *to)
@@ -116,66 +134,90 @@ typedef struct editor {
     setting_list overrides;
     uint64_t now_ms;
     fc_grow definition; /* The result of the step with rules. A change has at most one. */
-    int64_t deleted;    /* -1 if no step deletes a user. */
+    bool deletes;       /* Some step deletes a user. */
+    int64_t deleted;    /* The number of those users that existed. */
     char error[RULE_ERROR_MAX];
 } editor;
 
-/* Applies ACL rules to the user with definition `current`, and stores the result in e->definition. */
-static bool apply_rules(editor *e, fc_slice current, fc_slice text, bool all_channels)
+/* Applies ACL rules to the user with definition `current`, and stores the result in edit->definition. */
+static bool apply_rules(editor *edit, fc_slice current, fc_slice text, bool all_channels)
 {
     acl_rules rules;
     kvs_rules_init(&rules);
     if (!current.n && all_channels)
         current = (fc_slice){"&*", 2};
-    bool valid = kvs_rules_apply_text(&rules, current, false, e->error) &&
-                 kvs_rules_apply_text(&rules, text, all_channels, e->error);
-    kvs_rules_describe(&rules, &e->definition);
+    bool valid = kvs_rules_apply_text(&rules, current, false, edit->error) &&
+                 kvs_rules_apply_text(&rules, text, all_channels, edit->error);
+    kvs_rules_describe(&rules, &edit->definition);
     kvs_rules_free(&rules);
-    if (valid && e->definition.len > DEFINITION_MAX)
-        snprintf(e->error, sizeof e->error, "%s", DEFINITION_TOO_LONG);
-    return !e->error[0];
+    if (valid && edit->definition.len > DEFINITION_MAX)
+        snprintf(edit->error, sizeof edit->error, "%s", DEFINITION_TOO_LONG);
+    return !edit->error[0];
 }
 
-static bool run_step(editor *e, const setting *configured, change_step step, fc_slice operand)
+/* Returns the value of a setting before the step: that of its override if one applies, or else the configured one. */
+static fc_slice current_value(const editor *edit, const setting *configured)
 {
-    setting_list *list = &e->overrides;
-    setting *override = kvs_settings_find(list, configured->kind, configured->name), result = *configured;
-    const setting *latest =
-        override || configured->kind != SETTING_USER ? override : kvs_settings_find(list, SETTING_USER, OTHER_USERS);
-    fc_slice current = override_applies(latest, configured) ? latest->value : configured->value;
-    /* The change must take effect even if the clock has been set back since the configuration was edited. */
-    result.changed_ms = e->now_ms > configured->changed_ms ? e->now_ms : configured->changed_ms;
+    const setting *latest = kvs_settings_find(&edit->overrides, configured->kind, configured->name);
+    if (!latest && configured->kind == SETTING_USER)
+        latest = kvs_settings_find(&edit->overrides, SETTING_USER, OTHER_USERS);
+    return override_applies(latest, configured) ? latest->value : configured->value;
+}
+
+/* Applies one step to edit->overrides. Returns false if it is invalid. */
+static bool run_step(editor *edit, const setting *configured, change_step step, fc_slice operand)
+{
+    setting_list *list = &edit->overrides;
+    setting *override = kvs_settings_find(list, configured->kind, configured->name);
+    fc_slice current = current_value(edit, configured);
+    setting result = *configured;
     result.value = operand;
-    if (step == STEP_ADOPT) {
+    /* The change must take effect even if the clock has been set back since the configuration was edited. */
+    result.changed_ms = edit->now_ms > configured->changed_ms ? edit->now_ms : configured->changed_ms;
+
+    switch (step) {
+    case STEP_SET:
+        break;
+    case STEP_ADOPT:
         if (override && !override_applies(override, configured))
             *override = *configured;
         return true;
-    }
-    if (step == STEP_RESET_USERS) {
-        list->count = position_of(list, SETTING_USER, OTHER_USERS);
-    } else if (step == STEP_DELETE || step == STEP_DELETE_EVERYWHERE) {
-        e->deleted += (e->deleted < 0) + (current.n > 0);
-        if (step == STEP_DELETE && !configured->value.n) {
+    case STEP_RESET_USERS:
+        list->count = position_of(list, SETTING_USER, OTHER_USERS); /* The users are at the end of the list. */
+        break;
+    case STEP_DELETE:
+    case STEP_DELETE_EVERYWHERE:
+        edit->deletes = true;
+        edit->deleted += current.n > 0;
+        if (step == STEP_DELETE && !configured->value.n) { /* There is no configured user that an override must hide. */
             if (override)
-                memmove(override, override + 1, (size_t)(list->items + --list->count - override) * sizeof *override);
+                remove_setting(list, override);
             return true;
         }
-    } else if (step != STEP_SET) {
-        if (e->definition.len || !apply_rules(e, current, operand, step == STEP_RULES_ALL_CHANNELS))
+        break;
+    default: /* The step has rules. */
+        if (edit->definition.len || !apply_rules(edit, current, operand, step == STEP_RULES_ALL_CHANNELS))
             return false;
-        result.value = list_text(&e->definition);
+        result.value = list_text(&edit->definition);
+        break;
     }
     kvs_settings_put(list, result);
     return true;
 }
 
-static bool run_steps(editor *e, fc_slice steps)
+/* Runs the steps that kvs_change_add has encoded. Returns false if one is malformed or invalid. */
+static bool run_steps(editor *edit, fc_slice steps)
 {
-    setting configured;
-    for (fc_slice field; steps.n;)
-        if (!take_setting(&steps, &configured) || !take_field(&steps, &field) || !field.n ||
-            !run_step(e, &configured, (change_step)field.p[0], (fc_slice){field.p + 1, field.n - 1}))
+    while (steps.n) {
+        setting configured;
+        fc_slice field;
+        if (!take_setting(&steps, &configured) || !take_field(&steps, &field) || !field.n)
             return false;
+        change_step step = (change_step)field.p[0];
+        fc_slice operand = {field.p + 1, field.n - 1};
+        if (!run_step(edit, &configured, step, operand))
+            return false;
+    }
     return true;
 }
 
@@ -191,27 +233,29 @@ static void store(fc_keyspace *k, fc_slice text, fc_call call)
 
 int kvs_change_apply(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    editor e = {.now_ms = call->now_ms, .definition.max = SIZE_MAX / 2, .deleted = -1};
+    editor edit = {.now_ms = call->now_ms, .definition.max = SIZE_MAX / 2};
     fc_grow text = {.max = SIZE_MAX / 2};
     fc_slice stored = {NULL, 0};
     fc_keyspace_get(k, FC_SYSTEM_DB, OVERRIDES_KEY, call->now_ms, &stored);
-    kvs_settings_decode(&e.overrides, stored);
-    bool valid = argc == 4 && run_steps(&e, args[1]);
-    kvs_settings_encode(&e.overrides, &text);
+    kvs_settings_decode(&edit.overrides, stored);
+    bool valid = argc == 4 && run_steps(&edit, args[1]);
+    kvs_settings_encode(&edit.overrides, &text);
+    /* A deletion may add a short record, and must succeed even at the limit. */
+    size_t bytes_max = edit.deletes ? 2 * SETTINGS_BYTES_MAX : SETTINGS_BYTES_MAX;
     if (!valid) {
-        kvs_reply_error(out, "%s", e.error[0] ? e.error : "ERR the change of the settings is malformed");
-    } else if (text.len > (e.deleted < 0 ? 1 : 2) * SETTINGS_BYTES_MAX) { /* A deletion may add a short record. */
+        kvs_reply_error(out, "%s", edit.error[0] ? edit.error : "ERR the change of the settings is malformed");
+    } else if (text.len > bytes_max) {
         PUT_ERROR(out, "ERR The definitions of all users together must not exceed 4 MB. Delete unused users. With an "
                        "ACL file, then send ACL SAVE and ACL LOAD to one node, which discards the deleted names");
     } else {
         store(k, list_text(&text), *call);
-        if (e.deleted < 0)
-            PUT_OK(out);
+        if (edit.deletes)
+            fc_resp_put_integer(out, edit.deleted);
         else
-            fc_resp_put_integer(out, e.deleted);
+            PUT_OK(out);
     }
     free(text.p);
-    free(e.definition.p);
-    free(e.overrides.items);
+    free(edit.definition.p);
+    free(edit.overrides.items);
     return 0;
 }

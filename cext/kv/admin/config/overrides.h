@@ -32,7 +32,7 @@ typedef struct setting_list {
 
 /* Returns the setting, or NULL. */
 setting *kvs_settings_find(const setting_list *list, setting_kind kind, fc_slice name);
-void kvs_settings_put(setting_list *list, setting item);
+void kvs_settings_put(setting_list *list, setting entry);
 /* Adds the settings in `text`, up to the first malformed one. */
 void kvs_settings_decode(setting_list *list, fc_slice text);
 /* Appends the settings as text. Each is its kind, then its name, time and value, each followed by a NUL byte. */

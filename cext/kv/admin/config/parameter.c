@@ -6,7 +6,7 @@
 #include "kv/core/reply.h"
 #include "parameter.h"
 
-static const parameter *all[PARAMETERS_MAX + 1];
+static const parameter *parameters[PARAMETERS_MAX + 1];
 
 __attribute__((constructor)) static void register_parameters(void)
 {
@@ -14,9 +14,10 @@ __attribute__((constructor)) static void register_parameters(void)
     uint32_t count = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(tables); i++)
         for (const parameter *p = tables[i]; p->name; p++) {
-            if (count == PARAMETERS_MAX || kvs_parameter_find((fc_slice){p->name, strlen(p->name)}) >= 0)
+            bool is_duplicate = kvs_parameter_find((fc_slice){p->name, strlen(p->name)}) >= 0;
+            if (count == PARAMETERS_MAX || is_duplicate)
                 abort();
-            all[count++] = p;
+            parameters[count++] = p;
         }
 }
 
@@ -25,12 +26,12 @@ extern feature kvs_parameters_feature;
 /* Returns the values that CONFIG SET has given to parameters without accessors, by position. The others are NULL. */
 static char **remembered_of(const server *s) { return server_state(s, &kvs_parameters_feature); }
 
-const parameter *kvs_parameter_at(uint32_t index) { return all[index]; }
+const parameter *kvs_parameter_at(uint32_t index) { return parameters[index]; }
 
 int kvs_parameter_find(fc_slice name)
 {
-    for (int i = 0; all[i]; i++)
-        if (arg_is(name, all[i]->name) || (all[i]->alias && arg_is(name, all[i]->alias)))
+    for (int i = 0; parameters[i]; i++)
+        if (arg_is(name, parameters[i]->name) || (parameters[i]->alias && arg_is(name, parameters[i]->alias)))
             return i;
     return -1;
 }
@@ -43,11 +44,16 @@ bool kvs_parse_memory(fc_slice text, int64_t *bytes)
     } units[] = {{"", 1},        {"b", 1},        {"k", 1000},       {"kb", 1 << 10},
                  {"m", 1000000}, {"mb", 1 << 20}, {"g", 1000000000}, {"gb", 1 << 30}};
     size_t digits = 0;
-    for (*bytes = 0; digits < text.n && text.p[digits] >= '0' && text.p[digits] <= '9'; digits++)
-        if (__builtin_mul_overflow(*bytes, 10, bytes) || __builtin_add_overflow(*bytes, text.p[digits] - '0', bytes))
+    *bytes = 0;
+    while (digits < text.n && text.p[digits] >= '0' && text.p[digits] <= '9') {
+        int digit = text.p[digits] - '0';
+        if (__builtin_mul_overflow(*bytes, 10, bytes) || __builtin_add_overflow(*bytes, digit, bytes))
             return false;
+        digits++;
+    }
+    fc_slice suffix = {text.p + digits, text.n - digits};
     for (size_t i = 0; i < FC_ARRAY_LEN(units); i++)
-        if (arg_is((fc_slice){text.p + digits, text.n - digits}, units[i].suffix))
+        if (arg_is(suffix, units[i].suffix))
             return !__builtin_mul_overflow(*bytes, units[i].factor, bytes);
     return false;
 }
@@ -58,11 +64,19 @@ static fc_slice choice_at(const parameter *p, int64_t position)
 {
     const char *word = p->type == PARAM_BOOL ? "no, yes" : p->choices;
     for (; position > 0; position--) {
-        if (!(word = strchr(word, ' ')))
+        const char *space = strchr(word, ' ');
+        if (!space)
             return (fc_slice){NULL, 0};
-        word++;
+        word = space + 1;
     }
     return (fc_slice){word, strcspn(word, ",")};
+}
+
+/* Copies `text`, which must fit, to `value` as a C string. */
+static void copy_text(char value[PARAMETER_TEXT_MAX], fc_slice text)
+{
+    char *end = fc_slice_write(value, text);
+    *end = 0;
 }
 
 static void format_number(const parameter *p, int64_t number, char value[PARAMETER_TEXT_MAX])
@@ -70,7 +84,7 @@ static void format_number(const parameter *p, int64_t number, char value[PARAMET
     if (p->type == PARAM_INTEGER || p->type == PARAM_MEMORY)
         snprintf(value, PARAMETER_TEXT_MAX, "%" PRId64, number);
     else
-        *fc_slice_write(value, choice_at(p, number)) = 0;
+        copy_text(value, choice_at(p, number));
 }
 
 static bool fail(char reason[PARAMETER_TEXT_MAX], const char *text)
@@ -79,22 +93,34 @@ static bool fail(char reason[PARAMETER_TEXT_MAX], const char *text)
     return false;
 }
 
+static bool parse_choice(const parameter *p, fc_slice text, int64_t *number, char reason[PARAMETER_TEXT_MAX])
+{
+    for (int64_t position = 0; choice_at(p, position).p; position++)
+        if (fc_slice_equal_nocase(text, choice_at(p, position))) {
+            *number = position;
+            return true;
+        }
+    if (p->type == PARAM_BOOL)
+        return fail(reason, "argument must be 'yes' or 'no'");
+    snprintf(reason, PARAMETER_TEXT_MAX, "argument(s) must be one of the following: %s", p->choices);
+    return false;
+}
+
+/* Like arg_number, but rejects leading zeros. */
+static bool parse_integer(fc_slice text, int64_t *number)
+{
+    char digits[FC_RESP_INTEGER_MAX];
+    return arg_number(text, number) && fc_resp_format_integer(digits, *number) == text.n;
+}
+
+/* Parses the value of any type but PARAM_TEXT. Returns false after writing the reason why it is invalid. */
 static bool parse_number(const parameter *p, fc_slice text, int64_t *number, char reason[PARAMETER_TEXT_MAX])
 {
-    if (p->type == PARAM_BOOL || p->type == PARAM_ENUM) {
-        for (*number = 0; choice_at(p, *number).p; ++*number)
-            if (fc_slice_equal_nocase(text, choice_at(p, *number)))
-                return true;
-        if (p->type == PARAM_BOOL)
-            return fail(reason, "argument must be 'yes' or 'no'");
-        snprintf(reason, PARAMETER_TEXT_MAX, "argument(s) must be one of the following: %s", p->choices);
-        return false;
-    }
+    if (p->type == PARAM_BOOL || p->type == PARAM_ENUM)
+        return parse_choice(p, text, number, reason);
     if (p->type == PARAM_MEMORY && !kvs_parse_memory(text, number))
         return fail(reason, "argument must be a memory value");
-    char digits[FC_RESP_INTEGER_MAX];
-    if (p->type == PARAM_INTEGER &&
-        !(arg_number(text, number) && fc_resp_format_integer(digits, *number) == text.n)) /* No leading zeros. */
+    if (p->type == PARAM_INTEGER && !parse_integer(text, number))
         return fail(reason, "argument couldn't be parsed into an integer");
     if (*number >= p->min && *number <= p->max)
         return true;
@@ -105,30 +131,33 @@ static bool parse_number(const parameter *p, fc_slice text, int64_t *number, cha
 
 bool kvs_parameter_parse(const server *s, uint32_t index, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
-    const parameter *p = all[index];
+    const parameter *p = parameters[index];
     int64_t number;
     if (p->type == PARAM_TEXT) {
         bool fits = text.n < PARAMETER_TEXT_MAX && !memchr(text.p, 0, text.n);
         if (!fits && !p->check)
             return fail(value, "argument must have at most 255 bytes and no NUL bytes");
-        *fc_slice_write(value, (fc_slice){text.p, fits ? text.n : 0}) = 0;
+        copy_text(value, (fc_slice){text.p, fits ? text.n : 0}); /* `check` can still accept a longer text. */
     } else if (parse_number(p, text, &number, value)) {
         format_number(p, number, value);
     } else {
         return false;
     }
     const char *reason = p->check ? p->check(s, text, value) : NULL;
-    if (!reason && p->fixed) {
+    if (reason)
+        return fail(value, reason);
+    if (p->fixed) {
         char current[PARAMETER_TEXT_MAX];
         kvs_parameter_get(s, index, current);
-        reason = arg_is((fc_slice){value, strlen(value)}, current) ? NULL : p->fixed;
+        if (!arg_is((fc_slice){value, strlen(value)}, current))
+            return fail(value, p->fixed);
     }
-    return !reason || fail(value, reason);
+    return true;
 }
 
 void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEXT_MAX])
 {
-    const parameter *p = all[index];
+    const parameter *p = parameters[index];
     if (p->get)
         format_number(p, p->get(s), value);
     else if (p->get_text)
@@ -139,20 +168,22 @@ void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEX
 
 void kvs_parameter_set(server *s, uint32_t index, const char *value)
 {
-    const parameter *p = all[index];
+    const parameter *p = parameters[index];
     char current[PARAMETER_TEXT_MAX];
     int64_t number;
     kvs_parameter_get(s, index, current);
     if (p->fixed || !strcmp(current, value))
         return;
     if (p->set) {
-        if (parse_number(p, (fc_slice){value, strlen(value)}, &number, current))
+        char reason[PARAMETER_TEXT_MAX];
+        if (parse_number(p, (fc_slice){value, strlen(value)}, &number, reason))
             p->set(s, number);
     } else if (p->set_text) {
         p->set_text(s, value);
     } else {
         free(remembered_of(s)[index]);
-        if (!(remembered_of(s)[index] = strdup(value)))
+        remembered_of(s)[index] = strdup(value);
+        if (!remembered_of(s)[index])
             fc_out_of_memory(0);
     }
 }

@@ -75,6 +75,7 @@ static size_t total_bytes(const fc_slice *args, uint32_t argc)
     return bytes;
 }
 
+/* Records a key that the script has read, as a command without a name, for client-side caching. */
 static void record_read(client *c, fc_slice key)
 {
     scripts *x = existing_scripts(c->s);
@@ -84,6 +85,20 @@ static void record_read(client *c, fc_slice key)
 
 /* Returns whether writes that add data must fail, because the log has refused this batch or a recent one. */
 static bool lacks_disk_space(const scripts *x) { return x->input->disk_full || is_disk_full(x->s); }
+
+/* Returns whether the running request may make a write of `bytes`, when the trial has added `trial_bytes` to the
+ * keyspace. If not, marks the request as aborted. */
+static bool admit_write(scripts *x, const fc_command *command, size_t bytes, int64_t trial_bytes)
+{
+    int64_t memory_used = trial_bytes + ENTRY_COPIES * (int64_t)x->output->entry.len + (int64_t)x->used;
+    /* If the disk is full and the write were recorded, the log would reject the whole entry, including the writes of
+     * other requests. */
+    if ((command->flags & FC_COMMAND_GROWS) && lacks_disk_space(x))
+        x->stop = KV_DISK_FULL;
+    else if (memory_used > x->room)
+        x->stop = TOO_MUCH_DATA;
+    return effects_fit(x, bytes);
+}
 
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
@@ -99,22 +114,19 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         call.memory.soft = 0;
     if (!writes)
         call.seed = fc_hash_next(&x->s->rng);
-    else if ((command->flags & FC_COMMAND_GROWS) && lacks_disk_space(x))
-        /* The disk is full, so abort this request now. If its write were recorded, the log would reject the whole
-         * entry, including the writes of other requests. */
-        x->stop = KV_DISK_FULL;
-    else if (before.bytes + ENTRY_COPIES * (int64_t)entry->len + (int64_t)x->used > x->room)
-        x->stop = TOO_MUCH_DATA;
-    if (writes && !effects_fit(x, total_bytes(args, argc)))
+    else if (!admit_write(x, command, total_bytes(args, argc), before.bytes))
         return;
     if (x->follows_client_command || x->client->caches_reads)
         kvs_each_read_key(x->client, command, args, argc, record_read);
-    if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* A command never blocks in a script. */
+    bool would_block = fc_keyspace_run(k, command, args, argc, &call, out) == 1;
+    if (would_block) /* A command never blocks in a script. */
         fc_resp_put_null_array(out);
-    if (writes && is_oom_error(out)) {
+    if (!writes)
+        return;
+    if (is_oom_error(out)) {
         if (x->applied != x->applied_before) /* An error would leave only some of the writes done. */
             x->stop = TOO_MUCH_DATA;
-    } else if (writes && fc_keyspace_trial_stats(k).changes != before.changes) {
+    } else if (fc_keyspace_trial_stats(k).changes != before.changes) {
         x->memory = admitted_limits(x->batch_memory);
         require_memory(kvs_args_pack(entry, call.db, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
@@ -124,9 +136,11 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
 
 void kvs_script_publish(scripts *x, const fc_slice *args)
 {
-    if (effects_fit(x, total_bytes(args, 3)))
-        require_memory(
-            kvs_args_pack(x->s->topology->logs_broadcasts ? &x->output->entry : &x->output->unlogged, 0, args, 3));
+    const uint32_t argc = 3; /* PUBLISH channel message */
+    if (!effects_fit(x, total_bytes(args, argc)))
+        return;
+    fc_grow *to = x->s->topology->logs_broadcasts ? &x->output->entry : &x->output->unlogged;
+    require_memory(kvs_args_pack(to, 0, args, argc));
 }
 
 bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key)
@@ -143,7 +157,9 @@ bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key)
 
 void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)
 {
-    if (!x || !x->on_fiber || !x->s->topology->logs_broadcasts || (arg_is(args[1], "load") && lacks_disk_space(x)))
+    if (!x || !x->on_fiber || !x->s->topology->logs_broadcasts)
+        return;
+    if (arg_is(args[1], "load") && lacks_disk_space(x))
         return;
     size_t before = x->output->entry.len;
     require_memory(kvs_args_pack(&x->output->entry, 0, args, argc));
@@ -165,6 +181,7 @@ static script_result begin_result(scripts *x, const item *it)
                            .messages = (uint32_t)x->output->unlogged.len};
 }
 
+/* Replaces the reply in server.out with an error if the request's replies exceed the output limit. */
 static void limit_reply(scripts *x)
 {
     fc_resp_out *out = &x->s->out;
@@ -196,7 +213,8 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
     if (x->s->idempotency->put_stored_reply(x->s->scripting, db, args, batch_time(x->output)))
         return;
     out->protocol = 2;
-    if (!kvs_script_run(x, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT) || x->stop)
+    bool has_run = kvs_script_run(x, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT);
+    if (!has_run || x->stop)
         return;
     if (is_oom_error(out) && x->applied == x->applied_before)
         return;
@@ -214,7 +232,7 @@ static void run_script(scripts *x, const item *it)
 {
     server *s = x->s;
     script_result result = begin_result(x, it);
-    uint64_t started_ns = kvs_timing_ns(s), took_us;
+    uint64_t started_ns = kvs_timing_ns(s);
     uint32_t argc;
     const fc_slice *args = kvs_batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
@@ -230,6 +248,7 @@ static void run_script(scripts *x, const item *it)
     else
         kvs_script_run(x, it->command, args, argc);
     s->timing.last_ns = started_ns;
+    uint64_t took_us;
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_report_slow_command(it->client, it->command, args, argc, took_us);
     end_result(x, it, &result);
@@ -268,8 +287,8 @@ static void copy_command(scripts *x, const item *it)
 static void copy_write(scripts *x, const item *it)
 {
     copy_command(x, it);
-    if (x->output->items[x->output->count - 1].kind == ITEM_RESULT ||
-        fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes > x->room)
+    bool was_refused = x->output->items[x->output->count - 1].kind == ITEM_RESULT;
+    if (was_refused || fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes > x->room)
         x->stop = KV_NO_MEMORY;
 }
 
@@ -303,10 +322,11 @@ static void run_transaction(scripts *x, const item *it)
             copy_command(x, it + i);
     }
     b->items[first].logged = b->entry.len > entry_before;
-    if (has_scripts)
+    if (has_scripts) /* This aborts the transaction if its commands together exceed the limit. */
         effects_fit(x, 0);
 }
 
+/* Copies the error reply of a request that was refused while it waited. */
 static void copy_refusal(scripts *x, const item *it)
 {
     script_result result = begin_result(x, it);
@@ -321,14 +341,16 @@ static void run_request(scripts *x, const item *it)
 {
     batch *b = x->output;
     fc_resp_out *out = &x->s->out;
-    size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
+    size_t entry_before = b->entry.len;
+    size_t unlogged_before = b->unlogged.len;
     uint32_t count_before = b->count;
     x->started_ns = kvs_coarse_ns();
     x->replied = 0;
     x->output_before = batch_bytes(b);
     x->applied_before = x->applied;
     x->memory = x->batch_memory;
-    x->reported_busy = x->follows_client_command = false;
+    x->reported_busy = false;
+    x->follows_client_command = false;
     out->protocol = it->client->protocol;
     if (FC_UNLIKELY(it->client->login.at_ms == LOGIN_REVOKED))
         x->stop = PERMISSION_REVOKED;
@@ -347,9 +369,17 @@ static void run_request(scripts *x, const item *it)
     b->count = count_before;
     x->replied = 0;
     script_result result = begin_result(x, it);
-    kvs_reply_error(out, "%s%s", it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "",
-                    x->stop);
+    const char *prefix = it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "";
+    kvs_reply_error(out, "%s%s", prefix, x->stop);
     end_result(x, it, &result);
+}
+
+/* Returns whether the trial has used up its time, the size of a log entry, or the growth that it may cause. */
+static bool is_budget_spent(const scripts *x, uint64_t until_ns, int64_t growth_max)
+{
+    if (batch_bytes(x->output) >= ENTRY_TARGET_BYTES || kvs_coarse_ns() >= until_ns)
+        return true;
+    return fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes >= growth_max;
 }
 
 /* Runs the batch's requests to record their writes, then rolls the keyspace back. An aborted request ends the run,
@@ -375,13 +405,14 @@ static void run_trial(void *arg)
         const item *it = &b->items[x->next_item];
         run_request(x, it);
         x->next_item += 1 + it->count;
-    } while (x->next_item < b->count && !x->stop && batch_bytes(x->output) < ENTRY_TARGET_BYTES &&
-             kvs_coarse_ns() < until_ns && fc_keyspace_trial_stats(sh->keyspace).bytes < growth_max);
+    } while (x->next_item < b->count && !x->stop && !is_budget_spent(x, until_ns, growth_max));
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
     /* A batch without writes needs no log entry, unless a reply may have shown a key as expired. The entry's timestamp
      * then makes that expiry permanent (expiry.c). */
-    if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && kvs_shard_may_have_overdue_keys(sh)))
+    bool has_writes = x->output->entry.len != ENTRY_HEADER_BYTES;
+    bool needs_entry = has_writes || (may_report_expiry && kvs_shard_may_have_overdue_keys(sh));
+    if (!needs_entry)
         x->output->entry.len = 0;
 }
 
@@ -402,6 +433,7 @@ void kvs_script_yield_if_due(scripts *x)
         (b) = first;               \
     } while (0)
 
+/* Switches the server between the reply and argument buffers of the fiber and those of the event loop. */
 static void swap_buffers(scripts *x)
 {
     SWAP(x->s->out, x->out);
@@ -505,15 +537,18 @@ scripts *kvs_scripts_of(server *s)
     if (existing_scripts(s))
         return existing_scripts(s);
     scripts *x = calloc(1, sizeof *x);
-    if (!x || !(x->fiber = kvs_fiber_new(run_trial, x))) {
+    if (!x)
+        return NULL;
+    x->fiber = kvs_fiber_new(run_trial, x);
+    if (!x->fiber) {
         free(x);
         return NULL;
     }
     x->s = s;
     x->resume.fn = continue_trial;
-    /* The buffers exceed the output limit, because a writer reserves more than it uses, and an error must always fit.
-     */
-    x->out = x->reply = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
+    /* The buffers exceed the output limit, because a writer reserves more than it uses, and an error must fit. */
+    x->out = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
+    x->reply = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
     *scripts_slot(s) = x;
     return x;
 }
@@ -562,7 +597,10 @@ static const char *busy_error(const server *s)
 {
     if (!s->scripting)
         return s->remote_script == SCRIPT_BUSY ? BUSY : NULL;
-    return !is_busy(existing_scripts(s)) ? NULL : existing_scripts(s)->function ? BUSY_FUNCTION : BUSY;
+    const scripts *x = existing_scripts(s);
+    if (!is_busy(x))
+        return NULL;
+    return x->function ? BUSY_FUNCTION : BUSY;
 }
 
 static void stop_script(server *s)
@@ -574,22 +612,25 @@ static void stop_script(server *s)
     existing_scripts(s)->stop = KILLED;
 }
 
-/* Unlike in Redis, this also kills a script that has modified keys; its changes are rolled
- * back. */
+/* Unlike in Redis, this also kills a script that has modified keys; its changes are rolled back. */
 void kvs_script_kill(server *s, bool function)
 {
-    if (s->scripting ? existing_scripts(s)->on_fiber : !s->remote_script) {
+    /* On the fiber, the request is part of the running batch, so no other script is in progress. */
+    bool is_running = s->scripting ? !existing_scripts(s)->on_fiber : s->remote_script != SCRIPT_IDLE;
+    if (!is_running) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");
         return;
     }
-    if (s->scripting && function != (existing_scripts(s)->function != NULL)) {
-        kvs_reply_error(&s->out, "%s", function ? BUSY : BUSY_FUNCTION);
-        return;
-    }
-    if (s->scripting)
+    if (s->scripting) {
+        bool runs_function = existing_scripts(s)->function != NULL;
+        if (function != runs_function) {
+            kvs_reply_error(&s->out, "%s", runs_function ? BUSY_FUNCTION : BUSY);
+            return;
+        }
         stop_script(s);
-    else
+    } else {
         s->topology->kill_remote_script(s);
+    }
     PUT_OK(&s->out);
 }
 

@@ -24,19 +24,21 @@
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
 {
     shard *sh = raft_host(s) && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
-    char entry[ENTRY_HEADER_BYTES] = {0};
-    if (!sh || !sh->is_leader || replica_of(sh)->checksum.running_index ||
-        replica_of(sh)->checksum.proposed_index > sh->committed)
+    if (!sh || !sh->is_leader)
+        return -EAGAIN;
+    replica_checksum *checksum = &replica_of(sh)->checksum;
+    if (checksum->running_index || checksum->proposed_index > sh->committed)
         return -EAGAIN;
     if (sh->queued) /* Wait until queued script writes are logged, so that log timestamps stay in order. */
         return -EAGAIN;
+    char entry[ENTRY_HEADER_BYTES] = {0};
     fc_put64(entry, kvs_clock_ms(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
-    if (fc_raft_group_propose(replica_of(sh)->group, entry, sizeof entry, 0, &replica_of(sh)->checksum.proposed_index))
+    if (fc_raft_group_propose(replica_of(sh)->group, entry, sizeof entry, 0, &checksum->proposed_index))
         return -EAGAIN;
     /* Make later reads queue behind the checksum request, as they would behind a write. Committing an entry confirms
      * leadership only for reads that arrived before it was proposed (see is_committed in commit.c). */
-    sh->last_proposed = replica_of(sh)->checksum.proposed_index;
+    sh->last_proposed = checksum->proposed_index;
     return 0;
 }
 
@@ -47,11 +49,14 @@ static void end_checksum(shard *sh)
     replica_of(sh)->checksum.running_index = 0;
 }
 
+/* Adds the next keys to the running checksum, and records its index if they were the last. */
 static void step(shard *sh)
 {
-    if (fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &replica_of(sh)->checksum.value))
+    replica_checksum *checksum = &replica_of(sh)->checksum;
+    bool has_more = fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &checksum->value);
+    if (has_more)
         return;
-    replica_of(sh)->checksum.index = replica_of(sh)->checksum.running_index;
+    checksum->index = checksum->running_index;
     end_checksum(sh);
 }
 

@@ -37,9 +37,11 @@ int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
     if (!raft_host(s) || entry.group >= FC_KV_GROUPS_MAX)
         return -EINVAL;
     shard *sh = kvs_shard_get_or_create(s, (uint32_t)entry.group);
-    if (sh && kvs_shard_skips(sh, entry.position, entry.term))
+    if (!sh)
+        return -ENOMEM;
+    if (kvs_shard_skips(sh, entry.position, entry.term))
         return 0;
-    fc_kv_entry_id *skipped = sh ? realloc(sh->skipped, (sh->skipped_count + 1) * sizeof *skipped) : NULL;
+    fc_kv_entry_id *skipped = realloc(sh->skipped, (sh->skipped_count + 1) * sizeof *skipped);
     if (!skipped)
         return -ENOMEM;
     sh->skipped = skipped;
@@ -67,20 +69,29 @@ uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
     const shard *sh = shard_next(s, from);
     /* The Raft host numbers groups from 1 and the server from 0, so this finds the first server group >= `from`. */
     uint64_t logged = raft_host(s) ? fc_raft_host_next_group(raft_host(s), from) : 0;
-    uint32_t number = logged && logged <= FC_KV_GROUPS_MAX ? (uint32_t)logged - 1 : FC_KV_GROUPS_MAX;
-    return sh && sh->number < number ? sh->number : number;
+    uint32_t lowest = FC_KV_GROUPS_MAX;
+    if (logged && logged <= FC_KV_GROUPS_MAX)
+        lowest = (uint32_t)logged - 1;
+    if (sh && sh->number < lowest)
+        lowest = sh->number;
+    return lowest;
 }
 
 /* --- placement ---------------------------------------------------------------------------------------------------- */
+
+static bool is_valid_placement(const fc_kv_placement *p)
+{
+    bool is_data_group = p->number && p->number < FC_KV_GROUPS_MAX;
+    bool has_valid_slots = p->first <= p->last && p->last < FC_CRC16_SLOTS;
+    return is_data_group && has_valid_slots && p->replica_count <= FC_KV_REPLICAS_MAX;
+}
 
 int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count)
 {
     if (!raft_host(s))
         return -EINVAL;
     for (uint32_t i = 0; i < count; i++)
-        if (!placements[i].number || placements[i].number >= FC_KV_GROUPS_MAX ||
-            placements[i].first > placements[i].last || placements[i].last >= FC_CRC16_SLOTS ||
-            placements[i].replica_count > FC_KV_REPLICAS_MAX)
+        if (!is_valid_placement(&placements[i]))
             return -EINVAL;
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++)
         cluster_of(s)->groups[i].replica_count = 0;
@@ -103,7 +114,8 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
 
 static bool is_open(const shard *sh) { return sh && replica_of(sh)->group; }
 
-static void fill_member_status(const shard *sh, uint64_t last, fc_kv_group *g)
+/* Sets the bits of the members that are reachable in g->up, and of those that have also caught up in g->ready. */
+static void fill_member_status(const shard *sh, uint64_t last_index, fc_kv_group *g)
 {
     const server *s = sh->s;
     for (uint32_t i = 0; i < g->members.len; i++) {
@@ -112,7 +124,7 @@ static void fill_member_status(const shard *sh, uint64_t last, fc_kv_group *g)
         if (!is_self && !fc_raft_group_peer_of(replica_of(sh)->group, g->members.all[i].id, &p))
             continue;
         bool up = is_self || p.since_contact_ms < s->settings.election_ms;
-        bool caught_up = is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last);
+        bool caught_up = is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last_index);
         g->up |= (uint32_t)up << i;
         g->ready |= (uint32_t)(up && caught_up) << i;
     }
@@ -199,7 +211,8 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
 
 fc_slice fc_kvserver_metadata(fc_kvserver *s)
 {
-    fc_slice value = {NULL, 0}, key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
+    fc_slice value = {NULL, 0};
+    fc_slice key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
     if (raft_host(s) && s->shards[0])
         fc_keyspace_get(s->shards[0]->keyspace, 0, key, kvs_clock_ms(s), &value);
     return value;

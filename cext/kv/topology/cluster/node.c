@@ -17,16 +17,23 @@ static void init(server *s)
 
 int kvs_cluster_open(server *s, const cluster_mode *mode, fc_kv_diagnostic *diagnostic)
 {
-    cluster_of(s)->mode = mode;
-    int node_error = kvs_node_file_read(s, diagnostic);
-    if (node_error && node_error != -ENOENT)
-        return node_error;
-    cluster_of(s)->groups = calloc(FC_KV_GROUPS_MAX, sizeof *cluster_of(s)->groups);
-    cluster_of(s)->group_of = calloc(FC_CRC16_SLOTS, sizeof *cluster_of(s)->group_of);
-    int error = cluster_of(s)->groups && cluster_of(s)->group_of ? kvs_open_raft_host(s, diagnostic) : -ENOMEM;
-    if (!error)
-        error = kvs_snapshot_load_all(s, true, diagnostic);
-    return error || !node_error ? error : kvs_node_file_create(s);
+    cluster_state *cluster = cluster_of(s);
+    cluster->mode = mode;
+    int error = kvs_node_file_read(s, diagnostic);
+    bool is_new_node = error == -ENOENT;
+    if (error && !is_new_node)
+        return error;
+    cluster->groups = calloc(FC_KV_GROUPS_MAX, sizeof *cluster->groups);
+    cluster->group_of = calloc(FC_CRC16_SLOTS, sizeof *cluster->group_of);
+    if (!cluster->groups || !cluster->group_of)
+        return -ENOMEM;
+    error = kvs_open_raft_host(s, diagnostic);
+    if (error)
+        return error;
+    error = kvs_snapshot_load_all(s, true, diagnostic);
+    if (error)
+        return error;
+    return is_new_node ? kvs_node_file_create(s) : 0;
 }
 
 static int choose_replication_id(server *s) { return kvs_make_name(0, cluster_of(s)->replication_id); }

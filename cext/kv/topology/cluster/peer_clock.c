@@ -10,8 +10,9 @@
 
 static int ascending(const void *a, const void *b)
 {
-    int64_t x = *(const int64_t *)a, y = *(const int64_t *)b;
-    return (x > y) - (x < y);
+    int64_t left = *(const int64_t *)a;
+    int64_t right = *(const int64_t *)b;
+    return (left > right) - (left < right);
 }
 
 int64_t kvs_median_clock_base(const server *s, int64_t own_base_ms)
@@ -29,7 +30,8 @@ int64_t kvs_median_clock_base(const server *s, int64_t own_base_ms)
  * peer's clock look slow, so a lower offset is accepted only once a second message confirms it. */
 void kvs_peer_clock_observe(server *s, peer_clock *peer, uint64_t wall_ms)
 {
-    int64_t now_ms = (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS), base_ms = (int64_t)wall_ms - now_ms;
+    int64_t now_ms = (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS);
+    int64_t base_ms = (int64_t)wall_ms - now_ms;
     bool first = !peer->sampled_ms;
     bool confirmed = (uint64_t)now_ms >= peer->sampled_ms + CONFIRM_AFTER_MS &&
                      llabs(base_ms - peer->sample_ms) <= CONFIRM_WITHIN_MS;

@@ -4,8 +4,8 @@
  *     PEER_LEADERSHIP               the number and term (varints) of each group that the sender leads
  *     PEER_PUBLISH, PEER_SPUBLISH   the channel's length (varint), the channel and the message
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
- *     PEER_FORWARD, PEER_REGISTRY   see forward.h and shared_registry.c
- *     PEER_RELAY                    see relay.c
+ *     PEER_FORWARD, PEER_REGISTRY   see replicated/forward.h and replicated/shared_registry.c
+ *     PEER_RELAY                    see replicated/relay.c
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_GROUP_IDS                the number (varint) and replication ID of each group that the sender leads
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
@@ -20,6 +20,7 @@
 
 #define ANNOUNCE_INTERVAL_MS 1000u
 #define RETAINED_BYTES 65536u
+#define PORT_BYTES 2u
 
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
 {
@@ -55,8 +56,10 @@ bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text)
 
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
-    fc_raft_peer_status p;
-    return raft_host(s) && fc_raft_host_next_peer(raft_host(s), id - 1, &p) && p.id == id && p.connected;
+    fc_raft_peer_status peer;
+    if (!raft_host(s) || !fc_raft_host_next_peer(raft_host(s), id - 1, &peer))
+        return false;
+    return peer.id == id && peer.connected;
 }
 
 /* --- lookup ------------------------------------------------------------------------------------------------------- */
@@ -71,24 +74,28 @@ static peer_info *find(server *s, uint64_t id)
 
 const peer_info *kvs_peers_find(const server *s, uint64_t id)
 {
-    const peer_info *n = find((server *)(uintptr_t)s, id);
-    return n && n->port ? n : NULL;
+    const peer_info *peer = find((server *)(uintptr_t)s, id);
+    bool has_address = peer && peer->port;
+    return has_address ? peer : NULL;
 }
 
 peer_info *kvs_peers_get(server *s, uint64_t id)
 {
     peer_info *peer = find(s, id);
-    if (!peer && (peer = find(s, 0)))
-        peer->id = id;
-    return peer;
+    if (peer)
+        return peer;
+    peer_info *unused = find(s, 0);
+    if (unused)
+        unused->id = id;
+    return unused;
 }
 
 void kvs_peers_remove(server *s, uint64_t id)
 {
     kvs_registry_drop_node(s, id);
-    peer_info *n = find(s, id);
-    if (n)
-        *n = (peer_info){0};
+    peer_info *peer = find(s, id);
+    if (peer)
+        *peer = (peer_info){0};
 }
 
 static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", (unsigned long long)id); }
@@ -101,6 +108,7 @@ node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id)
     return NULL;
 }
 
+/* Counts the groups that each of the first `count` node views leads and hosts. */
 static void count_groups(server *s, uint32_t count)
 {
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
@@ -131,11 +139,14 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
     if (!raft_host(s))
         return 1;
     uint32_t count = 1;
-    for (fc_raft_peer_status p = {0}; count <= PEERS_MAX && fc_raft_host_next_peer(raft_host(s), p.id, &p);) {
-        const peer_info *peer = kvs_peers_find(s, p.id);
-        cluster_of(s)->node_views[count] =
-            (node_view){.id = p.id, .host = peer ? peer->host : "", .port = peer ? peer->port : 0, .up = p.connected};
-        name_of(p.id, cluster_of(s)->node_views[count++].name);
+    fc_raft_peer_status status = {0};
+    while (count <= PEERS_MAX && fc_raft_host_next_peer(raft_host(s), status.id, &status)) {
+        const peer_info *peer = kvs_peers_find(s, status.id);
+        node_view *view = &cluster_of(s)->node_views[count];
+        *view = (node_view){
+            .id = status.id, .host = peer ? peer->host : "", .port = peer ? peer->port : 0, .up = status.connected};
+        name_of(status.id, view->name);
+        count++;
     }
     count_groups(s, count);
     return count;
@@ -143,18 +154,21 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
 
 /* --- sending ------------------------------------------------------------------------------------------------------ */
 
+/* Sends cluster_state.peer_message, and empties it. */
 static void send_buffer(server *s, uint64_t to)
 {
-    fc_raft_host_send(raft_host(s), to, (fc_slice){cluster_of(s)->peer_message.p, cluster_of(s)->peer_message.len});
-    fc_grow_reset(&cluster_of(s)->peer_message, RETAINED_BYTES);
+    fc_grow *message = &cluster_of(s)->peer_message;
+    fc_raft_host_send(raft_host(s), to, (fc_slice){message->p, message->len});
+    fc_grow_reset(message, RETAINED_BYTES);
 }
 
 static void send_address(server *s)
 {
-    char text[3 + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
-    size_t n = strlen(s->settings.host);
-    memcpy(text + 3, s->settings.host, n);
-    fc_raft_host_send(raft_host(s), 0, (fc_slice){text, 3 + n});
+    enum { HOST_AT = 1 + PORT_BYTES };
+    char text[HOST_AT + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
+    size_t host_length = strlen(s->settings.host);
+    memcpy(text + HOST_AT, s->settings.host, host_length);
+    fc_raft_host_send(raft_host(s), 0, (fc_slice){text, HOST_AT + host_length});
 }
 
 static void send_clock(server *s)
@@ -166,38 +180,41 @@ static void send_clock(server *s)
 
 const char *kvs_group_replication_id(const server *s, uint32_t number)
 {
-    return cluster_of(s)->groups[number].replication_id[0] ? cluster_of(s)->groups[number].replication_id
-                                                           : cluster_of(s)->replication_id;
+    const char *announced = cluster_of(s)->groups[number].replication_id;
+    return announced[0] ? announced : cluster_of(s)->replication_id;
 }
 
 static void send_group_ids(server *s)
 {
-    if (!fc_grow_reserve(&cluster_of(s)->peer_message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
+    fc_grow *message = &cluster_of(s)->peer_message;
+    if (!fc_grow_reserve(message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
         return;
-    char *p = cluster_of(s)->peer_message.p;
+    char *p = message->p;
     *p++ = PEER_GROUP_IDS;
     FOR_SHARDS (s, sh)
-        if (sh->number && sh->is_leader) {
+        if (!sh->is_metadata && sh->is_leader) {
             p = fc_put_varint(p, sh->number);
             memcpy(p, kvs_group_replication_id(s, sh->number), GROUP_ID_DIGITS);
             p += GROUP_ID_DIGITS;
         }
-    cluster_of(s)->peer_message.len = (size_t)(p - cluster_of(s)->peer_message.p);
+    message->len = (size_t)(p - message->p);
     send_buffer(s, 0);
 }
 
+/* Announces the groups that this node leads, and their replication IDs. */
 static void send_leadership(server *s)
 {
-    if (!fc_grow_reserve(&cluster_of(s)->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
+    fc_grow *message = &cluster_of(s)->peer_message;
+    if (!fc_grow_reserve(message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
         return;
-    char *p = cluster_of(s)->peer_message.p;
+    char *p = message->p;
     *p++ = PEER_LEADERSHIP;
     FOR_SHARDS (s, sh)
-        if (sh->number && sh->is_leader) {
+        if (!sh->is_metadata && sh->is_leader) {
             p = fc_put_varint(p, sh->number);
             p = fc_put_varint(p, fc_raft_group_status_of(replica_of(sh)->group).raft.term);
         }
-    cluster_of(s)->peer_message.len = (size_t)(p - cluster_of(s)->peer_message.p);
+    message->len = (size_t)(p - message->p);
     send_buffer(s, 0);
     if (!s->settings.replicated)
         send_group_ids(s);
@@ -228,12 +245,12 @@ void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
         send_leadership(s);
 }
 
-void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text)
+void kvs_peers_send_publish(server *s, bool sharded, fc_slice channel, fc_slice text)
 {
     fc_grow *out = &cluster_of(s)->peer_message;
     if (!raft_host(s) || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
-    out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
+    out->p[0] = sharded ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);
     fc_grow_add(out, channel.p, channel.n);
     fc_grow_add(out, text.p, text.n);
@@ -242,19 +259,21 @@ void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice te
 
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest)
 {
-    if (!raft_host(s) || !fc_grow_reserve(&cluster_of(s)->peer_message, 1 + head.n + rest.n))
+    fc_grow *message = &cluster_of(s)->peer_message;
+    if (!raft_host(s) || !fc_grow_reserve(message, 1 + head.n + rest.n))
         return;
-    cluster_of(s)->peer_message.p[0] = (char)type;
-    cluster_of(s)->peer_message.len = 1;
-    fc_grow_add(&cluster_of(s)->peer_message, head.p, head.n);
-    fc_grow_add(&cluster_of(s)->peer_message, rest.p, rest.n);
+    message->p[0] = (char)type;
+    message->len = 1;
+    fc_grow_add(message, head.p, head.n);
+    fc_grow_add(message, rest.p, rest.n);
     send_buffer(s, to);
 }
 
 void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint64_t *const *fields, size_t n,
                            fc_slice rest)
 {
-    char head[8 * FC_VARINT64_MAX], *p = head;
+    char head[8 * FC_VARINT64_MAX];
+    char *p = head;
     for (size_t i = 0; i < n; i++)
         p = fc_put_varint(p, *fields[i]);
     kvs_peers_send_parts(s, type, to, (fc_slice){head, (size_t)(p - head)}, rest);
@@ -262,7 +281,8 @@ void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint6
 
 fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n)
 {
-    const char *p = text.p, *end = p + text.n;
+    const char *p = text.p;
+    const char *end = p + text.n;
     for (size_t i = 0; p && i < n; i++)
         p = fc_get_varint(p, end, fields[i]);
     return (fc_slice){p, p ? (size_t)(end - p) : 0};
@@ -276,11 +296,13 @@ void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice tex
 void kvs_peers_send_reads(server *s)
 {
     FOR_SHARDS (s, sh) {
-        char head[FC_VARINT32_MAX];
         fc_slice report = fc_keyspace_take_reads(sh->keyspace);
-        if (report.n > 0 && replica_of(sh)->leader && replica_of(sh)->leader != s->settings.id)
-            kvs_peers_send_parts(s, PEER_READS, replica_of(sh)->leader,
-                                 (fc_slice){head, (size_t)(fc_put_varint(head, sh->number) - head)}, report);
+        uint64_t leader = replica_of(sh)->leader;
+        if (!report.n || !leader || leader == s->settings.id)
+            continue;
+        char head[FC_VARINT32_MAX];
+        size_t head_length = (size_t)(fc_put_varint(head, sh->number) - head);
+        kvs_peers_send_parts(s, PEER_READS, leader, (fc_slice){head, head_length}, report);
     }
 }
 
@@ -291,11 +313,14 @@ void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_se
 static void on_address(server *s, uint64_t from, fc_slice text)
 {
     peer_info *peer = kvs_peers_get(s, from);
-    if (!peer || text.n < 2 || text.n - 2 >= sizeof peer->host)
+    if (!peer || text.n < PORT_BYTES)
+        return;
+    size_t host_length = text.n - PORT_BYTES;
+    if (host_length >= sizeof peer->host)
         return;
     peer->port = (uint16_t)((uint8_t)text.p[0] | (uint8_t)text.p[1] << 8);
-    memcpy(peer->host, text.p + 2, text.n - 2);
-    peer->host[text.n - 2] = 0;
+    memcpy(peer->host, text.p + PORT_BYTES, host_length);
+    peer->host[host_length] = 0;
 }
 
 static void on_clock(server *s, uint64_t from, fc_slice text)
@@ -307,12 +332,14 @@ static void on_clock(server *s, uint64_t from, fc_slice text)
 
 static void on_leadership(server *s, uint64_t from, fc_slice text)
 {
-    const char *p = text.p, *end = p + text.n;
+    const char *p = text.p;
+    const char *end = p + text.n;
     while (p < end) {
         uint32_t number;
         uint64_t term = 0;
         p = fc_get_varint32(p, end, &number);
-        p = p ? fc_get_varint(p, end, &term) : NULL;
+        if (p)
+            p = fc_get_varint(p, end, &term);
         if (!p || number >= FC_KV_GROUPS_MAX)
             return;
         slot_group *g = &cluster_of(s)->groups[number];
@@ -339,7 +366,8 @@ static void on_replication_id(server *s, uint64_t from, fc_slice text)
 
 static void on_group_ids(server *s, uint64_t from, fc_slice text)
 {
-    for (const char *p = text.p, *end = p + text.n; p < end; p += GROUP_ID_DIGITS) {
+    const char *end = text.p + text.n;
+    for (const char *p = text.p; p < end; p += GROUP_ID_DIGITS) {
         uint32_t number;
         p = fc_get_varint32(p, end, &number);
         if (!p || number >= FC_KV_GROUPS_MAX || end - p < GROUP_ID_DIGITS)
@@ -352,17 +380,19 @@ static void on_group_ids(server *s, uint64_t from, fc_slice text)
 static void on_reads(server *s, fc_slice message)
 {
     uint32_t number;
-    const char *end = message.p + message.n, *p = fc_get_varint32(message.p, end, &number);
+    const char *end = message.p + message.n;
+    const char *p = fc_get_varint32(message.p, end, &number);
     if (p && number < FC_KV_GROUPS_MAX && s->shards[number])
         fc_keyspace_merge_reads(s->shards[number]->keyspace, (fc_slice){p, (size_t)(end - p)});
 }
 
-static void on_publish(server *s, bool shard, fc_slice text)
+static void on_publish(server *s, bool sharded, fc_slice text)
 {
     fc_slice channel;
-    const char *end = text.p + text.n, *p = fc_get_slice(text.p, end, &channel);
+    const char *end = text.p + text.n;
+    const char *p = fc_get_slice(text.p, end, &channel);
     if (p)
-        s->pubsub->deliver(s, shard, channel, (fc_slice){p, (size_t)(end - p)});
+        s->pubsub->deliver(s, sharded, channel, (fc_slice){p, (size_t)(end - p)});
 }
 
 void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)

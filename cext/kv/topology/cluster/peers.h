@@ -34,7 +34,7 @@ typedef struct peer_info {
     /* The following fields are used only in replicated mode. */
     follower_session session;
     relay_position relayed;                           /* The last of its Pub/Sub messages that has arrived. */
-    uint64_t registry_version, registry_requested_ms; /* See shared_registry.c. */
+    uint64_t registry_version, registry_requested_ms; /* See replicated/shared_registry.c. */
     bool has_clients;                                 /* The registries may have entries for the peer's clients. */
 } peer_info;
 
@@ -44,6 +44,7 @@ typedef struct peer_info {
 uint32_t kvs_list_nodes(server *s, const node_view **all);
 /* Returns node `id` among the `count` nodes that kvs_list_nodes last returned, or NULL. */
 node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id);
+/* Returns the record of node `id`, or NULL if that node has not announced its address. */
 const peer_info *kvs_peers_find(const server *s, uint64_t id);
 /* Returns the record of node `id`, creating it if necessary. Returns NULL if there are too many peers. */
 peer_info *kvs_peers_get(server *s, uint64_t id);
@@ -85,6 +86,6 @@ fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n)
  * of the data directories. */
 const char *kvs_group_replication_id(const server *s, uint32_t number);
 /* Sends a message directly to the connected nodes, in no particular order with the log. */
-void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text);
+void kvs_peers_send_publish(server *s, bool sharded, fc_slice channel, fc_slice text);
 /* Sends the keys that were read on this node's followers to their leaders, which choose the keys to evict. */
 void kvs_peers_send_reads(server *s);

@@ -21,6 +21,8 @@
 
 /* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
 #define ELECTIONS_TO_WAIT 2u
+#define HEARTBEATS_PER_ELECTION 8u
+#define HEARTBEAT_MS_MAX 100u
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
@@ -30,8 +32,9 @@ static shard *shard_of_log(kv_log *log) { return FC_CONTAINER_OF(log, replica, l
 bool kvs_replica_is_electing(const shard *sh)
 {
     const server *s = sh->s;
-    return replica_of(sh)->group && !sh->error && !s->stats.error &&
-           fc_loop_now_ms(s->loop) < replica_of(sh)->leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
+    if (!replica_of(sh)->group || sh->error || s->stats.error)
+        return false;
+    return fc_loop_now_ms(s->loop) < replica_of(sh)->leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
 }
 
 /* --- leadership --------------------------------------------------------------------------------------------------- */
@@ -53,7 +56,7 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
      * clients. */
     if (error || number < r->first_round)
         return;
-    if (number == r->first_round) {
+    if (number == r->first_round) { /* This node has now applied all entries of earlier terms. */
         sh->is_leader = true;
         sh->last_proposed = sh->committed;
         kvs_peers_schedule_announce(sh->s);
@@ -74,7 +77,8 @@ static int start_read_round(shard *sh, uint64_t *number)
         free(request);
         return -EREMOTE;
     }
-    *number = ++r->rounds;
+    r->rounds++;
+    *number = r->rounds;
     return 0;
 }
 
@@ -112,18 +116,20 @@ static void on_leader_changed(void *owner, uint64_t leader)
     bool was_leader = sh->is_leader;
     sh->is_leader = false;
     r->leader = leader;
-    s->stats.leader_changes += leader && sh->number;
+    if (leader && !sh->is_metadata)
+        s->stats.leader_changes++;
     r->first_round = r->rounds + 1;
-    replica_of(sh)->checksum.proposed_index = 0;
+    r->checksum.proposed_index = 0;
     if (!leader)
         r->leader_lost_ms = fc_loop_now_ms(s->loop);
     if (sh->forwards && !sh->error)
         mode_of(sh)->leader_changed(sh, was_leader);
     else
         fail_requests(sh, was_leader);
-    uint64_t first;
-    if (leader == s->settings.id && !sh->error)
-        start_read_round(sh, &first);
+    if (leader == s->settings.id && !sh->error) {
+        uint64_t round;
+        start_read_round(sh, &round); /* This node serves clients once the round completes; see on_read_index. */
+    }
     kvs_clients_release_held(s);
 }
 
@@ -132,16 +138,22 @@ static void on_leader_changed(void *owner, uint64_t leader)
 /* Stops this replica after a fatal error. The other replicas continue. */
 static void fail_replica(shard *sh, int error)
 {
-    sh->error = sh->s->stats.error = error;
+    sh->error = error;
+    sh->s->stats.error = error;
     on_leader_changed(sh, 0);
 }
 
-static bool is_next(const shard *sh, uint64_t index)
+/* Returns whether a committed entry belongs to one of this node's batches, whose clients are waiting for it. */
+static bool claim_entry(shard *sh, const fc_raft_committed_entry *e)
 {
-    const batch *b = sh->proposed;
-    while (b && !b->entry.len)
-        b = b->next;
-    return b && b->position == index;
+    if (sh->forwards && !sh->is_leader)
+        return mode_of(sh)->claim_entry(sh, e);
+    if (!e->is_local)
+        return false;
+    const batch *oldest_write = sh->proposed;
+    while (oldest_write && !oldest_write->entry.len)
+        oldest_write = oldest_write->next;
+    return oldest_write && oldest_write->position == e->index;
 }
 
 static void replay_entry(shard *sh, const fc_raft_committed_entry *e)
@@ -167,13 +179,14 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     shard *sh = owner;
     if (sh->error)
         return;
-    if (sh->forwards && !sh->is_leader ? mode_of(sh)->claim_entry(sh, e) : e->is_local && is_next(sh, e->index))
+    if (claim_entry(sh, e))
         kvs_shard_commit(sh, e->index);
     else
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
     /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
-    if (e->is_local && (e->index == replica_of(sh)->checksum.proposed_index || sh->forwards) && !sh->error)
+    bool is_checksum = e->index == replica_of(sh)->checksum.proposed_index;
+    if (e->is_local && (is_checksum || sh->forwards) && !sh->error)
         kvs_shard_commit(sh, e->index);
     if (sh->forwards)
         mode_of(sh)->entry_applied(sh);
@@ -190,8 +203,9 @@ static void on_snapshot_requested(void *owner) { ((shard *)owner)->snapshot_requ
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     const shard *sh = shard_of_log(log);
-    int error = sh->is_leader ? fc_raft_group_propose(replica_of(sh)->group, entry.p, entry.n, flags, position)
-                              : FC_RAFT_ENOTLEADER;
+    if (!sh->is_leader)
+        return -EREMOTE;
+    int error = fc_raft_group_propose(replica_of(sh)->group, entry.p, entry.n, flags, position);
     switch (error) {
     case FC_RAFT_ENOTLEADER:
         return -EREMOTE;
@@ -205,11 +219,11 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
 }
 
 /* Does nothing: Raft commits every entry within a second without being asked. */
-static void request_commit(kv_log *log, uint64_t position) { (void)log, (void)position; }
+static void request_commit(kv_log *log, uint64_t position) {}
 
 static void pause_log(kv_log *log, bool paused) { fc_raft_group_pause(replica_of(shard_of_log(log))->group, paused); }
 
-static void free_log(kv_log *log) { (void)log; }
+static void free_log(kv_log *log) {}
 
 static const kv_log_ops log_ops = {.propose = propose,
                                    .read_index = read_index,
@@ -231,24 +245,27 @@ static const fc_raft_group_ops group_ops = {.apply = on_committed,
 
 int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
 {
-    fc_kv_settings *o = &s->settings;
+    fc_kv_settings *settings = &s->settings;
     fc_wal_report recovery = {0};
-    fc_raft_host_options options = {.id = o->id,
-                                    .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
-                                    .election_ms = o->election_ms,
-                                    .stall_ms = o->stall_ms,
+    uint32_t heartbeat_ms = settings->election_ms / HEARTBEATS_PER_ELECTION;
+    if (heartbeat_ms > HEARTBEAT_MS_MAX)
+        heartbeat_ms = HEARTBEAT_MS_MAX;
+    fc_raft_host_options options = {.id = settings->id,
+                                    .heartbeat_ms = heartbeat_ms,
+                                    .election_ms = settings->election_ms,
+                                    .stall_ms = settings->stall_ms,
                                     /* Enable leader leases. Only FC_KV_LEASE reads rely on them. */
                                     .lease = true,
                                     .peers_max = PEERS_MAX,
                                     /* Forwarded entries share the send queue with Raft's messages. */
                                     .queue_bytes = 64u << 20,
                                     .log = kvs_wal_options(s, &recovery),
-                                    .outgoing = o->outgoing,
-                                    .incoming = o->incoming,
+                                    .outgoing = settings->outgoing,
+                                    .incoming = settings->incoming,
                                     .on_message = kvs_peers_receive,
                                     .owner = s};
-    memcpy(options.secret, o->secret, sizeof options.secret - 1);
-    memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
+    memcpy(options.secret, settings->secret, sizeof options.secret - 1);
+    memcpy(options.alternate_secret, settings->alternate_secret, sizeof options.alternate_secret - 1);
     int error = fc_raft_host_open(s->disk, &options, &cluster_of(s)->host);
     kvs_data_dir_report_log(error, &recovery, diagnostic);
     return error;

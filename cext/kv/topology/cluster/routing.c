@@ -19,9 +19,13 @@ bool kvs_is_starting(const server *s)
 
 exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read)
 {
-    bool is_local =
-        !writes && (read == FC_KV_ANY || (read == FC_KV_LEASE && fc_raft_group_lease(replica_of(sh)->group)));
-    return is_local ? EXEC_LOCAL : EXEC_VIA_LOG;
+    if (writes)
+        return EXEC_VIA_LOG;
+    if (read == FC_KV_ANY)
+        return EXEC_LOCAL;
+    if (read == FC_KV_LEASE && fc_raft_group_lease(replica_of(sh)->group))
+        return EXEC_LOCAL;
+    return EXEC_VIA_LOG;
 }
 
 bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *command, fc_slice *args, uint32_t argc)

@@ -63,12 +63,12 @@ typedef struct snapshot_receiver {
     fc_job job;
 } snapshot_receiver;
 
-static void free_receiver(snapshot_receiver *t)
+static void free_receiver(snapshot_receiver *receiver)
 {
-    if (t->file)
-        fc_file_close(t->file);
-    fc_keyspace_free(t->keyspace);
-    free(t);
+    if (receiver->file)
+        fc_file_close(receiver->file);
+    fc_keyspace_free(receiver->keyspace);
+    free(receiver);
 }
 
 bool kvs_snapshot_is_installing(const shard *sh)
@@ -84,102 +84,104 @@ int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
     if (kvs_snapshot_is_installing(sh))
         return -EBUSY;
     kvs_snapshot_receive_cancel(sh);
-    snapshot_receiver *t = calloc(1, sizeof *t);
-    if (!t)
+    snapshot_receiver *receiver = calloc(1, sizeof *receiver);
+    if (!receiver)
         return -ENOMEM;
-    t->sh = sh;
+    receiver->sh = sh;
     temp_name(name, sh);
     fc_disk_remove(disk, name);
-    int error = fc_disk_file(disk, name, FC_FILE_CREATE, &t->file);
+    int error = fc_disk_file(disk, name, FC_FILE_CREATE, &receiver->file);
     if (error) {
-        free(t);
+        free(receiver);
         return error;
     }
-    replica_of(sh)->receiver = t;
+    replica_of(sh)->receiver = receiver;
     return 0;
 }
 
+/* Runs on the loader thread: loads the received file into a new keyspace, and makes it the shard's snapshot. */
 static void *load(void *arg)
 {
-    snapshot_receiver *t = arg;
-    server *s = t->sh->s;
+    snapshot_receiver *receiver = arg;
+    server *s = receiver->sh->s;
     char name[SNAPSHOT_NAME_MAX], temp[SNAPSHOT_NAME_MAX];
-    temp_name(temp, t->sh);
-    t->error = fc_file_sync(t->file);
-    if (!t->error)
-        t->error = kvs_snapshot_load_file(s->disk, temp, t->keyspace, &t->header);
-    kvs_snapshot_name(name, (snapshot_id){t->sh->number, t->header.position});
-    if (!t->error)
-        t->error = fc_disk_rename(s->disk, temp, name);
-    if (!t->error)
-        t->error = fc_names_sync(s->disk);
-    if (!t->error)
-        kvs_data_dir_expect_snapshot(s->disk, t->sh->number);
-    fc_loop_post(s->loop, &t->job);
+    temp_name(temp, receiver->sh);
+    receiver->error = fc_file_sync(receiver->file);
+    if (!receiver->error)
+        receiver->error = kvs_snapshot_load_file(s->disk, temp, receiver->keyspace, &receiver->header);
+    kvs_snapshot_name(name, (snapshot_id){receiver->sh->number, receiver->header.position});
+    if (!receiver->error)
+        receiver->error = fc_disk_rename(s->disk, temp, name);
+    if (!receiver->error)
+        receiver->error = fc_names_sync(s->disk);
+    if (!receiver->error)
+        kvs_data_dir_expect_snapshot(s->disk, receiver->sh->number);
+    fc_loop_post(s->loop, &receiver->job);
     return NULL;
 }
 
+/* Runs on the event loop once the loader thread has finished, and replaces the shard's keyspace if Raft agrees. */
 static void on_loaded(fc_loop *loop, fc_job *job)
 {
-    snapshot_receiver *t = FC_CONTAINER_OF(job, snapshot_receiver, job);
-    if (t->cancelled) {
-        free_receiver(t);
+    snapshot_receiver *receiver = FC_CONTAINER_OF(job, snapshot_receiver, job);
+    if (receiver->cancelled) {
+        free_receiver(receiver);
         return;
     }
-    shard *sh = t->sh;
+    shard *sh = receiver->sh;
     server *s = sh->s;
-    pthread_join(t->thread, NULL);
+    pthread_join(receiver->thread, NULL);
     replica_of(sh)->receiver = NULL;
-    s->stats.snapshot_error = t->error;
-    if (t->error) {
+    s->stats.snapshot_error = receiver->error;
+    if (receiver->error) {
         fc_raft_group_snapshot_reject(replica_of(sh)->group);
-    } else if (fc_raft_group_restore(replica_of(sh)->group, &t->header.raft) == 0) {
+    } else if (fc_raft_group_restore(replica_of(sh)->group, &receiver->header.raft) == 0) {
         replica_of(sh)->checksum = (replica_checksum){0};
-        kvs_shard_set_keyspace(sh, t->keyspace);
-        t->keyspace = NULL;
-        kvs_snapshot_restore_position(sh, &t->header);
+        kvs_shard_set_keyspace(sh, receiver->keyspace);
+        receiver->keyspace = NULL;
+        kvs_snapshot_restore_position(sh, &receiver->header);
         s->stats.snapshots_received++;
-        kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
+        kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, receiver->header.position});
         if (sh->forwards)
             cluster_of(s)->mode->snapshot_installed(sh);
     }
-    free_receiver(t);
+    free_receiver(receiver);
 }
 
 int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last)
 {
     shard *sh = owner;
-    snapshot_receiver *t = replica_of(sh)->receiver;
-    if (!t || t->loading || offset != t->written)
+    snapshot_receiver *receiver = replica_of(sh)->receiver;
+    if (!receiver || receiver->loading || offset != receiver->written)
         return -EINVAL;
-    int error = fc_file_write(t->file, p, n, offset);
+    int error = fc_file_write(receiver->file, p, n, offset);
     if (!error)
-        error = fc_file_writeback(t->file, offset, n);
+        error = fc_file_writeback(receiver->file, offset, n);
     if (error)
         return error;
-    t->written += n;
-    fc_raft_group_snapshot_ack(replica_of(sh)->group, t->written);
+    receiver->written += n;
+    fc_raft_group_snapshot_ack(replica_of(sh)->group, receiver->written);
     if (!last)
         return 0;
     /* A local snapshot deletes the shard's other snapshot files when it is complete, so it must not run while the
      * loader thread installs this one. It is repeated afterwards, because the installation can still fail. */
     sh->snapshot_requested |= kvs_snapshot_cancel(sh);
-    t->job.done = on_loaded;
-    t->keyspace = kvs_keyspace_new(sh->s);
-    t->loading = t->keyspace && fc_thread_start(&t->thread, load, t) == 0;
-    return t->loading ? 0 : -ENOMEM;
+    receiver->job.done = on_loaded;
+    receiver->keyspace = kvs_keyspace_new(sh->s);
+    receiver->loading = receiver->keyspace && fc_thread_start(&receiver->thread, load, receiver) == 0;
+    return receiver->loading ? 0 : -ENOMEM;
 }
 
 void kvs_snapshot_receive_cancel(shard *sh)
 {
-    snapshot_receiver *t = replica_of(sh)->receiver;
+    snapshot_receiver *receiver = replica_of(sh)->receiver;
     replica_of(sh)->receiver = NULL;
-    if (!t)
+    if (!receiver)
         return;
-    if (!t->loading) {
-        free_receiver(t);
+    if (!receiver->loading) {
+        free_receiver(receiver);
         return;
     }
-    t->cancelled = true; /* Do not free `t` here: the loader thread's completion callback, on_loaded, does that. */
-    pthread_join(t->thread, NULL);
+    receiver->cancelled = true; /* The loader thread's completion callback, on_loaded, frees it. */
+    pthread_join(receiver->thread, NULL);
 }

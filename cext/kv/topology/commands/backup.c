@@ -77,8 +77,8 @@ static void begin(client *c, const fc_slice *args)
 static void put_snapshot_info(client *c, const shard *sh)
 {
     server *s = c->s;
-    const slot_group *g =
-        cluster_of(s)->groups ? &cluster_of(s)->groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
+    const slot_group all_slots = {.last = FC_CRC16_SLOTS - 1}; /* A standalone node has no groups. */
+    const slot_group *g = cluster_of(s)->groups ? &cluster_of(s)->groups[sh->number] : &all_slots;
     const uint64_t fields[] = {sh->number,        g->first,          g->last, sh->snapshot.position,
                                sh->snapshot.keys, sh->snapshot.bytes};
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, FC_ARRAY_LEN(fields));
@@ -91,6 +91,14 @@ static void close_snapshot(client *c)
     if (backup_of(c)->file)
         fc_file_close(backup_of(c)->file);
     backup_of(c)->file = NULL;
+}
+
+/* Returns whether the snapshot that the client waits for has failed, so that it must stop asking. */
+static bool has_snapshot_failed(client *c, const shard *sh)
+{
+    const server *s = c->s;
+    bool is_pending = sh->snapshot_requested || s->snapshots.writer;
+    return kvs_snapshot_failed_for(c) || (s->stats.snapshot_error && !is_pending);
 }
 
 static void open_snapshot(client *c, const fc_slice *args)
@@ -114,8 +122,7 @@ static void open_snapshot(client *c, const fc_slice *args)
             kvs_reply_error(&s->out, "ERR cannot open the snapshot: %s", strerror(-error));
         else
             put_snapshot_info(c, sh);
-    } else if (kvs_snapshot_failed_for(c) ||
-               (s->stats.snapshot_error && !sh->snapshot_requested && !s->snapshots.writer)) {
+    } else if (has_snapshot_failed(c, sh)) {
         kvs_reply_error(&s->out, "ERR cannot create a snapshot: %s", strerror(-s->stats.snapshot_error));
     } else {
         fc_resp_put_null(&s->out);
@@ -125,24 +132,26 @@ static void open_snapshot(client *c, const fc_slice *args)
 static void read_chunk(client *c, const fc_slice *args)
 {
     fc_resp_out *out = &c->s->out;
-    int64_t at, n;
+    int64_t offset, count;
     if (!backup_of(c)->file) {
         PUT_ERROR(out, "ERR no snapshot is open: send BACKUP OPEN first");
         return;
     }
-    if (!arg_number(args[2], &at) || !arg_number(args[3], &n) || at < 0 || n < 0) {
+    if (!arg_number(args[2], &offset) || !arg_number(args[3], &count) || offset < 0 || count < 0) {
         PUT_ERROR(out, "ERR value is not an integer or out of range");
         return;
     }
-    int64_t left = fc_file_size(backup_of(c)->file) - at;
-    n = n < CHUNK_MAX ? n : CHUNK_MAX;
-    n = n < left ? n : left > 0 ? left : 0;
-    char *chunk = malloc((size_t)n + 1);
-    int error = chunk ? fc_file_read(backup_of(c)->file, chunk, (size_t)n, (uint64_t)at) : -ENOMEM;
+    int64_t left = fc_file_size(backup_of(c)->file) - offset;
+    if (count > CHUNK_MAX)
+        count = CHUNK_MAX;
+    if (count > left)
+        count = left > 0 ? left : 0;
+    char *chunk = malloc((size_t)count + 1);
+    int error = chunk ? fc_file_read(backup_of(c)->file, chunk, (size_t)count, (uint64_t)offset) : -ENOMEM;
     if (error)
         kvs_reply_error(out, "ERR cannot read the snapshot: %s", strerror(-error));
     else
-        fc_resp_put_blob(out, chunk, (size_t)n);
+        fc_resp_put_blob(out, chunk, (size_t)count);
     free(chunk);
 }
 

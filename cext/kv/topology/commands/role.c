@@ -18,23 +18,32 @@ static uint64_t offset_of(const server *s)
 /* Redis replication roles. A leader is a master. Any other node is reported as a replica of the node that leads the
  * most groups. */
 typedef struct roles {
-    const node_view *all, *master;
-    uint32_t count, online; /* `online` counts the connected peers that host a replica. */
-    bool accepts_writes, is_master;
+    const node_view *nodes; /* This node is the first. */
+    uint32_t count;
+    uint32_t online;         /* The number of connected peers that host a replica. */
+    const node_view *master; /* This node, if it leads a group or knows of no node that does. */
+    bool accepts_writes;
+    bool is_master;
 } roles;
+
+static bool is_online_replica(const node_view *node) { return node->up && node->replica_count; }
 
 static roles roles_of(server *s)
 {
-    roles r = {.count = 0};
-    r.count = kvs_list_nodes(s, &r.all);
-    r.master = r.all;
+    roles r = {0};
+    r.count = kvs_list_nodes(s, &r.nodes);
+    const node_view *self = &r.nodes[0];
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
-    r.accepts_writes = r.all[0].leader_count || (sh && replica_of(sh)->group && !sh->is_cut_off);
-    r.is_master = s->settings.followers_are_masters ? r.accepts_writes : r.all[0].leader_count > 0;
+    bool leads = self->leader_count > 0;
+    bool can_forward = sh && replica_of(sh)->group && !sh->is_cut_off;
+    r.accepts_writes = leads || can_forward;
+    r.is_master = s->settings.followers_are_masters ? r.accepts_writes : leads;
+    r.master = self;
     for (uint32_t i = 1; i < r.count; i++) {
-        r.online += r.all[i].up && r.all[i].replica_count;
-        if (!r.all[0].leader_count && r.all[i].leader_count > r.master->leader_count)
-            r.master = &r.all[i];
+        const node_view *node = &r.nodes[i];
+        r.online += is_online_replica(node);
+        if (!leads && node->leader_count > r.master->leader_count)
+            r.master = node;
     }
     return r;
 }
@@ -50,40 +59,58 @@ static bool has_weak_writes(const fc_kv_settings *settings)
 
 /* Clients take a new replication ID to mean that writes may have been lost. If a failover can lose some, the ID
  * therefore includes the Raft term. In a sharded cluster, a script gets the ID of the group in which it runs. */
-static void append_replication_id(server *s, info_buffer *t, const roles *r)
+static void append_replication_id(server *s, info_buffer *info, const roles *r)
 {
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->scripting;
-    bool is_replica = sh && replica_of(sh)->group, uses_term = is_replica && has_weak_writes(&s->settings);
+    bool is_replica = sh && replica_of(sh)->group;
+    bool uses_term = is_replica && has_weak_writes(&s->settings);
     unsigned long long term = uses_term ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
     if (is_replica && is_sharded(s))
-        kvs_info_append(t, "master_replid:%.*s%016llx\r\n", GROUP_ID_DIGITS, kvs_group_replication_id(s, sh->number),
+        kvs_info_append(info, "master_replid:%.*s%016llx\r\n", GROUP_ID_DIGITS, kvs_group_replication_id(s, sh->number),
                         term);
     else if (uses_term)
-        kvs_info_append(t, "master_replid:%.24s%016llx\r\n", cluster_of(s)->replication_id, term);
+        kvs_info_append(info, "master_replid:%.24s%016llx\r\n", cluster_of(s)->replication_id, term);
     else
-        kvs_info_append(t, "master_replid:%s\r\n", is_sharded(s) ? r->master->name : cluster_of(s)->replication_id);
+        kvs_info_append(info, "master_replid:%s\r\n", is_sharded(s) ? r->master->name : cluster_of(s)->replication_id);
 }
 
-void kvs_info_replication(server *s, info_buffer *t)
+static void append_master_role(info_buffer *info, const roles *r, unsigned long long offset)
+{
+    kvs_info_append(info, "role:master\r\nconnected_slaves:%u\r\n", r->online);
+    uint32_t listed = 0;
+    for (uint32_t i = 1; i < r->count; i++) {
+        const node_view *node = &r->nodes[i];
+        if (!is_online_replica(node))
+            continue;
+        kvs_info_append(info, "slave%u:ip=%s,port=%u,state=online,offset=%llu,lag=0\r\n", listed, node->host,
+                        node->port, offset);
+        listed++;
+    }
+}
+
+static void append_replica_role(info_buffer *info, const roles *r, unsigned long long offset)
+{
+    bool has_master = !r->master->is_self;
+    const char *host = has_master ? r->master->host : "";
+    unsigned port = has_master ? r->master->port : 0;
+    const char *link_status = has_master && r->master->up ? "up" : "down";
+    kvs_info_append(
+        info,
+        "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
+        "master_sync_in_progress:0\r\nslave_read_only:%d\r\nconnected_slaves:0\r\n",
+        host, port, link_status, offset, !r->accepts_writes);
+}
+
+void kvs_info_replication(server *s, info_buffer *info)
 {
     roles r = roles_of(s);
     unsigned long long offset = offset_of(s);
-    if (r.is_master) {
-        kvs_info_append(t, "role:master\r\nconnected_slaves:%u\r\n", r.online);
-        for (uint32_t i = 1, n = 0; i < r.count; i++)
-            if (r.all[i].up && r.all[i].replica_count)
-                kvs_info_append(t, "slave%u:ip=%s,port=%u,state=online,offset=%llu,lag=0\r\n", n++, r.all[i].host,
-                                r.all[i].port, offset);
-    } else {
-        kvs_info_append(
-            t,
-            "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
-            "master_sync_in_progress:0\r\nslave_read_only:%d\r\nconnected_slaves:0\r\n",
-            r.master->is_self ? "" : r.master->host, r.master->is_self ? 0 : r.master->port,
-            !r.master->is_self && r.master->up ? "up" : "down", offset, !r.accepts_writes);
-    }
-    append_replication_id(s, t, &r);
-    kvs_info_append(t, "master_repl_offset:%llu\r\n", offset);
+    if (r.is_master)
+        append_master_role(info, &r, offset);
+    else
+        append_replica_role(info, &r, offset);
+    append_replication_id(s, info, &r);
+    kvs_info_append(info, "master_repl_offset:%llu\r\n", offset);
 }
 
 static void put_replicas(server *s, const roles *r)
@@ -92,11 +119,11 @@ static void put_replicas(server *s, const roles *r)
     char digits[FC_RESP_INTEGER_MAX];
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->online);
     for (uint32_t i = 1; i < r->count; i++) {
-        if (!r->all[i].up || !r->all[i].replica_count)
+        if (!is_online_replica(&r->nodes[i]))
             continue;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 3);
-        kvs_reply_text(out, r->all[i].host);
-        fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, r->all[i].port));
+        kvs_reply_text(out, r->nodes[i].host);
+        fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, r->nodes[i].port));
         fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)offset_of(s)));
     }
 }

@@ -37,30 +37,34 @@ typedef struct replica_set {
 
 static replica_set replica_set_of(server *s)
 {
-    replica_set t = {.voters = raft_host(s) ? cluster_of(s)->groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
-    t.count = kvs_list_nodes(s, &t.nodes);
-    for (uint32_t i = 0; i < t.count; i++)
-        if (t.nodes[i].leader_count && t.nodes[i].up && (t.nodes[i].port || !raft_host(s)))
-            t.leader = &t.nodes[i];
-    return t;
+    bool is_standalone = !raft_host(s);
+    replica_set set = {.voters = is_standalone ? 1 : cluster_of(s)->groups[FC_KV_REPLICATED_GROUP].replica_count};
+    set.count = kvs_list_nodes(s, &set.nodes);
+    for (uint32_t i = 0; i < set.count; i++) {
+        const node_view *node = &set.nodes[i];
+        if (node->leader_count && node->up && (node->port || is_standalone))
+            set.leader = node;
+    }
+    return set;
 }
 
 /* --- failovers ---------------------------------------------------------------------------------------------------- */
 
 static void track_leader(server *s, const node_view *leader)
 {
-    known_master *m = last_master(s);
+    known_master *last = last_master(s);
     if (!leader || !leader->host)
         return;
-    if (m->port && (m->port != leader->port || strcmp(m->host, leader->host))) {
+    bool has_moved = last->port && (last->port != leader->port || strcmp(last->host, leader->host) != 0);
+    if (has_moved) {
         char text[FC_KV_MASTER_NAME_MAX + 2 * (FC_KV_HOST_MAX + 8)];
-        int n = snprintf(text, sizeof text, "%s %s %u %s %u", s->settings.master_name, m->host, m->port, leader->host,
-                         leader->port);
+        int n = snprintf(text, sizeof text, "%s %s %u %s %u", s->settings.master_name, last->host, last->port,
+                         leader->host, leader->port);
         s->pubsub->deliver(s, false, (fc_slice){SWITCH_CHANNEL, sizeof SWITCH_CHANNEL - 1},
                            (fc_slice){text, (size_t)n});
     }
-    *m = (known_master){.id = leader->id, .seen_ms = fc_loop_now_ms(s->loop), .port = leader->port};
-    snprintf(m->host, sizeof m->host, "%s", leader->host);
+    *last = (known_master){.id = leader->id, .seen_ms = fc_loop_now_ms(s->loop), .port = leader->port};
+    snprintf(last->host, sizeof last->host, "%s", leader->host);
 }
 
 /* Publishes +switch-master to this node's subscribers if the leader has changed. */
@@ -74,16 +78,17 @@ static void tick(server *s)
 static bool is_electing(client *c, const fc_slice *args)
 {
     server *s = c->s;
+    if (!s->settings.replicated || replica_set_of(s).leader)
+        return false;
     uint64_t since_ms = last_master(s)->port ? last_master(s)->seen_ms : s->started_ms;
-    return s->settings.replicated && !replica_set_of(s).leader &&
-           fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
+    return fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
 }
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */
 
 typedef struct request {
     server *s;
-    replica_set t;
+    replica_set set;
     node_view master; /* The leader or, with `up` unset, the last one. Its port is 0 if there has been none. */
     char local_host[FC_ADDR_TEXT_MAX];
 } request;
@@ -91,8 +96,8 @@ typedef struct request {
 static void find_master(request *r, const client *c)
 {
     const known_master *last = last_master(r->s);
-    if (r->t.leader) {
-        r->master = *r->t.leader;
+    if (r->set.leader) {
+        r->master = *r->set.leader;
     } else {
         r->master = (node_view){.id = last->id, .host = last->host, .port = last->port};
         snprintf(r->master.name, sizeof r->master.name, "%040" PRIx64, last->id);
@@ -146,21 +151,21 @@ static bool is_usable_voter(const request *r, const node_view *n) { return n->up
 static uint32_t count_nodes(const request *r, bool (*matches)(const request *, const node_view *))
 {
     uint32_t count = 0;
-    for (uint32_t i = 0; i < r->t.count; i++)
-        count += matches(r, &r->t.nodes[i]);
+    for (uint32_t i = 0; i < r->set.count; i++)
+        count += matches(r, &r->set.nodes[i]);
     return count;
 }
 
-static uint32_t quorum_of(const request *r) { return r->t.voters / 2 + 1; }
+static uint32_t quorum_of(const request *r) { return r->set.voters / 2 + 1; }
 
 static void put_master(const request *r)
 {
     server *s = r->s;
     const shard *sh = any_shard(s);
+    uint64_t term = sh && replica_of(sh)->group ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
     begin_instance(s, &r->master, s->settings.master_name, "master", 5);
     put_text_field(&s->out, "role-reported", "master");
-    put_number_field(&s->out, "config-epoch",
-                     sh && replica_of(sh)->group ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0);
+    put_number_field(&s->out, "config-epoch", term);
     put_number_field(&s->out, "num-slaves", count_nodes(r, is_replica));
     put_number_field(&s->out, "num-other-sentinels", count_nodes(r, is_other_sentinel));
     put_number_field(&s->out, "quorum", quorum_of(r));
@@ -177,7 +182,7 @@ static void put_replicas(const request *r)
 {
     fc_resp_out *out = &r->s->out;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count_nodes(r, is_replica));
-    for (const node_view *n = r->t.nodes; n < r->t.nodes + r->t.count; n++) {
+    for (const node_view *n = r->set.nodes; n < r->set.nodes + r->set.count; n++) {
         if (!is_replica(r, n))
             continue;
         char name[FC_KV_HOST_MAX + 16];
@@ -194,7 +199,7 @@ static void put_replicas(const request *r)
 static void put_sentinels(const request *r)
 {
     fc_resp_put_aggregate(&r->s->out, FC_RESP_ARRAY, count_nodes(r, is_other_sentinel));
-    for (const node_view *n = r->t.nodes; n < r->t.nodes + r->t.count; n++)
+    for (const node_view *n = r->set.nodes; n < r->set.nodes + r->set.count; n++)
         if (is_other_sentinel(r, n))
             begin_instance(r->s, n, n->name, "sentinel", 0);
 }
@@ -205,7 +210,7 @@ static void check_quorum(const request *r)
     char text[128];
     if (usable < quorum_of(r)) {
         kvs_reply_error(&r->s->out, "NOQUORUM %u usable Sentinels. A failover requires %u of the %u nodes", usable,
-                        quorum_of(r), r->t.voters);
+                        quorum_of(r), r->set.voters);
         return;
     }
     int n =
@@ -213,6 +218,7 @@ static void check_quorum(const request *r)
     fc_resp_put_simple(&r->s->out, text, (size_t)n);
 }
 
+/* Runs a subcommand whose argument is the master's name. */
 static void run_for_master(client *c, const request *r, const fc_slice *args, uint32_t argc)
 {
     static const struct {
@@ -226,7 +232,8 @@ static void run_for_master(client *c, const request *r, const fc_slice *args, ui
         if (!arg_is(args[1], subcommands[i].name))
             continue;
         bool is_known = args[2].n == strlen(name) && !memcmp(args[2].p, name, args[2].n);
-        if (subcommands[i].run == put_master_address && !(is_known && r->master.port))
+        bool has_address = is_known && r->master.port;
+        if (subcommands[i].run == put_master_address && !has_address)
             fc_resp_put_null_array(&c->s->out);
         else if (!is_known)
             PUT_ERROR(&c->s->out, "ERR No such master with that name");
@@ -244,7 +251,7 @@ static void sentinel(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR SENTINEL is not available in sharded mode; use a Redis Cluster client");
         return;
     }
-    request r = {.s = s, .t = replica_set_of(s)};
+    request r = {.s = s, .set = replica_set_of(s)};
     find_master(&r, c);
     if (arg_is(args[1], "myid") && argc == 2) {
         kvs_reply_text(&s->out, s->node);

@@ -22,32 +22,45 @@ extern feature kvs_wait_feature;
 
 static wait_state *wait_of(const client *c) { return client_state(c, &kvs_wait_feature); }
 
+/* Returns whether WAIT must count the replicas of the shard. */
+static bool is_awaited(const shard *sh)
+{
+    if (sh->forwards)
+        return replica_of(sh)->group != NULL;
+    return !sh->is_metadata && sh->is_leader && sh->committed;
+}
+
 /* Starts a WAIT by recording the last applied index of each group that this node serves, which covers all writes
  * acknowledged to the client. Returns false if memory is exhausted. */
 static bool begin(client *c, int64_t timeout_ms)
 {
     server *s = c->s;
-    wait_of(c)->points = malloc((s->shards_end + 1) * sizeof *wait_of(c)->points);
-    if (!wait_of(c)->points)
+    wait_state *state = wait_of(c);
+    state->points = malloc((s->shards_end + 1) * sizeof *state->points);
+    if (!state->points)
         return false;
-    wait_of(c)->count = 0;
+    state->count = 0;
     FOR_SHARDS (s, sh)
-        if (sh->forwards ? replica_of(sh)->group != NULL : sh->number && sh->is_leader && sh->committed)
-            wait_of(c)->points[wait_of(c)->count++] = (wait_point){sh->number, sh->committed};
-    if (wait_of(c)->count && s->settings.replicated)
+        if (is_awaited(sh))
+            state->points[state->count++] = (wait_point){sh->number, sh->committed};
+    if (state->count && s->settings.replicated)
         kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
-    wait_of(c)->until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
+    state->until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
     return true;
 }
 
+/* Counts this leader's followers that have reached `index`. */
 static uint32_t count_replicas_at(const shard *sh, uint64_t index)
 {
-    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
+    fc_raft_group *group = replica_of(sh)->group;
+    const fc_raft_members *members = fc_raft_group_members(group);
     uint32_t count = 0;
-    fc_raft_peer p;
-    for (uint32_t i = 0; i < members->len; i++)
-        count += members->all[i].id != sh->s->settings.id &&
-                 fc_raft_group_peer_of(replica_of(sh)->group, members->all[i].id, &p) && p.match_index >= index;
+    for (uint32_t i = 0; i < members->len; i++) {
+        uint64_t id = members->all[i].id;
+        fc_raft_peer peer;
+        if (id != sh->s->settings.id && fc_raft_group_peer_of(group, id, &peer) && peer.match_index >= index)
+            count++;
+    }
     return count;
 }
 
@@ -57,7 +70,8 @@ static uint32_t count_reported_at(const shard *sh, uint64_t index)
 {
     const forwarder *f = forwarder_of(sh);
     const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
-    uint32_t count = 0, voters = 0;
+    uint32_t count = 0;
+    uint32_t voters = 0;
     for (uint32_t i = 0; i < f->match_count; i++)
         count += f->match_indexes[i] >= index;
     for (uint32_t i = 0; i < members->len; i++)
@@ -71,11 +85,14 @@ static uint32_t min_replicas_caught_up(const client *c)
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < wait_of(c)->count; i++) {
         const shard *sh = c->s->shards[wait_of(c)->points[i].number];
-        uint32_t count = !sh             ? 0
-                         : sh->is_leader ? count_replicas_at(sh, wait_of(c)->points[i].index)
-                         : sh->forwards  ? count_reported_at(sh, wait_of(c)->points[i].index)
-                                         : 0;
-        least = count < least ? count : least;
+        uint64_t index = wait_of(c)->points[i].index;
+        uint32_t count = 0;
+        if (sh && sh->is_leader)
+            count = count_replicas_at(sh, index);
+        else if (sh && sh->forwards)
+            count = count_reported_at(sh, index);
+        if (count < least)
+            least = count;
     }
     return least == UINT32_MAX ? 0 : least;
 }
@@ -93,38 +110,48 @@ static bool all_committed(const client *c)
 /* Returns whether all writes of the client are acknowledged only after a sync, which WAITAOF relies on. */
 static bool writes_are_flushed(const client *c)
 {
-    const fc_kv_settings *o = &c->s->settings;
-    bool flushed = (c->write >= 0 ? c->write : (int)o->write) == FC_KV_FLUSHED && o->write != FC_KV_MEMORY;
-    for (uint32_t i = 0; c->write < 0 && i < o->rules_count; i++)
-        flushed &= o->rules[i].write <= FC_KV_FLUSHED;
-    return flushed;
+    const fc_kv_settings *settings = &c->s->settings;
+    if (settings->write == FC_KV_MEMORY)
+        return false;
+    if (c->write >= 0) /* The connection's own level takes precedence over the settings and their rules. */
+        return c->write == FC_KV_FLUSHED;
+    for (uint32_t i = 0; i < settings->rules_count; i++)
+        if (settings->rules[i].write > FC_KV_FLUSHED)
+            return false;
+    return settings->write == FC_KV_FLUSHED;
 }
 
-/* A majority that has synced an entry need not include this node. */
+/* Returns whether this node has synced the client's writes. The majority that has synced them need not include it. */
 static bool is_synced_locally(const client *c)
 {
-    bool synced = writes_are_flushed(c);
-    for (uint32_t i = 0; synced && i < wait_of(c)->count; i++) {
-        const shard *sh = c->s->shards[wait_of(c)->points[i].number];
-        synced = sh && replica_of(sh)->group &&
-                 fc_raft_group_status_of(replica_of(sh)->group).raft.durable_index >= wait_of(c)->points[i].index;
+    if (!writes_are_flushed(c))
+        return false;
+    for (uint32_t i = 0; i < wait_of(c)->count; i++) {
+        wait_point point = wait_of(c)->points[i];
+        const shard *sh = c->s->shards[point.number];
+        if (!sh || !replica_of(sh)->group)
+            return false;
+        if (fc_raft_group_status_of(replica_of(sh)->group).raft.durable_index < point.index)
+            return false;
     }
-    return synced;
+    return true;
 }
 
-/* Replies with the number of other nodes that have the client's writes, or with an error if that is unknown. With
- * `synced`, the reply is that of WAITAOF, which first tells whether this node has synced them. */
-static void put_reply(client *c, bool synced)
+/* Replies with the number of other nodes that have the client's writes, or with an error if that is unknown. The reply
+ * of WAITAOF first tells whether this node has synced them. */
+static void put_reply(client *c, bool is_waitaof)
 {
-    if (synced && !wait_of(c)->in_doubt) {
-        fc_resp_put_aggregate(&c->s->out, FC_RESP_ARRAY, 2);
-        fc_resp_put_integer(&c->s->out, is_synced_locally(c));
+    fc_resp_out *out = &c->s->out;
+    if (wait_of(c)->in_doubt) {
+        PUT_ERROR(out, "UNKNOWN This node lost leadership and cannot confirm this connection's writes. "
+                       "Verify or repeat those writes at the new leader");
+    } else if (is_waitaof) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+        fc_resp_put_integer(out, is_synced_locally(c));
+        fc_resp_put_integer(out, writes_are_flushed(c) ? min_replicas_caught_up(c) : 0);
+    } else {
+        fc_resp_put_integer(out, min_replicas_caught_up(c));
     }
-    if (wait_of(c)->in_doubt)
-        PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership and cannot confirm this connection's writes. "
-                              "Verify or repeat those writes at the new leader");
-    else
-        fc_resp_put_integer(&c->s->out, synced && !writes_are_flushed(c) ? 0 : min_replicas_caught_up(c));
     if (all_committed(c))
         c->written_shards = 0;
     wait_of(c)->in_doubt = false;
@@ -140,18 +167,27 @@ static void on_leadership_lost(shard *sh)
     }
 }
 
+/* Returns whether WAIT or WAITAOF must keep waiting. An invalid request does not wait; wait_replicas rejects it. */
 static bool must_block(client *c, const fc_slice *args)
 {
-    int64_t local = 0, wanted, timeout_ms;
-    if (arg_is(args[0], "waitaof") && (!arg_number(*++args, &local) || !writes_are_flushed(c)))
-        return false;
+    const wait_state *state = wait_of(c);
+    int64_t local = 0;
+    if (arg_is(args[0], "waitaof")) {
+        if (!arg_number(args[1], &local) || !writes_are_flushed(c))
+            return false;
+        args++; /* The remaining arguments are those of WAIT. */
+    }
+    int64_t wanted, timeout_ms;
     if (!raft_host(c->s) || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
         return false;
-    if (wait_of(c)->in_doubt || (!wait_of(c)->points && !begin(c, timeout_ms)))
+    if (state->in_doubt)
         return false;
-    return wait_of(c)->count && !c->conn.peer_closed &&
-           (min_replicas_caught_up(c) < wanted || (local && !is_synced_locally(c))) &&
-           (!wait_of(c)->until_ms || fc_loop_now_ms(c->s->loop) < wait_of(c)->until_ms);
+    if (!state->points && !begin(c, timeout_ms))
+        return false;
+    bool has_timed_out = state->until_ms && fc_loop_now_ms(c->s->loop) >= state->until_ms;
+    if (!state->count || c->conn.peer_closed || has_timed_out)
+        return false;
+    return min_replicas_caught_up(c) < wanted || (local && !is_synced_locally(c));
 }
 
 static void end_wait(client *c)
@@ -164,21 +200,22 @@ static void end_wait(client *c)
 /* Replies to WAIT or WAITAOF once must_block has returned false. */
 static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
-    int64_t local = 0, replicas, timeout;
-    bool synced = argc == 4;
-    if ((synced && !arg_number(*++args, &local)) || !arg_number(args[1], &replicas))
+    bool is_waitaof = argc == 4;
+    int64_t local = 0;
+    int64_t replicas, timeout;
+    if ((is_waitaof && !arg_number(args[1], &local)) || !arg_number(args[argc - 2], &replicas))
         PUT_ERROR(&c->s->out, "ERR value is not an integer or out of range");
-    else if (!arg_number(args[2], &timeout))
+    else if (!arg_number(args[argc - 1], &timeout))
         PUT_ERROR(&c->s->out, "ERR timeout is not an integer or out of range");
     else if (timeout < 0)
         PUT_ERROR(&c->s->out, "ERR timeout is negative");
     else if (local < 0 || local > 1)
         PUT_ERROR(&c->s->out, "ERR value is out of range, value must between 0 and 1");
-    else if (synced && (local || replicas > 0) && !writes_are_flushed(c))
+    else if (is_waitaof && (local || replicas > 0) && !writes_are_flushed(c))
         PUT_ERROR(&c->s->out,
                   "ERR WAITAOF cannot be used unless the connection's write level is flushed; see CONSISTENCY");
     else
-        put_reply(c, synced);
+        put_reply(c, is_waitaof);
     end_wait(c);
 }
 

@@ -21,6 +21,7 @@
 #define FIELDS(m) {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).round, &(m).index, &(m).seed, &(m).flags}
 
 static uint64_t applied_index(const shard *sh) { return fc_raft_group_status_of(replica_of(sh)->group).last_applied; }
+
 static bool has_remote_leader(const shard *sh)
 {
     return replica_of(sh)->leader && replica_of(sh)->leader != sh->s->settings.id;
@@ -35,10 +36,12 @@ static bool is_available(const shard *sh)
 
 bool kvs_forward_is_ready(const shard *sh)
 {
-    const forwarder *f = forwarder_of(sh);
-    uint64_t until_ms = replica_of(sh)->available_ms + READY_ELECTIONS * (uint64_t)sh->s->settings.election_ms;
-    return is_available(sh) ||
-           (f->has_served && !sh->is_cut_off && !sh->error && fc_loop_now_ms(sh->s->loop) < until_ms);
+    if (is_available(sh))
+        return true;
+    if (!forwarder_of(sh)->has_served || sh->is_cut_off || sh->error)
+        return false;
+    uint64_t grace_ms = READY_ELECTIONS * (uint64_t)sh->s->settings.election_ms;
+    return fc_loop_now_ms(sh->s->loop) < replica_of(sh)->available_ms + grace_ms;
 }
 
 /* --- requests to the leader --------------------------------------------------------------------------------------- */
@@ -58,31 +61,38 @@ static void send_to_leader(shard *sh, forward_message m)
         kvs_forward_send(sh->s, replica_of(sh)->leader, &m);
 }
 
-/* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round.
- * The flag tells the leader that no request has completed for a while. */
+/* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round. */
 static void poll_leader(shard *sh, bool read)
 {
     forwarder *f = forwarder_of(sh);
-    bool overdue = f->sequence && (sh->proposed || forwarded_scripts(sh)) &&
-                   fc_loop_now_ms(sh->s->loop) > sh->progress_ms + 2 * HOUSEKEEPING_MS;
-    f->round += read;
-    send_to_leader(sh,
-                   (forward_message){
-                       .type = FORWARD_POLL, .sequence = f->sequence, .round = read ? f->round : 0, .flags = overdue});
+    bool awaits_leader = f->sequence && (sh->proposed || forwarded_scripts(sh));
+    bool is_overdue = awaits_leader && fc_loop_now_ms(sh->s->loop) > sh->progress_ms + 2 * HOUSEKEEPING_MS;
+    forward_message poll = {.type = FORWARD_POLL, .sequence = f->sequence, .flags = is_overdue};
+    if (read) {
+        f->round++;
+        poll.round = f->round;
+    }
+    send_to_leader(sh, poll);
 }
 
+/* Sends the batch's log entry to the leader, or the whole batch if the leader must run its scripts. */
 static void send_entry(shard *sh, const batch *b)
 {
+    forward_message m = {.type = FORWARD_ENTRY,
+                         .sequence = b->sequence,
+                         .index = b->settings_version,
+                         .seed = b->script_seed,
+                         .flags = batch_propose_flags(b),
+                         .payload = {b->entry.p, b->entry.len}};
+    if (b->disk_full)
+        m.flags |= FORWARD_DISK_FULL;
     fc_grow scripts = {.max = SIZE_MAX / 2};
-    if (b->needs_trial)
+    if (b->needs_trial) {
         kvs_encode_scripts(&scripts, b);
-    const fc_grow *payload = b->needs_trial ? &scripts : &b->entry;
-    send_to_leader(sh, (forward_message){.type = b->needs_trial ? FORWARD_SCRIPTS : FORWARD_ENTRY,
-                                         .sequence = b->sequence,
-                                         .index = b->settings_version,
-                                         .seed = b->script_seed,
-                                         .flags = batch_propose_flags(b) | (b->disk_full ? FORWARD_DISK_FULL : 0),
-                                         .payload = {payload->p, payload->len}});
+        m.type = FORWARD_SCRIPTS;
+        m.payload = (fc_slice){scripts.p, scripts.len};
+    }
+    send_to_leader(sh, m);
     free(scripts.p);
 }
 
@@ -96,22 +106,30 @@ static int start_read(shard *sh, batch *b)
     return 0;
 }
 
-int kvs_forward_submit(shard *sh, batch *b)
+/* Returns whether another batch may be sent before the leader has completed the earlier ones. */
+static bool has_room_in_flight(const shard *sh)
 {
-    forwarder *f = forwarder_of(sh);
+    const server *s = sh->s;
     uint32_t in_flight = 0;
-    if (b->state == BATCH_READS)
-        return start_read(sh, b);
-    for (const batch *other = sh->proposed; other; other = other->next)
+    for (const batch *b = sh->proposed; b; b = b->next)
         in_flight++;
     /* The deletions of a refused batch are retried only if no later batch has been sent; see kvs_shard_commit. */
-    bool expects_refusal = sh->s->full_until_ms && fc_loop_now_ms(sh->s->loop) < sh->s->full_until_ms + REFUSAL_MS;
-    if (!is_available(sh) || in_flight >= (expects_refusal ? 1 : IN_FLIGHT_MAX))
+    bool expects_refusal = s->full_until_ms && fc_loop_now_ms(s->loop) < s->full_until_ms + REFUSAL_MS;
+    return in_flight < (expects_refusal ? 1 : IN_FLIGHT_MAX);
+}
+
+int kvs_forward_submit(shard *sh, batch *b)
+{
+    if (b->state == BATCH_READS)
+        return start_read(sh, b);
+    if (!is_available(sh) || !has_room_in_flight(sh))
         return -EAGAIN;
     if (!b->entry.len)
         return start_read(sh, b);
+    forwarder *f = forwarder_of(sh);
+    f->sequence++;
+    b->sequence = f->sequence;
     b->position = POSITION_UNKNOWN;
-    b->sequence = ++f->sequence;
     send_entry(sh, b);
     return 0;
 }
@@ -122,7 +140,8 @@ void kvs_forward_scripts(shard *sh)
         return;
     batch *b = kvs_shard_close_scripts(sh);
     b->state = BATCH_FORWARDED;
-    b->sequence = ++forwarder_of(sh)->sequence;
+    forwarder_of(sh)->sequence++;
+    b->sequence = forwarder_of(sh)->sequence;
     b->script_seed = fc_hash_next(&sh->s->rng);
     b->is_suspect = false;
     send_entry(sh, b);
@@ -136,13 +155,16 @@ void kvs_forward_refresh_matches(shard *sh)
 
 /* --- sessions ----------------------------------------------------------------------------------------------------- */
 
+/* Abandons the current session, and asks the leader for the index at which the new one is synced. */
 static void start_session(shard *sh)
 {
     forwarder *f = forwarder_of(sh);
     sh->s->interpreter->cancel(sh);
     f->term = fc_raft_group_status_of(replica_of(sh)->group).raft.term;
     f->session = fc_hash_next(&sh->s->rng) | 1;
-    f->sequence = f->round = f->match_count = 0;
+    f->sequence = 0;
+    f->round = 0;
+    f->match_count = 0;
     sh->is_synced = false;
     f->sync_index = POSITION_UNKNOWN;
     for (batch *b = sh->proposed; b; b = b->next)
@@ -188,9 +210,11 @@ void kvs_forward_resume(shard *sh)
     forwarder *f = forwarder_of(sh);
     if (sh->is_cut_off)
         fc_event_log(FC_EVENT_INFO, sh->number, "this node serves clients again");
-    sh->is_synced = f->has_served = true;
+    f->has_served = true;
+    sh->is_synced = true;
     sh->is_cut_off = false;
-    replica_of(sh)->available_ms = sh->progress_ms = fc_loop_now_ms(sh->s->loop);
+    sh->progress_ms = fc_loop_now_ms(sh->s->loop);
+    replica_of(sh)->available_ms = sh->progress_ms;
     RUN_HOOK(caught_up, sh->s);
     kvs_relay_resend(sh);
     kvs_shard_requeue(sh);
@@ -214,17 +238,34 @@ static void accept_results(shard *sh, uint64_t index, fc_slice entry, fc_slice r
     kvs_shard_add_results(sh, output, next_item);
 }
 
+/* Returns whether a log entry has the results of the scripts that this node has forwarded. */
+static bool has_own_results(const shard *sh, fc_slice entry)
+{
+    const batch *scripts = forwarded_scripts(sh);
+    return scripts && entry.n > ENTRY_HEADER_BYTES && fc_get64(entry.p + ENTRY_SEED_AT) == scripts->script_seed;
+}
+
+/* Returns the proposed batch that a log entry came from, or NULL if it is not one of this node's. */
+static batch *find_own_batch(const shard *sh, fc_slice entry)
+{
+    if (entry.n < ENTRY_HEADER_BYTES)
+        return NULL;
+    for (batch *b = sh->proposed; b; b = b->next)
+        if (b->entry.len == entry.n && batch_seed(b) == fc_get64(entry.p + ENTRY_SEED_AT))
+            return b;
+    return NULL;
+}
+
 bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
 {
-    if (forwarded_scripts(sh) && e->entry.n > ENTRY_HEADER_BYTES &&
-        fc_get64(e->entry.p + 8) == sh->queued->script_seed) {
-        uint32_t n = fc_get32(e->entry.p + e->entry.n - 4);
-        accept_results(sh, e->index, (fc_slice){e->entry.p, n}, (fc_slice){e->entry.p + n, e->entry.n - n});
+    if (has_own_results(sh, e->entry)) {
+        uint32_t results_at = fc_get32(e->entry.p + e->entry.n - RESULTS_OFFSET_BYTES);
+        fc_slice writes = {e->entry.p, results_at};
+        fc_slice results = {e->entry.p + results_at, e->entry.n - results_at};
+        accept_results(sh, e->index, writes, results);
         return true;
     }
-    batch *own = e->entry.n >= ENTRY_HEADER_BYTES ? sh->proposed : NULL;
-    while (own && (own->entry.len != e->entry.n || batch_seed(own) != fc_get64(e->entry.p + 8)))
-        own = own->next;
+    batch *own = find_own_batch(sh, e->entry);
     if (!own)
         return false;
     /* The commit confirms the reads that preceded the entry. An earlier entry that has not appeared was refused. */
@@ -266,42 +307,57 @@ void kvs_forward_advance(shard *sh)
         kvs_forward_resume(sh);
 }
 
+/* Lets the read-only batches of a list run at the leader's index, if its response covers their rounds. */
 static void set_read_index(batch *first, const forward_message *m)
 {
-    for (batch *b = first; b; b = b->next)
-        if (!b->entry.len && b->state != BATCH_EFFECTS && b->sequence <= m->round && m->index < b->position)
+    for (batch *b = first; b; b = b->next) {
+        bool only_reads = !b->entry.len && b->state != BATCH_EFFECTS;
+        if (only_reads && b->sequence <= m->round && m->index < b->position)
             b->position = m->index;
+    }
+}
+
+static void store_match_indexes(forwarder *f, fc_slice payload)
+{
+    size_t count = payload.n / MATCH_INDEX_BYTES;
+    f->match_count = count < FC_RAFT_MEMBERS ? (uint32_t)count : FC_RAFT_MEMBERS;
+    for (uint32_t i = 0; i < f->match_count; i++)
+        f->match_indexes[i] = fc_get64(payload.p + i * MATCH_INDEX_BYTES);
 }
 
 static void on_read_index(shard *sh, const forward_message *m)
 {
     forwarder *f = forwarder_of(sh);
-    f->match_count = 0;
-    for (size_t at = 0; at + 8 <= m->payload.n && f->match_count < FC_RAFT_MEMBERS; at += 8)
-        f->match_indexes[f->match_count++] = fc_get64(m->payload.p + at);
-    if (!sh->is_synced && m->index < f->sync_index)
-        f->sync_index = m->index;
+    store_match_indexes(f, m->payload);
     if (sh->is_synced) {
         set_read_index(sh->proposed, m);
         set_read_index(sh->reads.first, m);
+    } else if (m->index < f->sync_index) {
+        f->sync_index = m->index;
     }
 }
 
-/* An entry that appears in the log by m->index was accepted after all; see kvs_forward_claim. */
+/* Records a FORWARD_REFUSED response in a batch that it covers. An entry that appears in the log by m->index was
+ * accepted after all; see kvs_forward_claim. */
 static void mark_refused(batch *b, const forward_message *m)
 {
     if (b->sequence > m->sequence || b->refused)
         return;
-    b->refused = m->flags == EAGAIN && b->needs_trial       ? -EAGAIN
-                 : m->flags == EAGAIN || m->flags == ENOSPC ? -ENOSPC
-                                                            : -ENOMEM;
+    bool is_cause_unknown = m->flags == EAGAIN;
+    if (is_cause_unknown && b->needs_trial)
+        b->refused = -EAGAIN;
+    else if (is_cause_unknown || m->flags == ENOSPC)
+        b->refused = -ENOSPC;
+    else
+        b->refused = -ENOMEM;
     b->position = m->index;
 }
 
 static void on_response(shard *sh, const forward_message *m)
 {
     /* Until the session is synced, the proposed batches have the numbers of an earlier session. */
-    batch *first = sh->is_synced ? sh->proposed : NULL, *scripts = sh->is_synced ? forwarded_scripts(sh) : NULL;
+    batch *first = sh->is_synced ? sh->proposed : NULL;
+    batch *scripts = sh->is_synced ? forwarded_scripts(sh) : NULL;
     switch (m->type) {
     case FORWARD_READ_INDEX:
         on_read_index(sh, m);
@@ -339,7 +395,9 @@ void kvs_forward_announce_script(shard *sh)
 {
     server *s = sh->s;
     forwarder *f = forwarder_of(sh);
-    script_state state = !s->scripting ? SCRIPT_IDLE : s->interpreter->busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
+    script_state state = SCRIPT_IDLE;
+    if (s->scripting)
+        state = s->interpreter->busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
     if (state != SCRIPT_IDLE || f->announced_script)
         kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT_STATE, .flags = state});
     f->announced_script = state != SCRIPT_IDLE;
@@ -382,9 +440,9 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
 
 void kvs_forward_close_listeners(server *s, bool blocked)
 {
-    for (peer_info *peer = cluster_of(s)->peers; peer < cluster_of(s)->peers + PEERS_MAX;
-         peer++) /* Later subscribers have missed nothing. */
-        peer->relayed.epoch = 0;
+    /* Forget the positions of the relayed messages, because later subscribers have missed nothing. */
+    for (uint32_t i = 0; i < PEERS_MAX; i++)
+        cluster_of(s)->peers[i].relayed.epoch = 0;
     for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
         if (subscription_count(c) || c->is_tracking || (blocked && c->blocked))
@@ -406,6 +464,7 @@ void kvs_forward_on_snapshot(shard *sh)
     kvs_forward_advance(sh);
 }
 
+/* Stops holding requests for a leader, and fails those whose outcome is unknown. */
 static void give_up(shard *sh)
 {
     fc_event_log(FC_EVENT_WARNING, sh->number,
@@ -416,6 +475,43 @@ static void give_up(shard *sh)
     start_session(sh);
 }
 
+/* Forgets the leader's script if there is no leader, or if it has stopped reporting the script. */
+static void expire_remote_script(shard *sh, uint64_t now_ms)
+{
+    const server *s = sh->s;
+    uint64_t expires_ms = forwarder_of(sh)->script_seen_ms + s->settings.election_ms + HOUSEKEEPING_MS;
+    if (s->remote_script && (now_ms > expires_ms || !has_remote_leader(sh)))
+        set_remote_script(sh, SCRIPT_IDLE);
+}
+
+/* Restarts the time limits of has_waited_too_long that do not apply at the moment. */
+static void renew_time_limits(shard *sh, uint64_t now_ms)
+{
+    const server *s = sh->s;
+    replica *r = replica_of(sh);
+    bool awaits_leader = has_requests(sh) && !sh->is_leader && is_available(sh);
+    if (!awaits_leader || s->scripting || s->remote_script)
+        sh->progress_ms = now_ms;
+    if (is_available(sh))
+        r->available_ms = now_ms;
+    /* Time that any node spends in a slow command does not count, because clients also wait for those on Redis. */
+    if (r->leader && fc_raft_host_stats_of(raft_host(s)).busy_ms + s->settings.election_ms > now_ms) {
+        sh->progress_ms = now_ms;
+        r->available_ms = now_ms;
+    }
+}
+
+/* Returns whether this node has had no leader for too long, or one that completes no request. */
+static bool has_waited_too_long(const shard *sh, uint64_t now_ms)
+{
+    const fc_kv_settings *settings = &sh->s->settings;
+    uint64_t election_ms = settings->election_ms;
+    uint64_t hold_ms = settings->failover_ms ? settings->failover_ms : HOLD_ELECTIONS * election_ms;
+    bool lacks_leader = now_ms > replica_of(sh)->available_ms + hold_ms;
+    bool is_stalled = now_ms > sh->progress_ms + STALL_ELECTIONS * election_ms;
+    return lacks_leader || is_stalled;
+}
+
 void kvs_forward_tick(server *s)
 {
     shard *sh = data_shard(s);
@@ -423,31 +519,21 @@ void kvs_forward_tick(server *s)
         kvs_forward_close_listeners(s, true);
         return;
     }
-    forwarder *f = forwarder_of(sh);
-    uint64_t now_ms = fc_loop_now_ms(s->loop), election_ms = s->settings.election_ms;
-    uint64_t hold_ms = s->settings.failover_ms ? s->settings.failover_ms : HOLD_ELECTIONS * election_ms;
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
     follow_term(sh);
     kvs_relay_tick(sh);
     kvs_forward_announce_script(sh);
-    if (s->remote_script && (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
-        set_remote_script(sh, SCRIPT_IDLE);
+    expire_remote_script(sh, now_ms);
     kvs_forward_advance(sh);
-    if (!has_requests(sh) || s->scripting || s->remote_script || sh->is_leader || !is_available(sh))
-        sh->progress_ms = now_ms;
-    if (is_available(sh))
-        replica_of(sh)->available_ms = now_ms;
-    /* Time that any node spends in a slow command does not count, because clients wait for those as they do on Redis.
-     */
-    if (replica_of(sh)->leader && fc_raft_host_stats_of(raft_host(s)).busy_ms + election_ms > now_ms)
-        replica_of(sh)->available_ms = sh->progress_ms = now_ms;
-    if (!sh->is_cut_off &&
-        (now_ms > replica_of(sh)->available_ms + hold_ms || now_ms > sh->progress_ms + STALL_ELECTIONS * election_ms))
+    renew_time_limits(sh, now_ms);
+    if (!sh->is_cut_off && has_waited_too_long(sh, now_ms))
         give_up(sh);
     if (sh->is_cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the leader. */
         kvs_forward_close_listeners(s, true);
         kvs_shard_reject_waiting(sh, NULL);
     }
-    if (!sh->is_leader && (!sh->is_synced || has_requests(sh) || s->connections.held_first))
+    bool needs_leader = !sh->is_synced || has_requests(sh) || s->connections.held_first;
+    if (!sh->is_leader && needs_leader)
         poll_leader(sh, true);
 }
 

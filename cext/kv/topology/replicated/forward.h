@@ -6,8 +6,9 @@
  *     writes    It forwards each batch's log entry, recognises the entry by its random seed when it is committed, and
  *               then executes the batch and replies.
  *     reads     It obtains the leader's commit index (ReadIndex), and executes the batch once it has applied it.
- *     scripts   It forwards the whole batch. The leader runs it (scripting/effects.c) and returns the results, from
- *               which the follower builds the batch that it would have produced itself (forward_scripts.c).
+ *     scripts   It forwards the whole batch. The leader runs it (features/scripting/effects.c) and returns the
+ *               results, from which the follower builds the batch that it would have produced itself
+ *               (forward_scripts.c).
  *
  * A follower's messages belong to a session, which ends with the term at the latest. The leader accepts a session's
  * entries only in sequence, so retransmission can neither duplicate nor reorder them. A new session starts with a
@@ -45,6 +46,10 @@ typedef struct forward_message {
     uint64_t type, term, session, sequence, round, index, seed, flags;
     fc_slice payload;
 } forward_message;
+
+#define ENTRY_SEED_AT 8u        /* Offset of the random seed in a log entry. */
+#define MATCH_INDEX_BYTES 8u    /* Size of one match index in FORWARD_READ_INDEX. */
+#define RESULTS_OFFSET_BYTES 4u /* An entry with the results of scripts ends with the offset at which they start. */
 
 #define FORWARD_DISK_FULL (1u << 8) /* In addition to the PROPOSE_* flags: batch.disk_full. */
 
@@ -93,8 +98,7 @@ void kvs_forward_announce_script(shard *sh);
 void kvs_forward_kill_script(server *s);
 /* Retransmits, and enforces the time limits. Called periodically. */
 void kvs_forward_tick(server *s);
-/* Closes the connections that wait for messages or, if `blocked`, for keys. They would not notice that they miss any.
- */
+/* Closes the connections that wait for messages or, if `blocked`, for keys, because they cannot notice a loss. */
 void kvs_forward_close_listeners(server *s, bool blocked);
 
 /* --- forward_leader.c --------------------------------------------------------------------------------------------- */
@@ -108,8 +112,9 @@ void kvs_forward_report_trial(server *s, const batch *b);
 /* Tells a follower that the log refused its entry `b` with the negative error code `error`. */
 void kvs_forward_refuse(shard *sh, const batch *b, int error);
 
-/* --- forward_scripts.c. Encoders abort if memory is exhausted, and decoders return false or NULL. -------------------
- */
+/* --- forward_scripts.c -------------------------------------------------------------------------------------------- */
+
+/* The encoders abort if memory is exhausted, and the decoders return false or NULL. */
 
 void kvs_encode_scripts(fc_grow *to, const batch *b);
 /* Fills the empty batch `b` from the output of kvs_encode_scripts. */

@@ -18,30 +18,41 @@ typedef struct follower_read {
     uint64_t sequence, error;
 } follower_read;
 
+/* Writes the match index of each follower to `to`, and returns the number of bytes. */
+static size_t encode_match_indexes(const shard *sh, char *to)
+{
+    fc_raft_group *group = replica_of(sh)->group;
+    const fc_raft_members *members = fc_raft_group_members(group);
+    size_t length = 0;
+    for (uint32_t i = 0; i < members->len; i++) {
+        uint64_t id = members->all[i].id;
+        fc_raft_peer peer;
+        if (id == sh->s->settings.id || !fc_raft_group_peer_of(group, id, &peer))
+            continue;
+        fc_put64(to + length, peer.match_index);
+        length += MATCH_INDEX_BYTES;
+    }
+    return length;
+}
+
+/* Tells the follower which index it must apply before it reads. REQUIRES: the leadership has been confirmed. */
 static void send_read_index(const follower_read *read)
 {
     const shard *sh = read->sh;
     fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
-    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
-    char matches[8 * FC_RAFT_MEMBERS];
     /* Prefer the index of the last entry with data, because Raft does not report when it applies any other. */
+    uint64_t index = status.last_applied < status.raft.commit_index ? status.raft.commit_index : sh->committed;
+    if (index < read->min_index)
+        index = read->min_index;
+    char matches[MATCH_INDEX_BYTES * FC_RAFT_MEMBERS];
+    size_t matches_length = encode_match_indexes(sh, matches);
     forward_message m = {.type = read->error ? FORWARD_REFUSED : FORWARD_READ_INDEX,
                          .session = read->session,
                          .sequence = read->sequence,
                          .flags = read->error,
                          .round = read->round,
-                         .index =
-                             status.last_applied < status.raft.commit_index ? status.raft.commit_index : sh->committed,
-                         .payload = {matches, 0}};
-    if (m.index < read->min_index)
-        m.index = read->min_index;
-    fc_raft_peer p;
-    for (uint32_t i = 0; i < members->len; i++)
-        if (members->all[i].id != sh->s->settings.id &&
-            fc_raft_group_peer_of(replica_of(sh)->group, members->all[i].id, &p)) {
-            fc_put64(matches + m.payload.n, p.match_index);
-            m.payload.n += 8;
-        }
+                         .index = index,
+                         .payload = {matches, matches_length}};
     kvs_forward_send(sh->s, read->from, &m);
 }
 
@@ -62,6 +73,7 @@ static bool is_quorum_with(const shard *sh, uint64_t id)
            fc_raft_members_pair_is_quorum(members, id, sh->s->settings.id);
 }
 
+/* Responds to a follower as soon as this node has confirmed that it is still the leader. */
 static void start_read(shard *sh, follower_read read)
 {
     read.reading.done = on_confirmed;
@@ -80,17 +92,21 @@ static void start_read(shard *sh, follower_read read)
 
 /* --- entries ------------------------------------------------------------------------------------------------------ */
 
-/* Scripts that only read have no entry whose commit would confirm the leadership, so it is confirmed before they run.
- */
+/* Fills `b` from a FORWARD_SCRIPTS request. Scripts that only read have no entry whose commit would confirm the
+ * leadership, so it is confirmed before they run. Returns false on failure. */
 static bool decode_scripts(shard *sh, batch *b, const forward_message *m)
 {
     b->needs_trial = true;
     b->script_seed = m->seed;
     b->disk_full = m->flags & FORWARD_DISK_FULL;
-    return kvs_decode_scripts(sh->s, b, m->payload) &&
-           (is_quorum_with(sh, b->origin) || sh->log->ops->read_index(sh->log, &b->read_round) == 0);
+    if (!kvs_decode_scripts(sh->s, b, m->payload))
+        return false;
+    if (is_quorum_with(sh, b->origin))
+        return true;
+    return sh->log->ops->read_index(sh->log, &b->read_round) == 0;
 }
 
+/* Queues a follower's entry or scripts, if they are next in its session. The follower repeats what is dropped here. */
 static void accept_entry(shard *sh, uint64_t from, follower_session *session, const forward_message *m)
 {
     if (m->sequence != session->sequence + 1 || (m->type == FORWARD_ENTRY && m->payload.n < ENTRY_HEADER_BYTES))
@@ -103,12 +119,18 @@ static void accept_entry(shard *sh, uint64_t from, follower_session *session, co
     if (!b)
         return;
     b->origin = from;
-    if (m->type == FORWARD_ENTRY ? !fc_grow_add(&b->entry, m->payload.p, m->payload.n) : !decode_scripts(sh, b, m)) {
+    bool is_filled;
+    if (m->type == FORWARD_ENTRY)
+        is_filled = fc_grow_add(&b->entry, m->payload.p, m->payload.n);
+    else
+        is_filled = decode_scripts(sh, b, m);
+    if (!is_filled) {
         kvs_batch_recycle(sh->s, b);
         return;
     }
+    session->sequence++;
     b->session = m->session;
-    b->sequence = ++session->sequence;
+    b->sequence = session->sequence;
     b->grows = !(m->flags & PROPOSE_URGENT);
     b->write = m->flags & PROPOSE_UNFLUSHED ? FC_KV_QUORUM : FC_KV_FLUSHED;
     kvs_shard_add_forwarded(sh, b);
@@ -129,10 +151,10 @@ bool kvs_forward_return_results(shard *sh, batch *output)
     output->session = source->session;
     output->sequence = source->sequence;
     if (output->entry.len) {
-        char start[4];
-        fc_put32(start, (uint32_t)output->entry.len);
+        char results_at[RESULTS_OFFSET_BYTES];
+        fc_put32(results_at, (uint32_t)output->entry.len);
         kvs_encode_results(&output->entry, output);
-        if (!fc_grow_add(&output->entry, start, sizeof start))
+        if (!fc_grow_add(&output->entry, results_at, sizeof results_at))
             fc_out_of_memory(0);
         return true;
     }
@@ -169,7 +191,26 @@ static void repeat_refusals(shard *sh, uint64_t from, const follower_session *se
     const batch *b = sh->queued;
     while (b && b->origin != from)
         b = b->next;
-    send_refusal(sh, from, session->id, b ? b->sequence - 1 : session->sequence, -EAGAIN);
+    uint64_t last_dequeued = b ? b->sequence - 1 : session->sequence;
+    send_refusal(sh, from, session->id, last_dequeued, -EAGAIN);
+}
+
+static void serve_poll(shard *sh, uint64_t from, const follower_session *session, const forward_message *m)
+{
+    if (m->round) {
+        follower_read read = {
+            .from = from, .session = m->session, .round = m->round, .min_index = session->start_index};
+        start_read(sh, read);
+    }
+    if (!sh->is_leader) /* This node has been elected, but has yet to apply the entries of earlier terms. */
+        return;
+    bool is_overdue = m->flags;
+    if (is_overdue)
+        repeat_refusals(sh, from, session);
+    if (m->sequence > session->sequence) {
+        forward_message resend = {.type = FORWARD_RESEND, .session = m->session, .sequence = session->sequence};
+        kvs_forward_send(sh->s, from, &resend);
+    }
 }
 
 void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
@@ -186,19 +227,8 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
         kvs_shard_drop_forwarded(sh, from);
         *session = (follower_session){.id = m->session, .start_index = sh->is_leader ? sh->last_proposed : 0};
     }
-    if (m->type == FORWARD_POLL && m->round)
-        start_read(sh, (follower_read){
-                           .from = from, .session = m->session, .round = m->round, .min_index = session->start_index});
-    if (!sh->is_leader)
-        return;
-    if (m->type != FORWARD_POLL) {
+    if (m->type == FORWARD_POLL)
+        serve_poll(sh, from, session, m);
+    else if (sh->is_leader)
         accept_entry(sh, from, session, m);
-        return;
-    }
-    if (m->flags) /* The follower's requests are overdue. */
-        repeat_refusals(sh, from, session);
-    if (m->sequence > session->sequence)
-        kvs_forward_send(
-            sh->s, from,
-            &(forward_message){.type = FORWARD_RESEND, .session = m->session, .sequence = session->sequence});
 }

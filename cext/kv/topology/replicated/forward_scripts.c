@@ -12,6 +12,12 @@
 enum { IS_LOGGED = 1, IS_SCRIPT = 2, USES_RESP3 = 4, NO_TOUCH = 8, TRACKS_READS = 16, IS_INTERNAL = 32 };
 #define CLIENT_FLAGS (USES_RESP3 | NO_TOUCH | TRACKS_READS | IS_INTERNAL)
 
+/* A record is a list of numbers, followed by a string. These are the positions of the numbers in the record of a
+ * request's item, in the head of the results, and in the record of one result. */
+enum { FIELD_KIND, FIELD_FLAGS, FIELD_DB, FIELD_AT, FIELD_COUNT, ITEM_FIELDS };
+enum { HEAD_MARKER, HEAD_ITEMS_RUN, HEAD_RESULT_COUNT, HEAD_FIELDS };
+enum { RESULT_ITEM_INDEX, RESULT_EFFECTS_BYTES, RESULT_MESSAGES_BYTES, RESULT_FIELDS };
+
 static void put_numbers(fc_grow *to, const uint32_t *numbers, size_t count)
 {
     if (!fc_grow_reserve(to, count * FC_VARINT32_MAX))
@@ -31,10 +37,13 @@ static void put_bytes(fc_grow *to, const char *p, size_t n)
 /* Reads `count` numbers and a string from the start of *text. Returns false if they are malformed. */
 static bool get_record(fc_slice *text, uint32_t *numbers, size_t count, fc_slice *bytes)
 {
-    const char *p = text->p, *end = p + text->n;
+    const char *p = text->p;
+    const char *end = p + text->n;
     for (size_t i = 0; p && i < count; i++)
         p = fc_get_varint32(p, end, &numbers[i]);
-    if (!p || !(p = fc_get_slice(p, end, bytes)))
+    if (p)
+        p = fc_get_slice(p, end, bytes);
+    if (!p)
         return false;
     *text = (fc_slice){p, (size_t)(end - p)};
     return true;
@@ -46,8 +55,16 @@ static bool add_bytes(fc_grow *to, fc_slice bytes) { return !bytes.n || fc_grow_
 
 static uint32_t flags_of(const client *c)
 {
-    return (c->protocol == 3 ? USES_RESP3 : 0) | (c->no_touch ? NO_TOUCH : 0) | (c->caches_reads ? TRACKS_READS : 0) |
-           (c->user->is_internal ? IS_INTERNAL : 0);
+    uint32_t flags = 0;
+    if (c->protocol == 3)
+        flags |= USES_RESP3;
+    if (c->no_touch)
+        flags |= NO_TOUCH;
+    if (c->caches_reads)
+        flags |= TRACKS_READS;
+    if (c->user->is_internal)
+        flags |= IS_INTERNAL;
+    return flags;
 }
 
 void kvs_encode_scripts(fc_grow *to, const batch *b)
@@ -55,19 +72,31 @@ void kvs_encode_scripts(fc_grow *to, const batch *b)
     put_bytes(to, b->entry.p, b->entry.len);
     put_bytes(to, b->unlogged.p, b->unlogged.len);
     for (const item *it = b->items + b->first; it < b->items + b->count; it++) {
-        uint32_t flags = (it->logged ? IS_LOGGED : 0) | (it->script ? IS_SCRIPT : 0) | flags_of(it->client);
+        uint32_t flags = flags_of(it->client);
+        if (it->logged)
+            flags |= IS_LOGGED;
+        if (it->script)
+            flags |= IS_SCRIPT;
         PUT_NUMBERS(to, it->kind, flags, it->db, it->at, it->count);
         put_bytes(to, it->client->user->name, strlen(it->client->user->name));
     }
 }
 
+static bool can_stand_in(const client *c, fc_slice user, uint32_t flags)
+{
+    if (flags_of(c) != flags || c->login.at_ms == LOGIN_REVOKED)
+        return false;
+    return fc_slice_equal(user, (fc_slice){c->user->name, strlen(c->user->name)});
+}
+
+/* Returns a client that represents one of the follower's, or NULL if memory is exhausted. Consecutive items share it if
+ * they can. The batch owns it. */
 static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
 {
-    client *c = b->stand_ins;
-    if (c && flags_of(c) == flags && c->login.at_ms != LOGIN_REVOKED &&
-        fc_slice_equal(user, (fc_slice){c->user->name, strlen(c->user->name)}))
-        return c;
-    if (!(c = kvs_client_for_call(s, NULL)))
+    if (b->stand_ins && can_stand_in(b->stand_ins, user, flags))
+        return b->stand_ins;
+    client *c = kvs_client_for_call(s, NULL);
+    if (!c)
         return NULL;
     c->next = b->stand_ins;
     c->protocol = flags & USES_RESP3 ? 3 : 2;
@@ -76,9 +105,11 @@ static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
     c->caches_reads = c->is_tracking;
     if (!(flags & IS_INTERNAL))
         s->access->assume_user(c, user);
-    return b->stand_ins = c;
+    b->stand_ins = c;
+    return c;
 }
 
+/* Looks up the command of a decoded item by its arguments. Returns NULL if they are malformed. */
 static const fc_command *command_of(server *s, const batch *b, const item *it)
 {
     /* For the follower's internal commands, which are neither logged nor scripts, and so are only copied. */
@@ -96,29 +127,44 @@ static const fc_command *command_of(server *s, const batch *b, const item *it)
     return command ? command : &other.c;
 }
 
-bool kvs_decode_scripts(server *s, batch *b, fc_slice text)
+/* Adds the item at the start of *text to `b`, whose buffers have already been filled. */
+static bool decode_item(server *s, batch *b, fc_slice *text)
 {
-    fc_slice entry, unlogged, user;
-    if (!get_record(&text, NULL, 0, &entry) || !get_record(&text, NULL, 0, &unlogged) || !add_bytes(&b->entry, entry) ||
-        !add_bytes(&b->unlogged, unlogged))
+    uint32_t fields[ITEM_FIELDS];
+    fc_slice user;
+    if (!get_record(text, fields, ITEM_FIELDS, &user))
         return false;
-    for (uint32_t n[5]; text.n;) {
-        if (!get_record(&text, n, FC_ARRAY_LEN(n), &user))
-            return false;
-        /* The reply's position serves as the item's index, by which the results refer to it. */
-        item it = {.client = stand_in(s, b, user, n[1] & CLIENT_FLAGS),
-                   .kind = (uint8_t)n[0],
-                   .logged = n[1] & IS_LOGGED,
-                   .script = n[1] & IS_SCRIPT,
-                   .db = (uint8_t)n[2],
-                   .at = n[3],
-                   .count = n[4],
-                   .reply_seq = b->count};
-        bool is_command = it.kind != ITEM_TRANSACTION && it.kind != ITEM_RESULT;
-        if (!it.client || it.at >= (it.logged ? entry.n : unlogged.n) ||
-            (is_command && !(it.command = command_of(s, b, &it))) || !kvs_batch_add_item(b, it))
+    uint32_t flags = fields[FIELD_FLAGS];
+    /* The reply's position serves as the item's index, by which the results refer to it. */
+    item it = {.client = stand_in(s, b, user, flags & CLIENT_FLAGS),
+               .kind = (uint8_t)fields[FIELD_KIND],
+               .logged = flags & IS_LOGGED,
+               .script = flags & IS_SCRIPT,
+               .db = (uint8_t)fields[FIELD_DB],
+               .at = fields[FIELD_AT],
+               .count = fields[FIELD_COUNT],
+               .reply_seq = b->count};
+    const fc_grow *buffer = it.logged ? &b->entry : &b->unlogged;
+    if (!it.client || it.at >= buffer->len)
+        return false;
+    if (it.kind != ITEM_TRANSACTION && it.kind != ITEM_RESULT) {
+        it.command = command_of(s, b, &it);
+        if (!it.command)
             return false;
     }
+    return kvs_batch_add_item(b, it);
+}
+
+bool kvs_decode_scripts(server *s, batch *b, fc_slice text)
+{
+    fc_slice entry, unlogged;
+    if (!get_record(&text, NULL, 0, &entry) || !get_record(&text, NULL, 0, &unlogged))
+        return false;
+    if (!add_bytes(&b->entry, entry) || !add_bytes(&b->unlogged, unlogged))
+        return false;
+    while (text.n)
+        if (!decode_item(s, b, &text))
+            return false;
     return b->count > 0;
 }
 
@@ -129,7 +175,7 @@ void kvs_encode_results(fc_grow *to, const batch *output)
     uint32_t count = 0;
     for (const item *it = output->items; it < output->items + output->count; it++)
         count += it->kind == ITEM_RESULT;
-    PUT_NUMBERS(to, ENTRY_RESULTS, output->source->first, count, 0);
+    PUT_NUMBERS(to, ENTRY_RESULTS, output->source->first, count, 0); /* The 0 is the length of the head's string. */
     for (const item *it = output->items; it < output->items + output->count; it++) {
         if (it->kind != ITEM_RESULT)
             continue;
@@ -139,35 +185,68 @@ void kvs_encode_results(fc_grow *to, const batch *output)
     }
 }
 
-/* Appends the result of `it`. `bytes` has its unlogged records, which take `records_n` bytes, and then its reply. */
-static bool add_result(batch *b, const item *it, fc_slice entry, uint32_t effects_n, uint32_t records_n, fc_slice bytes)
+/* Appends the result of `it`. Its writes are the next ones in `entry`. `bytes` has its unlogged records, and then its
+ * reply. */
+static bool add_result(batch *b, const item *it, fc_slice entry, const uint32_t fields[RESULT_FIELDS], fc_slice bytes)
 {
+    uint32_t effects_bytes = fields[RESULT_EFFECTS_BYTES];
+    uint32_t messages_bytes = fields[RESULT_MESSAGES_BYTES];
+    if (b->entry.len + effects_bytes > entry.n || messages_bytes > bytes.n)
+        return false;
     script_result result = {.slot = NO_SLOT, .effects = (uint32_t)b->entry.len, .messages = (uint32_t)b->unlogged.len};
-    return b->entry.len + effects_n <= entry.n && records_n <= bytes.n &&
-           add_bytes(&b->entry, (fc_slice){entry.p + b->entry.len, effects_n}) &&
-           add_bytes(&b->unlogged, (fc_slice){bytes.p, records_n}) &&
-           kvs_batch_add_result(b, it, &result, (fc_slice){bytes.p + records_n, bytes.n - records_n});
+    fc_slice effects = {entry.p + b->entry.len, effects_bytes};
+    fc_slice messages = {bytes.p, messages_bytes};
+    fc_slice reply = {bytes.p + messages_bytes, bytes.n - messages_bytes};
+    if (!add_bytes(&b->entry, effects) || !add_bytes(&b->unlogged, messages))
+        return false;
+    return kvs_batch_add_result(b, it, &result, reply);
+}
+
+/* Appends the items of `source` that have run to `b`: a result for those that have one, and a copy of the others. */
+static bool add_items_run(server *s, batch *b, const batch *source, const uint32_t head[HEAD_FIELDS], fc_slice entry,
+                          fc_slice records)
+{
+    const item *first = source->items + source->first;
+    const item *end = first + head[HEAD_ITEMS_RUN];
+    const item *it = first;
+    for (uint32_t i = 0; i < head[HEAD_RESULT_COUNT]; i++) {
+        uint32_t fields[RESULT_FIELDS];
+        fc_slice bytes;
+        if (!get_record(&records, fields, RESULT_FIELDS, &bytes) || fields[RESULT_ITEM_INDEX] >= head[HEAD_ITEMS_RUN])
+            return false;
+        for (; it < first + fields[RESULT_ITEM_INDEX]; it++)
+            if (!kvs_batch_add_copy(s, b, source, it))
+                return false;
+        if (it >= end || !add_result(b, it, entry, fields, bytes))
+            return false;
+        it += 1 + it->count; /* The result of a transaction also replaces its commands. */
+    }
+    for (; it < end; it++)
+        if (!kvs_batch_add_copy(s, b, source, it))
+            return false;
+    return true;
+}
+
+/* Fills the empty batch `b`. The other parameters are those of kvs_decode_results. */
+static bool fill_results(server *s, batch *b, const batch *source, fc_slice entry, fc_slice results,
+                         uint32_t *next_item)
+{
+    uint32_t head[HEAD_FIELDS];
+    fc_slice unused;
+    if (!get_record(&results, head, HEAD_FIELDS, &unused) || head[HEAD_ITEMS_RUN] > source->count - source->first)
+        return false;
+    *next_item = source->first + head[HEAD_ITEMS_RUN];
+    if (entry.n && !fc_grow_add(&b->entry, entry.p, ENTRY_HEADER_BYTES))
+        return false;
+    if (!add_items_run(s, b, source, head, entry, results))
+        return false;
+    return b->entry.len == entry.n;
 }
 
 batch *kvs_decode_results(server *s, const batch *source, fc_slice entry, fc_slice results, uint32_t *next_item)
 {
-    uint32_t head[3] = {0}, n[3];
-    fc_slice bytes;
     batch *b = kvs_batch_take(s);
-    bool ok = b && get_record(&results, head, FC_ARRAY_LEN(head), &bytes) && head[1] <= source->count - source->first &&
-              add_bytes(&b->entry, (fc_slice){entry.p, entry.n ? ENTRY_HEADER_BYTES : 0});
-    const item *first = source->items + source->first, *it = first, *end = first + head[1];
-    for (uint32_t i = 0; ok && i < head[2]; i++) {
-        ok = get_record(&results, n, FC_ARRAY_LEN(n), &bytes) && n[0] < head[1];
-        while (ok && it < first + n[0])
-            ok = kvs_batch_add_copy(s, b, source, it++);
-        ok = ok && it < end && add_result(b, it, entry, n[1], n[2], bytes);
-        it += ok ? 1 + it->count : 0;
-    }
-    while (ok && it < end)
-        ok = kvs_batch_add_copy(s, b, source, it++);
-    *next_item = source->first + head[1];
-    if (ok && b->entry.len == entry.n)
+    if (b && fill_results(s, b, source, entry, results, next_item))
         return b;
     kvs_batch_free(b);
     return NULL;

@@ -11,7 +11,10 @@
 #include "kv/core/server.h"
 #include "relay.h"
 
+#define MESSAGE_SHARDED_AT 8u
+#define MESSAGE_CHANNEL_LENGTH_AT 9u
 #define MESSAGE_HEAD_BYTES 13u
+#define LENGTH_BYTES 4u         /* Size of the length that precedes each message in a box. */
 #define WINDOW_BYTES (4u << 20) /* Publishers wait while an outbox or a send queue is longer. */
 #define PROBE_BYTES (WINDOW_BYTES / 8)
 #define INBOX_BYTES_MAX (64u << 20)
@@ -40,31 +43,34 @@ static void send_packet(server *s, uint64_t to, packet p, fc_slice message)
 static char *append(fc_grow *box, size_t n)
 {
     box->max = SIZE_MAX / 2;
-    if (!fc_grow_reserve(box, 4 + n))
+    if (!fc_grow_reserve(box, LENGTH_BYTES + n))
         fc_out_of_memory(n);
     fc_put32(box->p + box->len, (uint32_t)n);
-    box->len += 4 + n;
+    box->len += LENGTH_BYTES + n;
     return box->p + box->len - n;
 }
 
 /* Returns the message at offset *at of a box, and advances *at. */
 static fc_slice next_message(const fc_grow *box, size_t *at)
 {
-    fc_slice message = {box->p + *at + 4, fc_get32(box->p + *at)};
-    *at += 4 + message.n;
+    fc_slice message = {box->p + *at + LENGTH_BYTES, fc_get32(box->p + *at)};
+    *at += LENGTH_BYTES + message.n;
     return message;
 }
 
 static void remove_prefix(fc_grow *box, size_t n)
 {
-    if (n == box->len)
+    if (n == box->len) {
         fc_grow_reset(box, RETAINED_BYTES);
-    else if (n)
-        memmove(box->p, box->p + n, box->len -= n);
+    } else if (n) {
+        box->len -= n;
+        memmove(box->p, box->p + n, box->len);
+    }
 }
 
 /* --- sending ------------------------------------------------------------------------------------------------------ */
 
+/* Removes the messages up to `sequence` from the outbox. */
 static void confirm(relay *r, uint64_t sequence)
 {
     size_t at = 0;
@@ -73,15 +79,24 @@ static void confirm(relay *r, uint64_t sequence)
     remove_prefix(&r->outbox, at);
 }
 
+/* Sends one of this node's messages to the leader or, if this node leads, to all followers. */
 static void send_own(shard *sh, uint64_t sequence, fc_slice message)
 {
     const relay *r = relay_of(sh);
-    uint64_t self = sh->s->settings.id, leader = replica_of(sh)->leader;
-    packet p = {leader == self ? TO_FOLLOWERS : TO_LEADER, self, r->sent.epoch, sequence, r->confirmed};
-    if (leader)
-        send_packet(sh->s, leader == self ? 0 : leader, p, message);
+    uint64_t self = sh->s->settings.id;
+    uint64_t leader = replica_of(sh)->leader;
+    if (!leader)
+        return;
+    bool leads = leader == self;
+    packet p = {.type = leads ? TO_FOLLOWERS : TO_LEADER,
+                .origin = self,
+                .epoch = r->sent.epoch,
+                .sequence = sequence,
+                .confirmed = r->confirmed};
+    send_packet(sh->s, leads ? 0 : leader, p, message);
 }
 
+/* Sends the number of the last message, so that the receivers notice a loss and the leader confirms the rest. */
 static void probe(shard *sh)
 {
     relay *r = relay_of(sh);
@@ -97,22 +112,27 @@ void kvs_relay_publish(shard *sh, bool sharded, fc_slice channel, fc_slice text)
     size_t n = MESSAGE_HEAD_BYTES + channel.n + text.n;
     char *p = append(&r->outbox, n);
     fc_put64(p, sh->committed);
-    p[8] = sharded;
-    fc_put32(p + 9, (uint32_t)channel.n);
-    fc_slice_write(fc_slice_write(p + MESSAGE_HEAD_BYTES, channel), text);
+    p[MESSAGE_SHARDED_AT] = sharded;
+    fc_put32(p + MESSAGE_CHANNEL_LENGTH_AT, (uint32_t)channel.n);
+    char *channel_end = fc_slice_write(p + MESSAGE_HEAD_BYTES, channel);
+    fc_slice_write(channel_end, text);
     if (!r->sent.epoch)
         r->sent.epoch = fc_hash_next(&sh->s->rng) | 1;
-    send_own(sh, ++r->sent.sequence, (fc_slice){p, n});
-    if ((r->unprobed_bytes += n) >= PROBE_BYTES)
+    r->sent.sequence++;
+    send_own(sh, r->sent.sequence, (fc_slice){p, n});
+    r->unprobed_bytes += n;
+    if (r->unprobed_bytes >= PROBE_BYTES)
         probe(sh);
 }
 
 void kvs_relay_resend(shard *sh)
 {
     const relay *r = relay_of(sh);
-    uint64_t sequence = r->confirmed;
-    for (size_t at = 0; at < r->outbox.len;)
-        send_own(sh, ++sequence, next_message(&r->outbox, &at));
+    size_t at = 0;
+    for (uint64_t sequence = r->confirmed + 1; at < r->outbox.len; sequence++) {
+        fc_slice message = next_message(&r->outbox, &at);
+        send_own(sh, sequence, message);
+    }
 }
 
 /* Returns whether a peer lags behind. One that has not caught up within an election timeout delays nobody any more. */
@@ -121,10 +141,16 @@ static bool has_slow_peer(shard *sh)
     relay *r = relay_of(sh);
     uint64_t now_ms = fc_loop_now_ms(sh->s->loop);
     bool is_slow = false;
-    for (fc_raft_peer_status p = {0}; !is_slow && fc_raft_host_next_peer(raft_host(sh->s), p.id, &p);)
-        is_slow = p.connected && p.queued_bytes > WINDOW_BYTES;
-    r->congested_ms = !is_slow ? 0 : r->congested_ms ? r->congested_ms : now_ms;
-    return is_slow && now_ms < r->congested_ms + sh->s->settings.election_ms;
+    fc_raft_peer_status peer = {0};
+    while (!is_slow && fc_raft_host_next_peer(raft_host(sh->s), peer.id, &peer))
+        is_slow = peer.connected && peer.queued_bytes > WINDOW_BYTES;
+    if (!is_slow) {
+        r->congested_ms = 0;
+        return false;
+    }
+    if (!r->congested_ms)
+        r->congested_ms = now_ms;
+    return now_ms < r->congested_ms + sh->s->settings.election_ms;
 }
 
 bool kvs_relay_is_congested(shard *sh)
@@ -135,7 +161,7 @@ bool kvs_relay_is_congested(shard *sh)
 void kvs_relay_tick(shard *sh)
 {
     relay *r = relay_of(sh);
-    if (sh->is_cut_off) /* They would arrive too late to be of use. */
+    if (sh->is_cut_off) /* The unconfirmed messages would arrive too late to be of use. */
         confirm(r, r->sent.sequence);
     if (r->sent.epoch)
         probe(sh);
@@ -152,15 +178,24 @@ static void report_loss(shard *sh)
     kvs_forward_close_listeners(sh->s, false);
 }
 
+static void deliver_message(server *s, fc_slice message)
+{
+    bool sharded = message.p[MESSAGE_SHARDED_AT];
+    fc_slice channel = {message.p + MESSAGE_HEAD_BYTES, fc_get32(message.p + MESSAGE_CHANNEL_LENGTH_AT)};
+    fc_slice text = {channel.p + channel.n, message.n - MESSAGE_HEAD_BYTES - channel.n};
+    s->pubsub->deliver(s, sharded, channel, text);
+}
+
 void kvs_relay_deliver(shard *sh)
 {
     fc_grow *inbox = &relay_of(sh)->inbox;
     size_t at = 0;
-    while (at < inbox->len && fc_get64(inbox->p + at + 4) <= sh->committed) {
-        fc_slice message = next_message(inbox, &at),
-                 channel = {message.p + MESSAGE_HEAD_BYTES, fc_get32(message.p + 9)};
-        sh->s->pubsub->deliver(sh->s, message.p[8], channel,
-                               (fc_slice){channel.p + channel.n, message.n - MESSAGE_HEAD_BYTES - channel.n});
+    while (at < inbox->len) {
+        uint64_t follows_index = fc_get64(inbox->p + at + LENGTH_BYTES);
+        if (follows_index > sh->committed)
+            break;
+        fc_slice message = next_message(inbox, &at);
+        deliver_message(sh->s, message);
     }
     if (at)
         remove_prefix(inbox, at);
@@ -173,35 +208,46 @@ static void accept_message(shard *sh, fc_slice message)
         remove_prefix(inbox, inbox->len);
         report_loss(sh);
     }
-    bool is_valid = message.n >= MESSAGE_HEAD_BYTES && fc_get32(message.p + 9) <= message.n - MESSAGE_HEAD_BYTES;
+    bool is_valid = message.n >= MESSAGE_HEAD_BYTES &&
+                    fc_get32(message.p + MESSAGE_CHANNEL_LENGTH_AT) <= message.n - MESSAGE_HEAD_BYTES;
     if (is_valid && sh->s->stats.subscribers)
         fc_slice_write(append(inbox, message.n), message);
     kvs_relay_deliver(sh);
 }
 
+/* Sends a follower's packet to the other followers. A probe is confirmed, unless its sender must slow down. */
 static void pass_on(shard *sh, packet p, fc_slice message)
 {
     p.type = TO_FOLLOWERS;
-    for (fc_raft_peer_status peer = {0}; fc_raft_host_next_peer(raft_host(sh->s), peer.id, &peer);)
+    fc_raft_peer_status peer = {0};
+    while (fc_raft_host_next_peer(raft_host(sh->s), peer.id, &peer))
         if (peer.id != p.origin)
             send_packet(sh->s, peer.id, p, message);
-    p.type = CONFIRM;
-    if (!message.n && !has_slow_peer(sh))
+    bool is_probe = !message.n;
+    if (is_probe && !has_slow_peer(sh)) {
+        p.type = CONFIRM;
         send_packet(sh->s, p.origin, p, message);
+    }
 }
 
+/* Handles a message or a probe. `received` is this node's position in the messages of the packet's origin. */
 static void on_packet(shard *sh, relay_position *received, packet p, fc_slice message)
 {
-    uint64_t previous = p.sequence - (message.n > 0);
+    bool is_probe = !message.n;
+    uint64_t previous = is_probe ? p.sequence : p.sequence - 1;
     uint64_t final = p.type == TO_LEADER ? p.confirmed : previous; /* Messages up to here will not be sent again. */
-    bool is_new = received->epoch != p.epoch;
-    if (!is_new && received->sequence < final)
+    if (received->epoch != p.epoch) {
+        *received = (relay_position){.epoch = p.epoch, .sequence = final};
+    } else if (received->sequence < final) {
         report_loss(sh);
-    *received = (relay_position){p.epoch, is_new || received->sequence < final ? final : received->sequence};
-    if (received->sequence < previous) {
-        p.type = RESEND;
-        if (!message.n)
+        /* Closing the subscribers may have reset the epoch. */
+        *received = (relay_position){.epoch = p.epoch, .sequence = final};
+    }
+    if (received->sequence < previous) { /* There is a gap, which the origin can still fill. */
+        if (is_probe) {
+            p.type = RESEND;
             send_packet(sh->s, p.origin, p, message);
+        }
         return;
     }
     if (p.type == TO_LEADER)
@@ -220,7 +266,8 @@ void kvs_relay_receive(server *s, fc_slice text)
     fc_slice message = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
     if (!message.p || !p.origin || !sh || !sh->forwards || !replica_of(sh)->group)
         return;
-    peer_info *peer = p.type <= TO_FOLLOWERS ? kvs_peers_get(s, p.origin) : NULL;
+    bool is_response = p.type > TO_FOLLOWERS;
+    peer_info *peer = is_response ? NULL : kvs_peers_get(s, p.origin);
     if (peer) {
         on_packet(sh, &peer->relayed, p, message);
     } else if (p.epoch == relay_of(sh)->sent.epoch && p.type == CONFIRM) {

@@ -15,7 +15,9 @@
 #include "replicated.h"
 #include "shared_registry.h"
 
-/* The group of the cluster metadata does not forward. */
+#define HELLO_AUTH_ARGC 5u /* HELLO protover AUTH username password */
+
+/* Returns whether another node must log the shard's writes. The group of the cluster metadata does not forward. */
 static bool is_forwarding(const shard *sh) { return sh->forwards && !sh->is_leader; }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
@@ -62,7 +64,8 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
 {
     shard *sh = data_shard(c->s);
     /* A client must be able to authenticate in order to kill a script, and HELLO reads no state without AUTH. */
-    if (c->s->scripting || c->s->remote_script || (argc < 5 && !strcmp(command->name, "hello")))
+    bool is_plain_hello = argc < HELLO_AUTH_ARGC && !strcmp(command->name, "hello");
+    if (c->s->scripting || c->s->remote_script || is_plain_hello)
         return false;
     if (c->pipeline.caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->is_leader)
         return false;
@@ -99,7 +102,8 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
     if (batch_is_suspect(b)) /* After LOADING or a closed connection, the client would send it to the next leader. */
         return reason ? reason : KV_UNKNOWN_LEADER;
     bool is_unknown = reason && !strcmp(reason, KV_UNKNOWN_LEADER);
-    if (is_unknown && (b->entry.len || b->state == BATCH_FORWARDED))
+    bool may_have_written = b->entry.len || b->state == BATCH_FORWARDED;
+    if (is_unknown && may_have_written)
         return it->client->call ? reason : NULL;
     if (reason && !is_unknown)
         return reason;
@@ -128,7 +132,8 @@ static void start_scripts(shard *sh)
 static bool finish_scripts(shard *sh, batch *output)
 {
     kvs_forward_announce_script(sh);
-    return !output->source->origin || kvs_forward_return_results(sh, output);
+    bool is_from_follower = output->source->origin;
+    return is_from_follower ? kvs_forward_return_results(sh, output) : true;
 }
 
 /* --- other nodes -------------------------------------------------------------------------------------------------- */
@@ -169,10 +174,10 @@ static void init_shard(shard *sh)
  * the peer secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
 static bool derive_seed(const server *s, fc_keyspace_options *options)
 {
-    const fc_kv_settings *o = &s->settings;
+    const fc_kv_settings *settings = &s->settings;
     unsigned char digest[EVP_MAX_MD_SIZE];
-    if (!HMAC(EVP_sha256(), o->secret, (int)strlen(o->secret), (const unsigned char *)o->cluster_id,
-              sizeof o->cluster_id, digest, NULL))
+    if (!HMAC(EVP_sha256(), settings->secret, (int)strlen(settings->secret),
+              (const unsigned char *)settings->cluster_id, sizeof settings->cluster_id, digest, NULL))
         return false;
     memcpy(options->seed, digest, sizeof options->seed);
     return true;

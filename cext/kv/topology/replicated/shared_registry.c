@@ -14,48 +14,83 @@ typedef enum registry_message {
     REGISTRY_RESET, /* Starts the response to REGISTRY_REQUEST. An update for each entry follows. */
 } registry_message;
 
+/* Returns what other nodes learn of an entry: the rank of its longest waiter for a blocking key, otherwise its number
+ * of clients. It is 0 if the entry has no local clients. */
+static uint64_t shared_value(registry_kind kind, const registry_entry *entry)
+{
+    if (!entry || !entry->first)
+        return 0;
+    if (kind == BLOCKING_KEYS)
+        return waiter_rank(entry->first->since_us, entry->first->client->db);
+    return entry->count;
+}
+
 static void send_message(server *s, uint64_t to, registry_message type, uint64_t version, registry_kind kind,
                          const registry_entry *entry)
 {
     char head[4 * FC_VARINT64_MAX];
-    const membership *first = entry ? entry->first : NULL;
-    uint64_t value = !first                  ? 0
-                     : kind == BLOCKING_KEYS ? waiter_rank(first->since_us, first->client->db)
-                                             : entry->count;
-    char *p = fc_put_varint(fc_put_varint(fc_put_varint(fc_put_varint(head, type), version), kind), value);
-    kvs_peers_send_parts(s, PEER_REGISTRY, to, (fc_slice){head, (size_t)(p - head)},
-                         entry ? registry_entry_name(entry) : (fc_slice){"", 0});
+    char *p = fc_put_varint(head, type);
+    p = fc_put_varint(p, version);
+    p = fc_put_varint(p, kind);
+    p = fc_put_varint(p, shared_value(kind, entry));
+    fc_slice name = entry ? registry_entry_name(entry) : (fc_slice){"", 0};
+    kvs_peers_send_parts(s, PEER_REGISTRY, to, (fc_slice){head, (size_t)(p - head)}, name);
 }
 
-void kvs_shared_registry_update(server *s, registry_kind kind, const registry_entry *p)
+void kvs_shared_registry_update(server *s, registry_kind kind, const registry_entry *entry)
 {
-    if (kind <= BLOCKING_KEYS)
-        send_message(s, 0, REGISTRY_UPDATE, ++cluster_of(s)->registry_version, kind, p);
+    if (kind > BLOCKING_KEYS) /* The later kinds are not shared. */
+        return;
+    cluster_of(s)->registry_version++;
+    send_message(s, 0, REGISTRY_UPDATE, cluster_of(s)->registry_version, kind, entry);
+}
+
+/* Returns the number of entries that have local clients. */
+static uint64_t count_local_entries(const registry *r)
+{
+    uint64_t count = 0;
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (const registry_entry *entry = r->slots[i]; entry; entry = entry->next)
+            count += entry->first != NULL;
+    return count;
+}
+
+/* Sends the entries that have local clients, numbered from `version` + 1. Returns the last version. */
+static uint64_t send_local_entries(server *s, uint64_t to, registry_kind kind, uint64_t version)
+{
+    const registry *r = &s->registries[kind];
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (const registry_entry *entry = r->slots[i]; entry; entry = entry->next) {
+            if (!entry->first)
+                continue;
+            version++;
+            send_message(s, to, REGISTRY_UPDATE, version, kind, entry);
+        }
+    return version;
 }
 
 /* Sends all entries, numbered so that the last one has the current version. */
 static void send_all(server *s, uint64_t to)
 {
     uint64_t version = cluster_of(s)->registry_version;
-    for (int sending = 0; sending < 2; sending++) {
-        for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
-            for (uint32_t i = 0; i < s->registries[kind].capacity; i++)
-                for (const registry_entry *p = s->registries[kind].slots[i]; p; p = p->next) {
-                    if (p->first && sending)
-                        send_message(s, to, REGISTRY_UPDATE, ++version, kind, p);
-                    else if (p->first)
-                        version--;
-                }
-        if (!sending)
-            send_message(s, to, REGISTRY_RESET, version, 0, NULL);
-    }
+    for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
+        version -= count_local_entries(&s->registries[kind]);
+    send_message(s, to, REGISTRY_RESET, version, 0, NULL);
+    for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
+        version = send_local_entries(s, to, kind, version);
 }
 
 void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
 {
-    uint64_t type = 0, version = 0, kind = 0, value = 0, *fields[] = {&type, &version, &kind, &value};
+    uint64_t type = 0;
+    uint64_t version = 0;
+    uint64_t kind = 0;
+    uint64_t value = 0;
+    uint64_t *fields[] = {&type, &version, &kind, &value};
     fc_slice name = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
-    peer_info *peer = name.p && kind <= BLOCKING_KEYS ? kvs_peers_get(s, from) : NULL;
+    if (!name.p || kind > BLOCKING_KEYS)
+        return;
+    peer_info *peer = kvs_peers_get(s, from);
     if (!peer)
         return;
     uint64_t now_ms = fc_loop_now_ms(s->loop);
@@ -66,7 +101,8 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
         kvs_registry_drop_node(s, from);
         peer->registry_version = version;
     } else if (type == REGISTRY_UPDATE) {
-        if (kvs_registry_set_remote(s, (registry_kind)kind, name, from, value) && version == peer->registry_version + 1)
+        bool is_stored = kvs_registry_set_remote(s, (registry_kind)kind, name, from, value);
+        if (is_stored && version == peer->registry_version + 1)
             peer->registry_version = version;
         RUN_HOOK(remote_clients_changed, s, (registry_kind)kind, name);
     } else if (version != peer->registry_version && now_ms >= peer->registry_requested_ms + REQUEST_INTERVAL_MS) {

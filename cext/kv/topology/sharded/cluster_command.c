@@ -11,6 +11,8 @@
 #include "slots.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
+#define BUS_PORT_OFFSET 10000u /* CLUSTER NODES reports the port at which Redis would have its cluster bus. */
+#define NODES_TEXT_MAX (1u << 24)
 
 static const char *host_of(const node_view *n) { return n->host ? n->host : "127.0.0.1"; }
 
@@ -37,19 +39,19 @@ static void add_node(group_view *g, const node_view *n)
 }
 
 /* Fills *g with the slot range and nodes of Raft group `number`. Returns false if the group does not exist or none of
- * its nodes has a known address. */
-static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
+ * its nodes has a known address. `count` is the last result of kvs_list_nodes. */
+static bool describe_group(server *s, uint32_t count, uint32_t number, group_view *g)
 {
     *g = (group_view){.number = number};
-    const slot_group *at = &cluster_of(s)->groups[number];
-    if (!at->replica_count)
+    const slot_group *placement = &cluster_of(s)->groups[number];
+    if (!placement->replica_count)
         return false;
-    g->first = at->first;
-    g->last = at->last;
+    g->first = placement->first;
+    g->last = placement->last;
     add_node(g, kvs_find_node_view(s, count, kvs_leader_of(s, number)));
     g->has_leader = g->count > 0;
-    for (uint32_t i = 0; i < at->replica_count; i++)
-        add_node(g, kvs_find_node_view(s, count, at->replicas[i]));
+    for (uint32_t i = 0; i < placement->replica_count; i++)
+        add_node(g, kvs_find_node_view(s, count, placement->replicas[i]));
     return g->count > 0;
 }
 
@@ -58,10 +60,12 @@ static uint64_t epoch_of(const server *s)
 {
     uint64_t epoch = 1;
     for (uint32_t i = 1; i < FC_KV_GROUPS_MAX; i++)
-        epoch = cluster_of(s)->groups[i].term > epoch ? cluster_of(s)->groups[i].term : epoch;
+        if (cluster_of(s)->groups[i].term > epoch)
+            epoch = cluster_of(s)->groups[i].term;
     FOR_SHARDS (s, sh) {
         uint64_t term = replica_of(sh)->group ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
-        epoch = term > epoch ? term : epoch;
+        if (term > epoch)
+            epoch = term;
     }
     return epoch;
 }
@@ -70,98 +74,124 @@ static uint64_t epoch_of(const server *s)
 
 static void put_info(server *s)
 {
-    const node_view *all;
-    uint32_t count = kvs_list_nodes(s, &all), served = 0, assigned = 0, size = 0;
+    const node_view *nodes;
+    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t served = 0;
+    uint32_t assigned = 0;
+    uint32_t masters = 0;
     group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, all, count, number, &g)) {
+        if (describe_group(s, count, number, &g)) {
             assigned += g.last - g.first + 1;
             served += g.has_leader ? g.last - g.first + 1 : 0;
         }
     for (uint32_t i = 0; i < count; i++)
-        size += all[i].leader_count > 0;
+        masters += nodes[i].leader_count > 0;
     unsigned long long epoch = epoch_of(s);
     char text[512];
     int n = snprintf(text, sizeof text,
                      "cluster_state:%s\r\ncluster_slots_assigned:%u\r\ncluster_slots_ok:%u\r\n"
                      "cluster_slots_pfail:0\r\ncluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\n"
                      "cluster_current_epoch:%llu\r\ncluster_my_epoch:%llu\r\n",
-                     served == FC_CRC16_SLOTS ? "ok" : "fail", assigned, served, FC_CRC16_SLOTS - served, count, size,
-                     epoch, epoch);
+                     served == FC_CRC16_SLOTS ? "ok" : "fail", assigned, served, FC_CRC16_SLOTS - served, count,
+                     masters, epoch, epoch);
     fc_resp_put_verbatim(&s->out, "txt", text, (size_t)n);
 }
 
 /* Returns the node that CLUSTER NODES reports as the master of `n`: the leader of the first Raft group that `n`
  * replicates. Returns NULL if `n` leads a group itself, or there is no such leader. */
-static const node_view *master_of(server *s, const node_view *all, uint32_t count, const node_view *n)
+static const node_view *master_of(server *s, uint32_t count, const node_view *n)
 {
-    group_view g;
-    for (uint32_t number = 1; !n->leader_count && number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, all, count, number, &g) && g.has_leader)
-            for (uint32_t i = 1; i < g.count; i++)
-                if (g.nodes[i] == n)
-                    return g.nodes[0];
+    if (n->leader_count)
+        return NULL;
+    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
+        group_view g;
+        if (!describe_group(s, count, number, &g) || !g.has_leader)
+            continue;
+        for (uint32_t i = 1; i < g.count; i++)
+            if (g.nodes[i] == n)
+                return g.nodes[0];
+    }
     return NULL;
 }
 
-static void put_node(server *s, const node_view *all, uint32_t count, const node_view *n, fc_grow *to)
+/* Appends the slot range of each group that a node leads. */
+static void put_led_slots(server *s, uint32_t count, const node_view *n, fc_grow *to)
 {
+    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
+        group_view g;
+        if (!describe_group(s, count, number, &g) || !g.has_leader || g.nodes[0] != n)
+            continue;
+        char range[32];
+        int length = snprintf(range, sizeof range, " %u-%u", g.first, g.last);
+        fc_grow_add(to, range, (size_t)length);
+    }
+}
+
+/* Appends a node's line of CLUSTER NODES. */
+static void put_node(server *s, uint32_t count, const node_view *n, fc_grow *to)
+{
+    const node_view *master = master_of(s, count, n);
+    const char *self_flag = n->is_self ? "myself," : "";
+    const char *role_flag = master ? "slave" : "master";
+    const char *failure_flag = n->up ? "" : ",fail?";
+    const char *master_name = master ? master->name : "-";
+    const char *link_state = n->up ? "connected" : "disconnected";
     char text[FC_KV_HOST_MAX + 256];
-    const node_view *master = master_of(s, all, count, n);
-    int length =
-        snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port, n->port + 10000u,
-                 n->is_self ? "myself," : "", master ? "slave" : "master", n->up ? "" : ",fail?",
-                 master ? master->name : "-", (unsigned long long)epoch_of(s), n->up ? "connected" : "disconnected");
+    int length = snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port,
+                          n->port + BUS_PORT_OFFSET, self_flag, role_flag, failure_flag, master_name,
+                          (unsigned long long)epoch_of(s), link_state);
     fc_grow_add(to, text, (size_t)length);
-    group_view g;
-    for (uint32_t number = 1; n->leader_count && number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, all, count, number, &g) && g.has_leader && g.nodes[0] == n)
-            fc_grow_add(to, text, (size_t)snprintf(text, sizeof text, " %u-%u", g.first, g.last));
+    if (n->leader_count)
+        put_led_slots(s, count, n, to);
     fc_grow_add(to, "\n", 1);
 }
 
 static void put_nodes(server *s)
 {
-    const node_view *all;
-    uint32_t count = kvs_list_nodes(s, &all);
+    const node_view *nodes;
+    uint32_t count = kvs_list_nodes(s, &nodes);
     fc_grow text;
-    fc_grow_init(&text, 1u << 24);
+    fc_grow_init(&text, NODES_TEXT_MAX);
     for (uint32_t i = 0; i < count; i++)
-        if (all[i].port)
-            put_node(s, all, count, &all[i], &text);
+        if (nodes[i].port)
+            put_node(s, count, &nodes[i], &text);
     fc_resp_put_verbatim(&s->out, "txt", text.p, text.len);
     free(text.p);
 }
 
 /* Returns the node with this ID, or NULL after replying with an error. */
-static const node_view *find_node(server *s, const node_view *all, uint32_t count, fc_slice id)
+static const node_view *find_node(server *s, const node_view *nodes, uint32_t count, fc_slice id)
 {
     for (uint32_t i = 0; i < count; i++)
-        if (arg_is(id, all[i].name))
-            return &all[i];
+        if (arg_is(id, nodes[i].name))
+            return &nodes[i];
     kvs_reply_error(&s->out, "ERR Unknown node %.*s", (int)(id.n < 64 ? id.n : 64), id.p);
     return NULL;
 }
 
 static void put_replicas(server *s, fc_slice id)
 {
-    const node_view *all, *replicas[PEERS_MAX + 1];
-    uint32_t count = kvs_list_nodes(s, &all), found = 0;
-    const node_view *master = find_node(s, all, count, id);
+    const node_view *nodes;
+    const node_view *replicas[PEERS_MAX + 1];
+    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t found = 0;
+    const node_view *master = find_node(s, nodes, count, id);
     if (!master)
         return;
-    if (master_of(s, all, count, master)) {
+    if (master_of(s, count, master)) {
         PUT_ERROR(&s->out, "ERR The specified node is not a master");
         return;
     }
     for (uint32_t i = 0; i < count; i++)
-        if (master_of(s, all, count, &all[i]) == master)
-            replicas[found++] = &all[i];
+        if (master_of(s, count, &nodes[i]) == master)
+            replicas[found++] = &nodes[i];
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, found);
     for (uint32_t i = 0; i < found; i++) {
-        fc_grow line = {.max = 1u << 24};
-        put_node(s, all, count, replicas[i], &line);
-        fc_resp_put_blob(&s->out, line.p, line.len - (line.len > 0));
+        fc_grow line = {.max = NODES_TEXT_MAX};
+        put_node(s, count, replicas[i], &line);
+        size_t length = line.len ? line.len - 1 : 0; /* This omits the newline. */
+        fc_resp_put_blob(&s->out, line.p, length);
         free(line.p);
     }
 }
@@ -169,25 +199,26 @@ static void put_replicas(server *s, fc_slice id)
 /* Counts only this node's own observation. */
 static void count_failure_reports(server *s, fc_slice id)
 {
-    const node_view *all;
-    uint32_t count = kvs_list_nodes(s, &all);
-    const node_view *n = find_node(s, all, count, id);
+    const node_view *nodes;
+    uint32_t count = kvs_list_nodes(s, &nodes);
+    const node_view *n = find_node(s, nodes, count, id);
     if (n)
         fc_resp_put_integer(&s->out, !n->up);
 }
 
 static void put_links(server *s)
 {
-    const node_view *all;
-    uint32_t count = kvs_list_nodes(s, &all), links = 0;
+    const node_view *nodes;
+    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t links = 0;
     for (uint32_t i = 1; i < count; i++)
-        links += all[i].up;
+        links += nodes[i].up;
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, links);
     for (uint32_t i = 1; i < count; i++)
-        if (all[i].up) {
+        if (nodes[i].up) {
             fc_resp_put_aggregate(&s->out, FC_RESP_MAP, 2);
             put_text_field(&s->out, "direction", "to");
-            put_text_field(&s->out, "node", all[i].name);
+            put_text_field(&s->out, "node", nodes[i].name);
         }
 }
 
@@ -219,29 +250,29 @@ static void put_slot_range(server *s, const group_view *g)
     }
 }
 
-static void put_shard_node(fc_resp_out *out, const node_view *v, bool is_leader, uint64_t offset)
+static void put_shard_node(fc_resp_out *out, const node_view *n, bool is_leader, uint64_t offset)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
-    put_text_field(out, "id", v->name);
-    put_integer_field(out, "port", v->port);
-    put_text_field(out, "ip", host_of(v));
-    put_text_field(out, "endpoint", host_of(v));
+    put_text_field(out, "id", n->name);
+    put_integer_field(out, "port", n->port);
+    put_text_field(out, "ip", host_of(n));
+    put_text_field(out, "endpoint", host_of(n));
     put_text_field(out, "role", is_leader ? "master" : "replica");
     put_integer_field(out, "replication-offset", (int64_t)offset);
-    put_text_field(out, "health", v->up ? "online" : "fail");
+    put_text_field(out, "health", n->up ? "online" : "fail");
 }
 
 /* Returns the log index that a member has reached, as far as this node knows. */
 static uint64_t replication_offset(const server *s, uint32_t number, const node_view *n)
 {
     const shard *sh = s->shards[number];
-    fc_raft_peer p;
-    if (!sh || n->is_self)
-        return sh ? sh->committed : 0;
-    return replica_of(sh)->group && fc_raft_group_peer_of(replica_of(sh)->group, n->id, &p) &&
-                   p.match_index < sh->committed
-               ? p.match_index
-               : sh->committed;
+    if (!sh)
+        return 0;
+    fc_raft_group *group = replica_of(sh)->group;
+    fc_raft_peer peer;
+    if (n->is_self || !group || !fc_raft_group_peer_of(group, n->id, &peer))
+        return sh->committed;
+    return peer.match_index < sh->committed ? peer.match_index : sh->committed;
 }
 
 static void put_shard(server *s, const group_view *g)
@@ -261,14 +292,15 @@ static void put_shard(server *s, const group_view *g)
 /* Replies with an array that has one element per Raft group, each written by `put_group`. */
 static void put_groups(server *s, void (*put_group)(server *s, const group_view *g))
 {
-    const node_view *all;
-    uint32_t count = kvs_list_nodes(s, &all), groups = 0;
+    const node_view *nodes;
+    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t groups = 0;
     group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        groups += describe_group(s, all, count, number, &g);
+        groups += describe_group(s, count, number, &g);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, all, count, number, &g))
+        if (describe_group(s, count, number, &g))
             put_group(s, &g);
 }
 
@@ -282,20 +314,21 @@ typedef struct slot_keys {
 
 static bool visit_key(void *ctx, fc_slice key)
 {
-    slot_keys *x = ctx;
-    if (fc_crc16_slot(key.p, key.n) != x->slot)
+    slot_keys *search = ctx;
+    if (fc_crc16_slot(key.p, key.n) != search->slot)
         return true;
-    if (x->out)
-        fc_resp_put_blob(x->out, key.p, key.n);
-    return ++x->found < x->limit;
+    if (search->out)
+        fc_resp_put_blob(search->out, key.p, key.n);
+    search->found++;
+    return search->found < search->limit;
 }
 
 /* Counts or lists the keys of one hash slot. This scans the whole shard, because keys are not indexed by slot. */
-static void scan_slot(server *s, slot_keys *x)
+static void scan_slot(server *s, slot_keys *search)
 {
-    shard *sh = kvs_shard_of_slot(s, x->slot);
-    if (sh && x->limit)
-        fc_keyspace_each_key(sh->keyspace, 0, kvs_clock_ms(s), visit_key, x);
+    shard *sh = kvs_shard_of_slot(s, search->slot);
+    if (sh && search->limit)
+        fc_keyspace_each_key(sh->keyspace, 0, kvs_clock_ms(s), visit_key, search);
 }
 
 static bool read_number(server *s, fc_slice text, int64_t *number)
@@ -315,9 +348,9 @@ static void count_keys_in_slot(server *s, fc_slice slot)
         PUT_ERROR(&s->out, "ERR Invalid slot");
         return;
     }
-    slot_keys x = {.slot = (uint32_t)number, .limit = UINT64_MAX};
-    scan_slot(s, &x);
-    fc_resp_put_integer(&s->out, (int64_t)x.found);
+    slot_keys search = {.slot = (uint32_t)number, .limit = UINT64_MAX};
+    scan_slot(s, &search);
+    fc_resp_put_integer(&s->out, (int64_t)search.found);
 }
 
 static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
@@ -330,9 +363,9 @@ static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
         return;
     }
     fc_resp_out keys = fc_resp_out_growing(s->settings.output_bytes, s->out.protocol);
-    slot_keys x = {.slot = (uint32_t)number, .limit = (uint64_t)count, .out = &keys};
-    scan_slot(s, &x);
-    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, x.found);
+    slot_keys search = {.slot = (uint32_t)number, .limit = (uint64_t)count, .out = &keys};
+    scan_slot(s, &search);
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, search.found);
     fc_resp_put_raw(&s->out, keys.p, keys.n);
     s->out.failed |= keys.failed;
     fc_resp_out_free(&keys);

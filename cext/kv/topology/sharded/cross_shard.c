@@ -15,6 +15,7 @@
 #include "kv/topology/cluster/routing.h"
 
 #define SCAN_ARGS_MAX 16u
+#define EMPTY_SCAN_REPLY "*2\r\n$1\r\n0\r\n*0\r\n"
 #define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
 
 /* The progress of a client's write on several shards. */
@@ -34,9 +35,14 @@ static cross_shard_state *parts_of(const client *c) { return client_state(c, &kv
  * key. */
 static levels connection_levels(const client *c) { return kvs_levels_of(c, (fc_slice){NULL, 0}); }
 
+/* Returns whether the client's whole-keyspace commands cover the shard on this node. */
 static bool is_served(const client *c, const shard *sh)
 {
-    return sh->number && (sh->is_leader || (connection_levels(c).read == FC_KV_ANY && replica_of(sh)->group));
+    if (sh->is_metadata)
+        return false;
+    if (sh->is_leader)
+        return true;
+    return connection_levels(c).read == FC_KV_ANY && replica_of(sh)->group;
 }
 
 static shard *next_served(const client *c, uint32_t from)
@@ -83,7 +89,8 @@ static const char *next_line(const char *p) { return (const char *)rawmemchr(p, 
 /* KEYS: concatenates the results of all shards. If one shard fails, its error is the reply. */
 static void join_keys(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    fc_resp_out *out = &c->s->out, all = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
+    fc_resp_out *out = &c->s->out;
+    fc_resp_out joined = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
     uint64_t total = 0;
     size_t begin = out->n;
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
@@ -93,23 +100,37 @@ static void join_keys(client *c, const fc_command *command, const fc_slice *args
             break;
         const char *keys = next_line(out->p + begin);
         total += strtoull(out->p + begin + 1, NULL, 10);
-        fc_resp_put_raw(&all, keys, (size_t)(out->p + out->n - keys));
+        fc_resp_put_raw(&joined, keys, (size_t)(out->p + out->n - keys));
         out->n = begin;
     }
     if (out->n == begin && !out->failed) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, total);
-        fc_resp_put_raw(out, all.p, all.n);
-        out->failed |= all.failed;
+        fc_resp_put_raw(out, joined.p, joined.n);
+        out->failed |= joined.failed;
     }
-    fc_resp_out_free(&all);
+    fc_resp_out_free(&joined);
+}
+
+/* Replies with the SCAN reply of shard `sh`, after translating its cursor into one that covers all shards. That reply
+ * has the lines "*2", "$<length>" and the cursor, followed by the keys. */
+static void put_scan_reply(client *c, const shard *sh, const fc_resp_out *shard_reply)
+{
+    fc_resp_out *out = &c->s->out;
+    const char *cursor_line = next_line(next_line(shard_reply->p));
+    const char *keys = next_line(cursor_line);
+    uint64_t shard_cursor = strtoull(cursor_line, NULL, 10);
+    const shard *next_shard = shard_cursor ? sh : next_served(c, sh->number + 1);
+    uint64_t cursor = next_shard ? shard_cursor * CURSOR_SHARDS + next_shard->number : 0;
+    char digits[FC_RESP_INTEGER_MAX];
+    PUT_RAW(out, "*2\r\n");
+    fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)cursor));
+    fc_resp_put_raw(out, keys, (size_t)(shard_reply->p + shard_reply->n - keys));
 }
 
 /* SCAN visits the shards in order. Its cursor is (cursor within the shard) * CURSOR_SHARDS + (shard number). */
 static void scan(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    fc_resp_out *out = &c->s->out, one = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
-    fc_slice shard_args[SCAN_ARGS_MAX];
-    char digits[FC_RESP_INTEGER_MAX];
+    fc_resp_out *out = &c->s->out;
     int64_t cursor;
     if (!arg_number(args[1], &cursor) || cursor < 0 || argc > SCAN_ARGS_MAX) {
         PUT_ERROR(out, "ERR invalid cursor");
@@ -118,32 +139,31 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
     shard *sh = next_served(c, number ? number : 1);
     bool past_end = !sh;
-    /* If the cursor is past the last shard, run SCAN on the first shard just to validate its options. If this node
-     * serves no shard, the result is empty. */
-    if (past_end && !(sh = next_served(c, 1))) {
-        PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
+    if (past_end) /* Run SCAN on the first shard just to validate its options. */
+        sh = next_served(c, 1);
+    if (!sh) {
+        PUT_RAW(out, EMPTY_SCAN_REPLY);
         return;
     }
+
     uint64_t shard_cursor = sh->number == number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
+    char digits[FC_RESP_INTEGER_MAX];
+    fc_slice shard_args[SCAN_ARGS_MAX];
     memcpy(shard_args, args, argc * sizeof *shard_args);
     shard_args[1] = (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)shard_cursor)};
+    fc_resp_out shard_reply = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
     fc_call call = kvs_shard_call(sh);
-    fc_keyspace_run(sh->keyspace, command, shard_args, argc, &call, &one);
-    if (one.failed || one.p[0] == FC_RESP_ERROR) {
-        out->failed |= one.failed;
-        fc_resp_put_raw(out, one.p, one.n);
+    fc_keyspace_run(sh->keyspace, command, shard_args, argc, &call, &shard_reply);
+
+    if (shard_reply.failed || shard_reply.p[0] == FC_RESP_ERROR) {
+        out->failed |= shard_reply.failed;
+        fc_resp_put_raw(out, shard_reply.p, shard_reply.n);
     } else if (past_end) {
-        PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
-    } else { /* The reply has the lines "*2", "$<length>" and the cursor, followed by the keys. */
-        const char *next = next_line(next_line(one.p)), *keys = next_line(next);
-        shard_cursor = strtoull(next, NULL, 10);
-        const shard *next_shard = shard_cursor ? sh : next_served(c, sh->number + 1);
-        uint64_t all = next_shard ? shard_cursor * CURSOR_SHARDS + next_shard->number : 0;
-        PUT_RAW(out, "*2\r\n");
-        fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)all));
-        fc_resp_put_raw(out, keys, (size_t)(one.p + one.n - keys));
+        PUT_RAW(out, EMPTY_SCAN_REPLY);
+    } else {
+        put_scan_reply(c, sh, &shard_reply);
     }
-    fc_resp_out_free(&one);
+    fc_resp_out_free(&shard_reply);
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
@@ -154,7 +174,8 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
     fc_slice reply = {out->p + from, out->n - from};
     parts_of(c)->failed |= fc_arg_starts_with(reply, "-");
     parts_of(c)->applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
-    if (--parts_of(c)->left) {
+    parts_of(c)->left--;
+    if (parts_of(c)->left) {
         out->n = from;
         return false;
     }
@@ -166,15 +187,20 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
     return true;
 }
 
+/* Returns the error for a write on all shards, or NULL. */
+static const char *check_write(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (command->flags & FC_COMMAND_SCRIPT)
+        return any_shard(s) ? NULL : "READONLY This node leads no group. Send FUNCTION to every primary";
+    bool has_valid_option = argc == 2 && (arg_is(args[1], "async") || arg_is(args[1], "sync"));
+    return argc < 2 || has_valid_option ? NULL : "ERR syntax error";
+}
+
 /* Runs FLUSHALL, FLUSHDB or a change of the function libraries on every shard that this node leads. */
 static bool write_to_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     size_t from = c->s->out.n;
-    const char *error = NULL;
-    if (command->flags & FC_COMMAND_SCRIPT)
-        error = any_shard(c->s) ? NULL : "READONLY This node leads no group. Send FUNCTION to every primary";
-    else if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync")))
-        error = "ERR syntax error";
+    const char *error = check_write(c->s, command, args, argc);
     if (error) {
         kvs_reply_error(&c->s->out, "%s", error);
         kvs_count_error(c->s, command, from, false);
@@ -191,8 +217,8 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
             continue;
         parts_of(c)->left++;
         kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
-        if (c->replies.last_seq ==
-            seq) { /* The shard did not queue the command, because of backpressure or lack of memory. */
+        bool is_queued = c->replies.last_seq != seq;
+        if (!is_queued) { /* The cause is backpressure or a lack of memory. */
             parts_of(c)->failed = true;
             kvs_cross_shard_part_done(c, from);
         }

@@ -44,67 +44,69 @@ static leaderless_state *state_of(const server *s) { return *state_slot(s); }
 
 /* Runs the leaderless store's periodic work, and requests a wake-up for when its next pending write is synced to
  * disk. */
-static void tick(leaderless_state *x)
+static void tick(leaderless_state *state)
 {
-    fc_loop *loop = x->s->loop;
-    fc_wal *log = fc_leaderless_log(x->store);
-    fc_leaderless_tick(x->store, fc_loop_now_ms(loop), kvs_clock_ms(x->s));
-    fc_wal_pos pos = fc_leaderless_pending_pos(x->store);
-    if (pos != FC_WAL_NOTHING && !fc_wal_watch_for(log, &x->watch, pos))
-        fc_loop_later(loop, &x->tick_task);
+    fc_loop *loop = state->s->loop;
+    fc_wal *log = fc_leaderless_log(state->store);
+    fc_leaderless_tick(state->store, fc_loop_now_ms(loop), kvs_clock_ms(state->s));
+    fc_wal_pos pos = fc_leaderless_pending_pos(state->store);
+    if (pos != FC_WAL_NOTHING && !fc_wal_watch_for(log, &state->watch, pos))
+        fc_loop_later(loop, &state->tick_task);
 }
 
 static void on_tick(fc_loop *loop, fc_task *task)
 {
-    leaderless_state *x = FC_CONTAINER_OF(task, leaderless_state, tick_task);
-    if (x->store)
-        tick(x);
+    leaderless_state *state = FC_CONTAINER_OF(task, leaderless_state, tick_task);
+    if (state->store)
+        tick(state);
 }
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    leaderless_state *x = FC_CONTAINER_OF(io, leaderless_state, io);
+    leaderless_state *state = FC_CONTAINER_OF(io, leaderless_state, io);
     uint64_t count;
     if (read(io->fd, &count, sizeof count) == sizeof count)
-        fc_loop_later(loop, &x->tick_task);
+        fc_loop_later(loop, &state->tick_task);
 }
 
 /* Tells the leaderless replication store which nodes are connected, if that has changed. */
-static void update_connectivity(leaderless_state *x)
+static void update_connectivity(leaderless_state *state)
 {
     bool changed = false;
-    for (uint32_t i = 0; i < x->nodes_count; i++) {
-        fc_leaderless_node *n = &x->nodes[i];
-        bool connected = n->id == x->s->settings.id || fc_kvserver_is_connected(x->s, n->id);
+    for (uint32_t i = 0; i < state->nodes_count; i++) {
+        fc_leaderless_node *n = &state->nodes[i];
+        bool connected = n->id == state->s->settings.id || fc_kvserver_is_connected(state->s, n->id);
         changed |= connected != n->connected;
         n->connected = connected;
     }
     if (changed) {
         /* Send this node's clock first, so that a new peer can check its own clock before it timestamps a write. */
-        kvs_peers_tick(x->s);
-        fc_leaderless_set_nodes(x->store, x->nodes, x->nodes_count);
+        kvs_peers_tick(state->s);
+        fc_leaderless_set_nodes(state->store, state->nodes, state->nodes_count);
     }
 }
 
 static void on_timer(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
-    leaderless_state *x = FC_CONTAINER_OF(timer, leaderless_state, timer);
-    update_connectivity(x);
-    tick(x);
+    leaderless_state *state = FC_CONTAINER_OF(timer, leaderless_state, timer);
+    update_connectivity(state);
+    tick(state);
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_LEADERLESS_TICK_MS);
 }
 
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
 {
-    leaderless_state *x = state_of(s);
-    if (!x || count > FC_LEADERLESS_NODES)
-        return x ? -EINVAL : 0;
-    memcpy(x->nodes, nodes, count * sizeof *nodes);
-    x->nodes_count = count;
+    leaderless_state *state = state_of(s);
+    if (!state)
+        return 0;
+    if (count > FC_LEADERLESS_NODES)
+        return -EINVAL;
+    memcpy(state->nodes, nodes, count * sizeof *nodes);
+    state->nodes_count = count;
     for (uint32_t i = 0; i < count; i++)
-        x->nodes[i].connected = false;
-    update_connectivity(x);
+        state->nodes[i].connected = false;
+    update_connectivity(state);
     return 0;
 }
 
@@ -112,8 +114,8 @@ int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *n
 
 static void on_send(void *owner, uint64_t to, fc_slice text)
 {
-    const leaderless_state *x = owner;
-    kvs_peers_send(x->s, PEER_LEADERLESS, to, text);
+    const leaderless_state *state = owner;
+    kvs_peers_send(state->s, PEER_LEADERLESS, to, text);
 }
 
 static fc_hash_key derive_key(const char *secret)
@@ -145,34 +147,34 @@ static int prepare_directory(fc_disk *disk, fc_kv_diagnostic *diagnostic)
 
 static int open_store(server *s, fc_kv_diagnostic *diagnostic)
 {
-    const fc_kv_settings *o = &s->settings;
+    const fc_kv_settings *settings = &s->settings;
     fc_leaderless_error reason = {0};
-    fc_leaderless_options options = {.id = o->id, .spaces_count = o->spaces_count, .send = on_send};
-    if (!o->spaces_count)
+    fc_leaderless_options options = {.id = settings->id, .spaces_count = settings->spaces_count, .send = on_send};
+    if (!settings->spaces_count)
         return 0;
     if (!is_sharded(s))
         return -EINVAL;
-    options.secret = derive_key(o->secret);
-    if (o->alternate_secret[0])
-        options.alternate_secret = derive_key(o->alternate_secret);
-    memcpy(options.spaces, o->spaces, sizeof options.spaces);
-    leaderless_state *x = calloc(1, sizeof *x);
-    if (!x)
+    options.secret = derive_key(settings->secret);
+    if (settings->alternate_secret[0])
+        options.alternate_secret = derive_key(settings->alternate_secret);
+    memcpy(options.spaces, settings->spaces, sizeof options.spaces);
+    leaderless_state *state = calloc(1, sizeof *state);
+    if (!state)
         return -ENOMEM;
-    *state_slot(s) = x;
-    x->s = s;
-    options.owner = x;
+    *state_slot(s) = state;
+    state->s = s;
+    options.owner = state;
     int error = prepare_directory(s->disk, diagnostic);
     if (error)
         return error;
-    error = fc_disk_open_subdir(s->disk, "available", &x->directory);
+    error = fc_disk_open_subdir(s->disk, "available", &state->directory);
     if (!error)
-        error = fc_leaderless_open(x->directory, &options, &reason, &x->store);
+        error = fc_leaderless_open(state->directory, &options, &reason, &state->store);
     snprintf(diagnostic->text, sizeof diagnostic->text, "%s", reason.text);
     if (error)
         return error;
     fc_wal_report log;
-    fc_wal_get_report(fc_leaderless_log(x->store), &log);
+    fc_wal_get_report(fc_leaderless_log(state->store), &log);
     kvs_data_dir_report_torn_tail("available/", &log);
     kvs_data_dir_create_marker(s->disk, AVAILABLE_MARKER);
     return 0;
@@ -180,40 +182,40 @@ static int open_store(server *s, fc_kv_diagnostic *diagnostic)
 
 static int start(server *s)
 {
-    leaderless_state *x = state_of(s);
-    if (!x)
+    leaderless_state *state = state_of(s);
+    if (!state)
         return 0;
     int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     if (fd < 0)
         return -errno;
-    x->tick_task.fn = on_tick;
-    x->timer.fn = on_timer;
-    x->io = (fc_io){.fn = on_event, .fd = fd};
-    x->watch = (fc_wal_watch){.event_fd = fd, .wanted = FC_WAL_NOTHING};
-    int error = fc_loop_watch(s->loop, &x->io, EPOLLIN);
+    state->tick_task.fn = on_tick;
+    state->timer.fn = on_timer;
+    state->io = (fc_io){.fn = on_event, .fd = fd};
+    state->watch = (fc_wal_watch){.event_fd = fd, .wanted = FC_WAL_NOTHING};
+    int error = fc_loop_watch(s->loop, &state->io, EPOLLIN);
     if (error < 0) {
         close(fd);
         return error;
     }
-    fc_wal_watch_add(fc_leaderless_log(x->store), &x->watch);
-    tick(x); /* Run the first tick now, to give the leaderless store the current time. */
-    fc_loop_timer(s->loop, &x->timer, fc_loop_now_ms(s->loop) + FC_LEADERLESS_TICK_MS);
+    fc_wal_watch_add(fc_leaderless_log(state->store), &state->watch);
+    tick(state); /* Run the first tick now, to give the leaderless store the current time. */
+    fc_loop_timer(s->loop, &state->timer, fc_loop_now_ms(s->loop) + FC_LEADERLESS_TICK_MS);
     return 0;
 }
 
 int kvs_leaderless_stop(server *s)
 {
-    leaderless_state *x = state_of(s);
-    if (!x || !x->store)
+    leaderless_state *state = state_of(s);
+    if (!state || !state->store)
         return 0;
-    if (x->io.fn) {
-        fc_loop_timer_cancel(s->loop, &x->timer);
-        fc_wal_watch_remove(fc_leaderless_log(x->store), &x->watch);
-        fc_loop_unwatch(s->loop, &x->io);
-        close(x->io.fd);
+    if (state->io.fn) {
+        fc_loop_timer_cancel(s->loop, &state->timer);
+        fc_wal_watch_remove(fc_leaderless_log(state->store), &state->watch);
+        fc_loop_unwatch(s->loop, &state->io);
+        close(state->io.fd);
     }
-    fc_leaderless *store = x->store;
-    x->store = NULL;
+    fc_leaderless *store = state->store;
+    state->store = NULL;
     return fc_leaderless_close(store);
 }
 
@@ -258,13 +260,15 @@ bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc
     uint32_t first = fc_command_first_key(command);
     if (has_fixed_key(command))
         return first && first < argc && fc_leaderless_space_of(store, args[first]);
-    uint32_t *at = malloc(argc * sizeof *at);
-    int n = at ? fc_command_keys(command, args, argc, at, argc) : 0;
-    bool any = false;
-    for (int i = 0; i < n && !any; i++)
-        any = fc_leaderless_space_of(store, args[at[i]]);
-    free(at);
-    return any;
+    uint32_t *positions = malloc(argc * sizeof *positions);
+    if (!positions)
+        return false;
+    int count = fc_command_keys(command, args, argc, positions, argc);
+    bool found = false;
+    for (int i = 0; i < count && !found; i++)
+        found = fc_leaderless_space_of(store, args[positions[i]]) != NULL;
+    free(positions);
+    return found;
 }
 
 static void on_reply(void *ctx, fc_slice reply)
@@ -285,7 +289,7 @@ static void on_reply(void *ctx, fc_slice reply)
 
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
 {
-    leaderless_state *x = state_of(c->s);
+    leaderless_state *state = state_of(c->s);
     if (c->pending)
         return defer_request(c, HELD_ORDER);
     if (c->multi.commands) {
@@ -295,11 +299,11 @@ bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
     }
     c->pending++;
     c->s->intercepted_count++;
-    fc_leaderless_set_time(x->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
-    fc_leaderless_command(x->store, args, argc, c->protocol, on_reply, c);
+    fc_leaderless_set_time(state->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
+    fc_leaderless_command(state->store, args, argc, c->protocol, on_reply, c);
     if (c->pending)
         kvs_client_hold(c, HELD_ORDER);
-    fc_loop_later(c->s->loop, &x->tick_task);
+    fc_loop_later(c->s->loop, &state->tick_task);
     return true;
 }
 

@@ -28,6 +28,7 @@ const char *kvs_find_database_error(const fc_command *command, const fc_slice *a
         return "ERR MOVE is not allowed in cluster mode";
     if (!strcmp(command->name, "swapdb"))
         return "ERR SWAPDB is not allowed in cluster mode";
+    /* The command is COPY, whose options follow its two keys. */
     for (uint32_t i = 3; i + 1 < argc; i++)
         if (arg_is(args[i], "db") && is_nonzero_number(args[i + 1]))
             return "ERR Copying to another database is not allowed in cluster mode";

@@ -26,9 +26,10 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
 
 static const char *find_key_error(const server *s, fc_slice key)
 {
-    for (const fc_kv_prefix *p = cluster_of(s)->refused; p < cluster_of(s)->refused + cluster_of(s)->refused_count; p++)
-        if (fc_arg_starts_with(key, p->prefix))
-            return p->error;
+    const cluster_state *cluster = cluster_of(s);
+    for (uint32_t i = 0; i < cluster->refused_count; i++)
+        if (fc_arg_starts_with(key, cluster->refused[i].prefix))
+            return cluster->refused[i].error;
     return NULL;
 }
 
@@ -38,12 +39,13 @@ const char *kvs_find_prefix_error(const server *s, const fc_command *command, co
         return argc > 1 ? find_key_error(s, args[1]) : NULL;
     if (as_server_command(command) || !has_arity(command, argc))
         return NULL;
-    uint32_t *at = malloc(argc * sizeof *at);
-    if (!at)
+    uint32_t *positions = malloc(argc * sizeof *positions);
+    if (!positions)
         return "OOM not enough memory for the command's arguments";
     const char *error = NULL;
-    for (int i = 0, n = kvs_command_keys(command, args, argc, at, argc); i < n && !error; i++)
-        error = find_key_error(s, args[at[i]]);
-    free(at);
+    int count = kvs_command_keys(command, args, argc, positions, argc);
+    for (int i = 0; i < count && !error; i++)
+        error = find_key_error(s, args[positions[i]]);
+    free(positions);
     return error;
 }

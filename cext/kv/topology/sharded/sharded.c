@@ -18,29 +18,53 @@
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
+static bool is_leaderless_request(const client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (!kvs_leaderless_store(c->s))
+        return false;
+    bool may_only_subscribe = c->protocol < 3 && subscription_count(c);
+    return !may_only_subscribe && kvs_has_leaderless_key(c->s, command, args, argc);
+}
+
+/* Returns false if the request must wait. */
+static bool run_leaderless(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    /* `command` is NULL for commands that exist only for leaderless keys; all of those except SIBLINGS are writes. */
+    bool writes = command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings");
+    if (kvs_is_paused(c->s, writes))
+        return defer_request(c, HELD_RETRY);
+    if (cluster_of(c->s)->wrong_cluster)
+        return kvs_reject(c, command, WRONG_CLUSTER, args, argc);
+    return kvs_leaderless_run(c, args, argc);
+}
+
+/* Takes the requests on leaderless keys, and those on keys with a refused prefix. */
 static bool intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
 {
-    server *s = c->s;
-    const char *reason = cluster_of(s)->refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
-    if (!reason && (!kvs_leaderless_store(s) || (c->protocol < 3 && subscription_count(c)) ||
-                    !kvs_has_leaderless_key(s, command, args, argc)))
+    const char *refusal = cluster_of(c->s)->refused_count ? kvs_find_prefix_error(c->s, command, args, argc) : NULL;
+    if (refusal) {
+        *done = kvs_reject(c, command, refusal, args, argc);
+        return true;
+    }
+    if (!is_leaderless_request(c, command, args, argc))
         return false;
-    /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys; all of
-     * those except SIBLINGS are writes. */
-    if (!reason && kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings")))
-        *done = defer_request(c, HELD_RETRY);
-    else if (reason || cluster_of(s)->wrong_cluster)
-        *done = kvs_reject(c, command, reason ? reason : WRONG_CLUSTER, args, argc);
-    else
-        *done = kvs_leaderless_run(c, args, argc);
+    *done = run_leaderless(c, command, args, argc);
     return true;
+}
+
+/* Returns whether the client is queueing a transaction whose keys are in another slot. */
+static bool leaves_transaction_slot(const client *c, uint32_t slot)
+{
+    if (!c->multi.commands || c->multi.slot == NO_SLOT)
+        return false;
+    return slot != NO_SLOT && slot != c->multi.slot;
 }
 
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    uint32_t slot;
-    const char *reason =
-        FC_UNLIKELY(cluster_of(c->s)->wrong_cluster) ? WRONG_CLUSTER : kvs_find_database_error(command, args, argc);
+    if (FC_UNLIKELY(cluster_of(c->s)->wrong_cluster))
+        return kvs_reject(c, command, WRONG_CLUSTER, args, argc);
+    const char *reason = kvs_find_database_error(command, args, argc);
     if (!reason && (command->flags & FC_COMMAND_ALL)) {
         if (!c->multi.commands)
             return kvs_run_cross_shard(c, command, args, argc);
@@ -48,8 +72,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     }
     if (reason)
         return kvs_reject(c, command, reason, args, argc);
-    if (!kvs_slot_of_keys(command, args, argc, &slot) ||
-        (c->multi.commands && c->multi.slot != NO_SLOT && slot != NO_SLOT && slot != c->multi.slot))
+    uint32_t slot;
+    if (!kvs_slot_of_keys(command, args, argc, &slot) || leaves_transaction_slot(c, slot))
         return kvs_reject(c, command, "CROSSSLOT Keys in request don't hash to the same slot", args, argc);
     return kvs_run_in_slot(c, kvs_shard_of_slot(c->s, slot), slot, command, args, argc);
 }
@@ -82,24 +106,26 @@ static const peer_info *redirect_target(server *s, uint32_t number)
 {
     const slot_group *g = &cluster_of(s)->groups[number];
     uint64_t leader = kvs_leader_of(s, number);
-    const peer_info *n = leader && leader != s->settings.id ? kvs_peers_find(s, leader) : NULL;
-    if (n || s->shards[number])
-        return n;
-    for (uint32_t i = 0; i < g->replica_count && !n; i++)
-        n = kvs_peers_find(s, g->replicas[i]);
-    return n;
+    const peer_info *peer = leader && leader != s->settings.id ? kvs_peers_find(s, leader) : NULL;
+    if (peer || s->shards[number])
+        return peer;
+    for (uint32_t i = 0; i < g->replica_count && !peer; i++)
+        peer = kvs_peers_find(s, g->replicas[i]);
+    return peer;
 }
 
 static const char *redirect_error(server *s, uint32_t slot)
 {
-    uint32_t number = cluster_of(s)->group_of[slot == NO_SLOT ? 0 : slot];
+    if (slot == NO_SLOT) /* MOVED must name a slot. */
+        slot = 0;
+    uint32_t number = cluster_of(s)->group_of[slot];
     const shard *sh = s->shards[number];
     if (!number)
         return "CLUSTERDOWN Hash slot not served";
-    const peer_info *n = redirect_target(s, number);
-    if (n) {
-        snprintf(cluster_of(s)->redirect, sizeof cluster_of(s)->redirect, "MOVED %u %s:%u", slot == NO_SLOT ? 0 : slot,
-                 n->host, n->port);
+    const peer_info *peer = redirect_target(s, number);
+    if (peer) {
+        snprintf(cluster_of(s)->redirect, sizeof cluster_of(s)->redirect, "MOVED %u %s:%u", slot, peer->host,
+                 peer->port);
         return cluster_of(s)->redirect;
     }
     bool expects_leader =
@@ -115,7 +141,9 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
     bool is_plain_read = it->kind == ITEM_COMMAND && !it->logged && !it->script;
     if (batch_is_suspect(b) && !is_plain_read) /* After a redirect, the request could stop the next leader too. */
         return reason ? reason : KV_UNKNOWN_LEADER;
-    return reason && it->logged ? reason : redirect_error(s, kvs_slot_of_batch(s, b, it));
+    if (reason && it->logged)
+        return reason;
+    return redirect_error(s, kvs_slot_of_batch(s, b, it));
 }
 
 /* --- scripts ------------------------------------------------------------------------------------------------------ */

@@ -14,34 +14,44 @@ bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t 
             *slot = fc_crc16_slot(args[first].p, args[first].n);
         return true;
     }
-    uint32_t *at = malloc(argc * sizeof *at);
-    if (!at)
+    uint32_t *positions = malloc(argc * sizeof *positions);
+    if (!positions)
         return false;
-    int n = kvs_command_keys(command, args, argc, at, argc);
+    int count = kvs_command_keys(command, args, argc, positions, argc);
     bool same = true;
-    for (int i = 0; i < n && same; i++) {
-        uint32_t one = fc_crc16_slot(args[at[i]].p, args[at[i]].n);
-        same = i == 0 || one == *slot;
-        *slot = one;
+    for (int i = 0; i < count && same; i++) {
+        uint32_t key_slot = fc_crc16_slot(args[positions[i]].p, args[positions[i]].n);
+        same = i == 0 || key_slot == *slot;
+        *slot = key_slot;
     }
-    free(at);
+    free(positions);
     return same;
+}
+
+static uint32_t slot_of_item(server *s, const batch *b, const item *it)
+{
+    if (it->kind == ITEM_RESULT)
+        return kvs_batch_result(b, it).slot;
+    if (!it->command->run) /* It is a server command. */
+        return NO_SLOT;
+    uint32_t slot = NO_SLOT;
+    uint32_t argc;
+    const fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    if (args)
+        kvs_slot_of_keys(it->command, args, argc, &slot);
+    return slot;
 }
 
 uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it)
 {
-    uint32_t slot = NO_SLOT, count = it->kind == ITEM_TRANSACTION ? it->count : 1;
-    for (it += it->kind == ITEM_TRANSACTION; count-- && slot == NO_SLOT; it++) {
-        if (it->kind == ITEM_RESULT) {
-            slot = kvs_batch_result(b, it).slot;
-            continue;
-        }
-        uint32_t argc;
-        const fc_slice *args = it->command->run ? kvs_batch_args(s, b, it, &argc) : NULL;
-        if (args)
-            kvs_slot_of_keys(it->command, args, argc, &slot);
+    if (it->kind != ITEM_TRANSACTION)
+        return slot_of_item(s, b, it);
+    for (uint32_t i = 1; i <= it->count; i++) {
+        uint32_t slot = slot_of_item(s, b, &it[i]);
+        if (slot != NO_SLOT)
+            return slot;
     }
-    return slot;
+    return NO_SLOT;
 }
 
 static shard *any_led_shard(const server *s)

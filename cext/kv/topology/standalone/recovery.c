@@ -23,8 +23,10 @@ static int replay_record(server *s, fc_grow *parts, fc_wal_record record)
     if (record.type > KV_RECORD + FC_PART_FLAGS)
         return -EILSEQ;
     int complete = fc_part_join(parts, record.type - KV_RECORD, &record.payload);
-    if (complete <= 0)
-        return complete ? -ENOMEM : 0;
+    if (complete < 0)
+        return -ENOMEM;
+    if (!complete) /* Further parts of the entry follow. */
+        return 0;
     int error = kvs_shard_replay(only_shard(s), record.pos, 0, record.payload);
     fc_grow_reset(parts, 0);
     return error ? -EILSEQ : 0;
@@ -35,17 +37,23 @@ static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_reader *reader = NULL;
     fc_wal_record record = {.pos = position};
-    fc_wal_report r;
-    fc_wal_get_report(standalone_of(s)->wal, &r);
-    if (position > r.end || position < r.first) {
+    fc_wal_report log;
+    fc_wal_get_report(standalone_of(s)->wal, &log);
+    if (position > log.end || position < log.first) {
         snprintf(diagnostic->text, sizeof diagnostic->text,
                  "the write-ahead log does not continue from the last snapshot, so a file is missing; " REPAIR_ADVICE);
         return -EILSEQ;
     }
     fc_grow parts = {.max = SIZE_MAX};
     int error = fc_wal_reader_open(standalone_of(s)->wal, position, &reader);
-    while (!error && (error = fc_wal_reader_next(reader, &record)) == 1)
+    while (!error) {
+        int status = fc_wal_reader_next(reader, &record);
+        if (status != 1) { /* The log has ended, or cannot be read. */
+            error = status;
+            break;
+        }
         error = replay_record(s, &parts, record);
+    }
     free(parts.p);
     if (error)
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot apply the log entry at position %llu: %s",
@@ -53,7 +61,8 @@ static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
                  error == -EILSEQ ? "it is malformed or has an unknown command" : fc_wal_strerror(error));
     if (reader)
         fc_wal_reader_close(reader);
-    only_shard(s)->committed = only_shard(s)->last_proposed = r.end;
+    only_shard(s)->last_proposed = log.end;
+    only_shard(s)->committed = log.end;
     return error;
 }
 
@@ -61,8 +70,10 @@ static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
  * log, so it is saved again with this node's position. */
 static int adopt_snapshot(server *s)
 {
-    only_shard(s)->committed = only_shard(s)->last_proposed = fc_wal_end(standalone_of(s)->wal);
-    return kvs_snapshot_save_blocking(only_shard(s));
+    shard *sh = only_shard(s);
+    sh->committed = fc_wal_end(standalone_of(s)->wal);
+    sh->last_proposed = sh->committed;
+    return kvs_snapshot_save_blocking(sh);
 }
 
 int kvs_standalone_open(server *s, fc_kv_diagnostic *diagnostic)
@@ -71,13 +82,19 @@ int kvs_standalone_open(server *s, fc_kv_diagnostic *diagnostic)
     int error = open_wal(s, &log, diagnostic);
     if (error)
         return error;
-    int node_error = kvs_node_file_read(s, diagnostic);
-    if (node_error && node_error != -ENOENT)
-        return node_error;
-    error = kvs_shard_get_or_create(s, 0) ? kvs_snapshot_load_all(s, false, diagnostic) : -ENOMEM;
+    error = kvs_node_file_read(s, diagnostic);
+    bool is_new_node = error == -ENOENT;
+    if (error && !is_new_node)
+        return error;
+    const shard *sh = kvs_shard_get_or_create(s, 0);
+    if (!sh)
+        return -ENOMEM;
+    error = kvs_snapshot_load_all(s, false, diagnostic);
     if (error)
         return error;
-    bool restored = node_error == -ENOENT && only_shard(s)->snapshot.bytes > 0 && log.records == 0;
-    error = restored ? adopt_snapshot(s) : replay(s, only_shard(s)->snapshot.position, diagnostic);
-    return error || !node_error ? error : kvs_node_file_create(s);
+    bool is_restored = is_new_node && sh->snapshot.bytes > 0 && log.records == 0;
+    error = is_restored ? adopt_snapshot(s) : replay(s, sh->snapshot.position, diagnostic);
+    if (error)
+        return error;
+    return is_new_node ? kvs_node_file_create(s) : 0;
 }

@@ -10,8 +10,7 @@
 #include "kv/core/snapshot.h"
 #include "standalone.h"
 
-/* --- the server's life ---------------------------------------------------------------------------------------------
- */
+/* --- the server's life ------------------------------------------------------------------------------------------ */
 
 static int start(server *s)
 {
@@ -87,8 +86,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     if (FC_UNLIKELY(s->stats.error) && writes)
         return kvs_reject(c, command, KV_READ_ONLY, args, argc);
     levels wanted = levels_of_command(c, command, args, argc);
-    return kvs_run_in_shard(c, only_shard(s), choose_mode(s, only_shard(s), writes, wanted.read), wanted.write, command,
-                            args, argc);
+    exec_mode mode = choose_mode(s, only_shard(s), writes, wanted.read);
+    return kvs_run_in_shard(c, only_shard(s), mode, wanted.write, command, args, argc);
 }
 
 /* A node without a log applies writes immediately. It serves the clients that a command has unblocked before another
@@ -100,8 +99,10 @@ static void after_request(server *s, const fc_command *command)
         return;
     if (sh->open_batch || sh->queued)
         kvs_shard_propose(sh);
-    if (s->settings.eviction.policy != FC_NOEVICTION && command &&
-        (command->flags & FC_COMMAND_GROWS || !command->run) && !kvs_is_paused(s, true))
+    if (s->settings.eviction.policy == FC_NOEVICTION || !command)
+        return;
+    bool may_have_grown = (command->flags & FC_COMMAND_GROWS) || !command->run;
+    if (may_have_grown && !kvs_is_paused(s, true))
         kvs_shard_evict(sh, false);
 }
 

@@ -33,54 +33,61 @@ static void fail_log(shard *sh, int error)
 }
 
 /* Commits the durable entries, and watches for the next pending one. */
-static void poll_commits(wal_log *l)
+static void poll_commits(wal_log *self)
 {
-    shard *sh = l->sh;
-    int error = fc_wal_error(l->wal);
-    kvs_shard_commit(sh, fc_wal_durable(l->wal));
+    shard *sh = self->sh;
+    int error = fc_wal_error(self->wal);
+    kvs_shard_commit(sh, fc_wal_durable(self->wal));
     if (error)
         fail_log(sh, error);
-    else if (sh->proposed && !fc_wal_watch_for(l->wal, &l->watch, sh->proposed->position))
-        fc_loop_later(sh->s->loop, &l->later);
+    else if (sh->proposed && !fc_wal_watch_for(self->wal, &self->watch, sh->proposed->position))
+        fc_loop_later(sh->s->loop, &self->later);
 }
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    wal_log *l = FC_CONTAINER_OF(io, wal_log, io);
+    wal_log *self = FC_CONTAINER_OF(io, wal_log, io);
     uint64_t count;
     if (read(io->fd, &count, sizeof count) == sizeof count)
-        poll_commits(l);
+        poll_commits(self);
 }
 
 static void on_later(fc_loop *loop, fc_task *task)
 {
-    wal_log *l = FC_CONTAINER_OF(task, wal_log, later);
-    if (l->io.fn)
-        poll_commits(l);
+    wal_log *self = FC_CONTAINER_OF(task, wal_log, later);
+    if (self->io.fn)
+        poll_commits(self);
 }
 
 static void request_commit(kv_log *log, uint64_t position)
 {
-    wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    if (!fc_wal_watch_for(l->wal, &l->watch, position))
-        fc_loop_later(l->sh->s->loop, &l->later);
+    wal_log *self = FC_CONTAINER_OF(log, wal_log, log);
+    if (!fc_wal_watch_for(self->wal, &self->watch, position))
+        fc_loop_later(self->sh->s->loop, &self->later);
 }
 
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
-    wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    size_t at = 0, max = kvs_wal_part_bytes(l->sh->s);
-    if (entry.n > max && !fc_wal_has_space(l->wal, entry.n))
+    wal_log *self = FC_CONTAINER_OF(log, wal_log, log);
+    size_t at = 0;
+    size_t max = kvs_wal_part_bytes(self->sh->s);
+    if (entry.n > max && !fc_wal_has_space(self->wal, entry.n))
         return -ENOSPC;
     do { /* If a later part fails, replay drops the earlier ones. */
         fc_slice part;
         uint8_t kind = fc_part_take(entry, &at, max, &part);
-        uint32_t extra = (kind & FC_PART_CONTINUES ? FC_WAL_CONTINUES : 0) | (kind & FC_PART_MORE ? FC_WAL_LAZY : 0);
-        int error = fc_wal_append(l->wal, KV_RECORD + kind, &part, 1, flags | extra, position);
-        if (error == FC_WAL_EFULL) /* The next sync makes room, and kvs_shard_commit then resumes the shard. */
-            request_commit(log, fc_wal_durable(l->wal) + 1);
+        uint32_t part_flags = flags;
+        if (kind & FC_PART_CONTINUES)
+            part_flags |= FC_WAL_CONTINUES;
+        if (kind & FC_PART_MORE)
+            part_flags |= FC_WAL_LAZY;
+        int error = fc_wal_append(self->wal, KV_RECORD + kind, &part, 1, part_flags, position);
+        if (error == FC_WAL_EFULL) { /* The next sync makes room, and kvs_shard_commit then resumes the shard. */
+            request_commit(log, fc_wal_durable(self->wal) + 1);
+            return -EAGAIN;
+        }
         if (error < 0)
-            return error == FC_WAL_EFULL ? -EAGAIN : error;
+            return error;
     } while (at < entry.n);
     if (!(flags & PROPOSE_UNFLUSHED))
         request_commit(log, *position);
@@ -89,21 +96,21 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
 
 static int finish(kv_log *log)
 {
-    wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    int error = fc_wal_stop(l->wal);
-    kvs_shard_commit(l->sh, fc_wal_durable(l->wal));
+    wal_log *self = FC_CONTAINER_OF(log, wal_log, log);
+    int error = fc_wal_stop(self->wal);
+    kvs_shard_commit(self->sh, fc_wal_durable(self->wal));
     if (error)
-        fail_log(l->sh, error);
+        fail_log(self->sh, error);
     return error;
 }
 
 static void free_log(kv_log *log)
 {
-    wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    fc_wal_watch_remove(l->wal, &l->watch);
-    fc_loop_unwatch(l->sh->s->loop, &l->io);
-    close(l->io.fd);
-    free(l);
+    wal_log *self = FC_CONTAINER_OF(log, wal_log, log);
+    fc_wal_watch_remove(self->wal, &self->watch);
+    fc_loop_unwatch(self->sh->s->loop, &self->io);
+    close(self->io.fd);
+    free(self);
 }
 
 static const kv_log_ops ops = {
@@ -111,22 +118,22 @@ static const kv_log_ops ops = {
 
 kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal)
 {
-    wal_log *l = calloc(1, sizeof *l);
+    wal_log *self = calloc(1, sizeof *self);
     int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
-    if (l && fd >= 0) {
-        *l = (wal_log){.log.ops = &ops,
-                       .sh = sh,
-                       .wal = wal,
-                       .watch = {.event_fd = fd, .wanted = FC_WAL_NOTHING},
-                       .io = {.fn = on_event, .fd = fd},
-                       .later.fn = on_later};
-        if (fc_loop_watch(sh->s->loop, &l->io, EPOLLIN) == 0) {
-            fc_wal_watch_add(wal, &l->watch);
-            return &l->log;
+    if (self && fd >= 0) {
+        *self = (wal_log){.log.ops = &ops,
+                          .sh = sh,
+                          .wal = wal,
+                          .watch = {.event_fd = fd, .wanted = FC_WAL_NOTHING},
+                          .io = {.fn = on_event, .fd = fd},
+                          .later.fn = on_later};
+        if (fc_loop_watch(sh->s->loop, &self->io, EPOLLIN) == 0) {
+            fc_wal_watch_add(wal, &self->watch);
+            return &self->log;
         }
     }
     if (fd >= 0)
         close(fd);
-    free(l);
+    free(self);
     return NULL;
 }
