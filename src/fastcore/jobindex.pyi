@@ -37,12 +37,8 @@ class Depth(NamedTuple):
 class JobIndexFullError(RuntimeError):
     """The index has reached `max_jobs`, `max_queues` or `max_bytes`. The message names the limit."""
 
-    def __init__(self, *args: object) -> None: ...
-
 class DuplicateJobError(ValueError):
     """A job with the same ID is already in the index."""
-
-    def __init__(self, *args: object) -> None: ...
 
 @final
 class JobIndex:

@@ -52,15 +52,9 @@ cdef uint8_t[256] digit_values = [DIGITS[:16].find(code) & 255 for code in range
 class JobIndexFullError(RuntimeError):
     """The index has reached `max_jobs`, `max_queues` or `max_bytes`. The message names the limit."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 class DuplicateJobError(ValueError):
     """A job with the same ID is already in the index."""
-
-    def __init__(self, *args):
-        super().__init__(*args)
 
 
 cdef uint64_t bounded_int(object value, uint64_t maximum, str what) except? 0xFFFFFFFFFFFFFFFF:

@@ -16,8 +16,6 @@ class SectionInfo(NamedTuple):
 class RegionError(RuntimeError):
     """A shared memory region is full or incompatible, or a section of it exists with a different layout."""
 
-    def __init__(self, *args: object) -> None: ...
-
 @final
 class Region:
     """Memory shared with forked children and with any process that receives its file descriptor.

@@ -19,9 +19,6 @@ SectionInfo.__doc__ = "A section's offset from the start of its region and its s
 class RegionError(RuntimeError):
     """A shared memory region is full or incompatible, or a section of it exists with a different layout."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 cdef int fail(int64_t error, str subject) except -1:
     cdef int number = errno

@@ -7,8 +7,6 @@ __all__ = ["Timer", "TimerWheel", "TimerWheelFullError"]
 class TimerWheelFullError(RuntimeError):
     """The timer wheel already holds `max_timers` timers."""
 
-    def __init__(self, *args: object) -> None: ...
-
 @final
 class Timer:
     """A handle to a scheduled item, returned by `TimerWheel.set`."""

@@ -18,9 +18,6 @@ cdef uint64_t ZERO = 1ull << 63
 class TimerWheelFullError(RuntimeError):
     """The timer wheel already holds `max_timers` timers."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 @cython.final
 cdef class _WheelLink:

@@ -72,9 +72,6 @@ class LogError(OSError):
     After a failed disk write or sync, the state on disk is unknown, so the log rejects appends until it is reopened.
     """
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 class CorruptionError(LogError):
     """Durable data is damaged or missing at `file` and `offset`. `file` is "*.wal" if the whole log is missing."""

@@ -21,8 +21,6 @@ _Compression = Literal["lz4", "zstd"] | None
 class StoreError(OSError):
     """Base class of store errors. `filename` is the path involved, usually the store's directory."""
 
-    def __init__(self, *args: object) -> None: ...
-
 class CorruptionError(StoreError):
     """Stored data is corrupt. `file` and `offset` locate the corruption, and `reason` describes it."""
 

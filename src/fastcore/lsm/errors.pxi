@@ -3,10 +3,6 @@
 class StoreError(OSError):
     """Base class of store errors. `filename` is the path involved, usually the store's directory."""
 
-    @cython.embedsignature(False)  # The methods of a Python class have a signature already.
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 class CorruptionError(StoreError):
     """Stored data is corrupt. `file` and `offset` locate the corruption, and `reason` describes it."""

@@ -21,8 +21,6 @@ _D = TypeVar("_D")
 class MemtableFullError(Exception):
     """The write would exceed the memtable's `max_bytes`. The memtable is unchanged."""
 
-    def __init__(self, *args: object) -> None: ...
-
 @final
 class Memtable:
     """A thread-safe, ordered in-memory map that keeps every version of each key.

@@ -24,9 +24,6 @@ __all__ = ["Memtable", "MemtableFullError", "MemtableScan"]
 class MemtableFullError(Exception):
     """The write would exceed the memtable's `max_bytes`. The memtable is unchanged."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 # --- keys and bounds -------------------------------------------------------------------------------------------------
 

@@ -10,8 +10,6 @@ _Argument = bytes | bytearray | memoryview | str | int | float
 class RespError(Exception):
     """Base class of ProtocolError and ReplyError."""
 
-    def __init__(self, *args: object) -> None: ...
-
 class ProtocolError(RespError):
     """The peer sent invalid RESP. For a RequestReader, `commands` holds the commands parsed before the error."""
 

@@ -96,9 +96,6 @@ cdef extern from "Python.h":
 class RespError(Exception):
     """Base class of ProtocolError and ReplyError."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 class ProtocolError(RespError):
     """The peer sent invalid RESP. For a RequestReader, `commands` holds the commands parsed before the error."""

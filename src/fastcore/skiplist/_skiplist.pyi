@@ -15,8 +15,6 @@ MAX_BYTES: Final[int]
 class SkipListFullError(MemoryError):
     """The skip list has no space for the new entry. The list is unchanged."""
 
-    def __init__(self, *args: object) -> None: ...
-
 @final
 class SkipList(MutableMapping[_K, _V]):
     """A mutable mapping sorted by key, with range, rank and nearest-key queries.

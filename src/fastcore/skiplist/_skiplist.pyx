@@ -22,9 +22,6 @@ cdef extern from "fc/base/slice.h":
 class SkipListFullError(MemoryError):
     """The skip list has no space for the new entry. The list is unchanged."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 cdef int fail(int error, object bound) except -1:
     if error == FC_SKIPLIST_EFULL:

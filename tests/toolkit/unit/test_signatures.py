@@ -32,7 +32,8 @@ def public_classes() -> dict[str, type]:
         defined = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
         for name in getattr(module, "__all__", defined):
             value = getattr(module, name)
-            if isinstance(value, type) and not name.startswith("_"):
+            # Like the built-in exceptions, most of ours have no constructor of their own.
+            if isinstance(value, type) and not issubclass(value, BaseException) and not name.startswith("_"):
                 classes[f"{value.__module__}.{name}"] = value
     return classes
 

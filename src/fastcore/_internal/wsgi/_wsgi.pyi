@@ -11,8 +11,6 @@ from fastcore.reactor import Reactor
 class ClientDisconnectedError(ConnectionError):
     """The client disconnected or timed out while the application was reading the request or writing the response."""
 
-    def __init__(self, *args: object) -> None: ...
-
 @disjoint_base
 class FileWrapper:
     def __init__(self, filelike: Any, blksize: int = 8192) -> None: ...

@@ -35,9 +35,6 @@ log = logging.getLogger("fastcore.wsgi")
 class ClientDisconnectedError(ConnectionError):
     """The client disconnected or timed out while the application was reading the request or writing the response."""
 
-    def __init__(self, *args):
-        super().__init__(*args)
-
 
 cdef extern from "Python.h":
     int PyUnicode_KIND(object text)
