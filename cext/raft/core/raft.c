@@ -213,6 +213,9 @@ int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_mem
 {
     if (!fc_raft_needs_snapshot(r, index, term))
         return FC_RAFT_EUNKNOWN;
+    /* A campaign may have begun while the snapshot was being loaded. Its votes belong to the old configuration. */
+    if (r->role != FC_RAFT_FOLLOWER)
+        raft_become_follower(r, r->current_term, 0);
     raft_reset_to_snapshot(r, index, term, members);
     if (r->leader)
         raft_send(

@@ -143,8 +143,27 @@ static void follower_that_loses_power_twice_is_not_recovered_until_it_regains_al
     CHECK(!raft_is_recovered(&follower));
 }
 
+/* Loading a snapshot takes long enough for a follower to lose its leader and start a campaign. */
+static void candidate_that_installs_a_snapshot_with_more_members_stops_its_campaign(void)
+{
+    fc_raft_members grown = {.len = 5};
+    for (uint32_t i = 0; i < grown.len; i++)
+        grown.all[i] = (fc_raft_member){i + 1, FC_RAFT_VOTER};
+    start_group(SHORT_MS, 1);
+    fc_raft *candidate = members[LACKS_ENTRY];
+    disconnected = LACKS_ENTRY;
+    pass_time(4 * SHORT_MS);
+    CHECK(fc_raft_status_of(candidate).role != FC_RAFT_FOLLOWER);
+
+    CHECK(fc_raft_restore(candidate, 100, fc_raft_status_of(candidate).term, &grown) == 0);
+    CHECK(fc_raft_status_of(candidate).role == FC_RAFT_FOLLOWER);
+    for (uint64_t id = 1; id <= MEMBERS; id++)
+        fc_raft_free(members[id]);
+}
+
 int main(void)
 {
+    candidate_that_installs_a_snapshot_with_more_members_stops_its_campaign();
     follower_that_loses_power_twice_is_not_recovered_until_it_regains_all_entries_it_had_acknowledged();
     FOR_SEEDS (seed, 50) {
         unflushed_entry_survives_the_leaders_power_loss(seed, 0);
