@@ -22,11 +22,12 @@ static inline levels kvs_levels_of(const client *c, fc_slice key)
  * keys. */
 levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc);
 
-/* Returns the levels of a keyspace command. */
+/* Returns the read and write levels of a keyspace command. If prefix rules give its keys different levels, the
+ * strictest ones apply. */
 static inline levels levels_of_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t first_key = fc_command_first_key(command);
-    levels l = kvs_levels_of(c, first_key ? args[first_key] : (fc_slice){NULL, 0});
+    levels of_first_key = kvs_levels_of(c, first_key ? args[first_key] : (fc_slice){NULL, 0});
     bool has_other_keys = FC_UNLIKELY(c->s->settings.rules_count) && !has_fixed_key(command);
-    return has_other_keys ? kvs_strictest_levels(c, l, command, args, argc) : l;
+    return has_other_keys ? kvs_strictest_levels(c, of_first_key, command, args, argc) : of_first_key;
 }

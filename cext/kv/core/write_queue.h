@@ -12,6 +12,7 @@ static inline batch *first_waiting(const shard *sh)
     return batch_has_work(sh->open_batch) ? sh->open_batch : NULL;
 }
 
+/* Unlinks and returns the batch that first_waiting returns. REQUIRES: there is one. */
 static inline batch *take_waiting(shard *sh)
 {
     batch **from = sh->queued ? &sh->queued : &sh->open_batch;
@@ -27,6 +28,7 @@ static inline void push_front(shard *sh, batch *b)
     sh->queued = b;
 }
 
+/* Closes the open batch to new commands, by moving it to the end of the shard's queue. */
 static inline void queue_open_batch(shard *sh)
 {
     batch **end = &sh->queued;
@@ -42,6 +44,7 @@ static inline void add_proposed(shard *sh, batch *b)
     sh->proposed_end = &b->next;
 }
 
+/* Unlinks and returns the oldest proposed batch. REQUIRES: there is one. */
 static inline batch *take_proposed(shard *sh)
 {
     batch *b = sh->proposed;
@@ -64,7 +67,8 @@ static inline void reject(shard *sh, batch *b, const char *reason)
     kvs_batch_recycle(sh->s, b);
 }
 
-/* Replaces a batch of script writes with the scripts themselves. Returns the batch that takes its place. */
+/* Discards a batch of script writes that will not commit, so that its scripts run again. Returns the batch that takes
+ * its place in the list: the source if `effects` owned it, and otherwise the following batch. */
 static inline batch *restore_scripts(server *s, batch *effects)
 {
     batch *next = effects->next;
@@ -73,6 +77,7 @@ static inline batch *restore_scripts(server *s, batch *effects)
         effects->source->next = next;
         next = effects->source;
     }
+    /* The source must not be recycled along with its effects. */
     effects->owns_source = false;
     kvs_batch_recycle(s, effects);
     return next;

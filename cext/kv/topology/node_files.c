@@ -15,11 +15,10 @@
 
 int kvs_make_name(uint64_t id, char name[41])
 {
-    uint64_t entropy[3] = {0, 0, id};
-    if (!id && getrandom(entropy, sizeof entropy, 0) != sizeof entropy)
+    uint64_t words[3] = {0, 0, id};
+    if (!id && getrandom(words, sizeof words, 0) != sizeof words)
         return -EIO;
-    snprintf(name, NAME_DIGITS + 1, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)entropy[0], entropy[1],
-             entropy[2]);
+    snprintf(name, NAME_DIGITS + 1, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)words[0], words[1], words[2]);
     return 0;
 }
 
@@ -60,6 +59,8 @@ int kvs_node_file_create(server *s)
 
 uint32_t kvs_wal_part_bytes(const server *s) { return (uint32_t)(s->settings.segment_bytes / 32); }
 
+/* Returns the options for opening the log. The `node` file is created after the log, so if that file exists, a missing
+ * log means lost data instead of a new directory. */
 fc_wal_options kvs_wal_options(const server *s, fc_wal_report *recovery)
 {
     fc_wal_options options = FC_WAL_OPTIONS;

@@ -21,6 +21,8 @@
 #define SLICE_NS 500000u
 #define PAUSE_MS 2u
 
+/* Proposes the entry that makes all replicas of group `number` compute a checksum. Returns 0, or -EAGAIN if this node
+ * does not lead the group or cannot propose the entry now. */
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
 {
     shard *sh = raft_host(s) && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
@@ -33,7 +35,7 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
         return -EAGAIN;
     char entry[ENTRY_HEADER_BYTES] = {0};
     fc_put64(entry, kvs_clock_ms(s));
-    fc_put64(entry + 8, CHECKSUM_MARK);
+    fc_put64(entry + ENTRY_SEED_AT, CHECKSUM_MARK);
     if (fc_raft_group_propose(replica_of(sh)->group, entry, sizeof entry, 0, &checksum->proposed_index))
         return -EAGAIN;
     /* Make later reads queue behind the checksum request, as they would behind a write. Committing an entry confirms
@@ -60,6 +62,7 @@ static void step(shard *sh)
     end_checksum(sh);
 }
 
+/* Advances the running checksums for one time slice, and arms the timer again if any is unfinished. */
 static void on_timer(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -79,10 +82,12 @@ static void on_timer(fc_timer *timer, void *ctx)
 void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e)
 {
     server *s = sh->s;
-    if (e->entry.n != ENTRY_HEADER_BYTES || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error)
+    bool is_request = e->entry.n == ENTRY_HEADER_BYTES && fc_get64(e->entry.p + ENTRY_SEED_AT) == CHECKSUM_MARK;
+    if (!is_request || sh->error)
         return;
-    end_checksum(sh);
-    if (fc_keyspace_checksum_begin(sh->keyspace, fc_get64(e->entry.p)) < 0)
+    end_checksum(sh); /* The new request replaces one that is still running. */
+    uint64_t entry_ms = fc_get64(e->entry.p);
+    if (fc_keyspace_checksum_begin(sh->keyspace, entry_ms) < 0)
         return;
     replica_of(sh)->checksum.running_index = e->index;
     cluster_of(s)->checksum_timer.fn = on_timer;

@@ -20,7 +20,7 @@ typedef struct slot_group {
 /* What the modes of a cluster add to the handling of peers and replicas. */
 typedef struct cluster_mode {
     /* Takes a peer message of a type that peers.c does not handle. Ignores unknown types, which newer versions send. */
-    void (*receive)(server *s, uint64_t from, peer_message_type type, fc_slice text);
+    void (*receive)(server *s, uint64_t from, peer_message_type type, fc_slice payload);
 
     /* The rest is called only for a shard with `forwards` (replica.c). */
     void (*leader_changed)(shard *sh, bool was_leader); /* Takes the place of failing the shard's pending requests. */

@@ -32,6 +32,7 @@ int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *init
     return kvs_replica_open(sh, &members);
 }
 
+/* Adds a log entry to those that the replica of its group must not apply. Returns 0 or -errno. */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
 {
     if (!raft_host(s) || entry.group >= FC_KV_GROUPS_MAX)
@@ -64,14 +65,16 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
     kvs_shard_free(sh);
 }
 
+/* Returns the lowest group number, from `from` on, that has a shard or data in the Raft log. Returns FC_KV_GROUPS_MAX
+ * if there is none. */
 uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 {
     const shard *sh = shard_next(s, from);
     /* The Raft host numbers groups from 1 and the server from 0, so this finds the first server group >= `from`. */
-    uint64_t logged = raft_host(s) ? fc_raft_host_next_group(raft_host(s), from) : 0;
+    uint64_t raft_number = raft_host(s) ? fc_raft_host_next_group(raft_host(s), from) : 0;
     uint32_t lowest = FC_KV_GROUPS_MAX;
-    if (logged && logged <= FC_KV_GROUPS_MAX)
-        lowest = (uint32_t)logged - 1;
+    if (raft_number && raft_number <= FC_KV_GROUPS_MAX)
+        lowest = (uint32_t)raft_number - 1;
     if (sh && sh->number < lowest)
         lowest = sh->number;
     return lowest;
@@ -86,6 +89,7 @@ static bool is_valid_placement(const fc_kv_placement *p)
     return is_data_group && has_valid_slots && p->replica_count <= FC_KV_REPLICAS_MAX;
 }
 
+/* Replaces the routing table, which gives each group's slots and nodes. The known leaders are kept. */
 int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count)
 {
     if (!raft_host(s))
@@ -106,6 +110,7 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
         for (uint32_t slot = p->first; slot <= p->last; slot++)
             cluster_of(s)->group_of[slot] = (uint16_t)p->number;
     }
+    /* Requests may have been waiting for their slot to be assigned. */
     kvs_clients_release_held(s);
     return 0;
 }
@@ -119,17 +124,18 @@ static void fill_member_status(const shard *sh, uint64_t last_index, fc_kv_group
 {
     const server *s = sh->s;
     for (uint32_t i = 0; i < g->members.len; i++) {
-        fc_raft_peer p;
+        fc_raft_peer peer;
         bool is_self = g->members.all[i].id == s->settings.id;
-        if (!is_self && !fc_raft_group_peer_of(replica_of(sh)->group, g->members.all[i].id, &p))
+        if (!is_self && !fc_raft_group_peer_of(replica_of(sh)->group, g->members.all[i].id, &peer))
             continue;
-        bool up = is_self || p.since_contact_ms < s->settings.election_ms;
-        bool caught_up = is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last_index);
+        bool up = is_self || peer.since_contact_ms < s->settings.election_ms;
+        bool caught_up = is_self || (!peer.needs_snapshot && peer.match_index + READY_ENTRIES >= last_index);
         g->up |= (uint32_t)up << i;
         g->ready |= (uint32_t)(up && caught_up) << i;
     }
 }
 
+/* Describes the first open group whose number is at least `from`. Returns false if there is none. */
 bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
 {
     shard *sh = shard_next(s, from);
@@ -187,6 +193,7 @@ static const char *check_call(client *c, const shard *sh, const fc_command *comm
     return mode == EXEC_LOCAL || mode == EXEC_VIA_LOG ? NULL : "TRYAGAIN This node does not lead the group";
 }
 
+/* Runs a command in group `number` for the server itself. `call` gets the reply, at once if the command is refused. */
 void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)
 {
     static const char no_memory[] = "-OOM not enough memory to queue the command\r\n";
@@ -206,7 +213,7 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
     if (s->out.n == begin) /* No error was written, so the command is queued and its reply follows later. */
         return;
     kvs_client_deliver(c, begin);
-    kvs_client_complete_pending(c, 0);
+    kvs_client_complete_pending(c, 0); /* Nothing is pending, so this frees the internal client. */
 }
 
 fc_slice fc_kvserver_metadata(fc_kvserver *s)

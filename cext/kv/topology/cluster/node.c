@@ -30,7 +30,7 @@ int kvs_cluster_open(server *s, const cluster_mode *mode, fc_kv_diagnostic *diag
     error = kvs_open_raft_host(s, diagnostic);
     if (error)
         return error;
-    error = kvs_snapshot_load_all(s, true, diagnostic);
+    error = kvs_snapshot_load_all(s, /* has_raft */ true, diagnostic);
     if (error)
         return error;
     return is_new_node ? kvs_node_file_create(s) : 0;
@@ -98,20 +98,22 @@ static void free_state(server *s)
 
 /* --- statistics --------------------------------------------------------------------------------------------------- */
 
+/* Counts the data groups that this node hosts or leads, and those whose leader it cannot name to clients. The node is
+ * ready once there are groups and all of them have such a leader. */
 static void count_groups(server *s, fc_kv_stats *stats)
 {
-    bool placed = false;
+    bool has_placement = false;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         if (!cluster_of(s)->groups[number].replica_count)
             continue;
         const shard *sh = s->shards[number];
         bool leads = sh && sh->is_leader;
-        placed = true;
+        has_placement = true;
         stats->groups += sh && replica_of(sh)->group;
         stats->led_groups += leads;
         stats->groups_without_leader += !leads && !kvs_peers_find(s, kvs_leader_of(s, number));
     }
-    stats->ready = placed && !stats->groups_without_leader;
+    stats->ready = has_placement && !stats->groups_without_leader;
 }
 
 static void count_peers(const server *s, fc_kv_stats *stats)

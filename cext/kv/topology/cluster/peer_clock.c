@@ -15,15 +15,17 @@ static int ascending(const void *a, const void *b)
     return (left > right) - (left < right);
 }
 
+/* Returns the median offset from the local monotonic clock to the wall clocks of this node and its peers, or 0 if no
+ * peer has reported its clock. */
 int64_t kvs_median_clock_base(const server *s, int64_t own_base_ms)
 {
     int64_t bases[PEERS_MAX + 1] = {own_base_ms};
-    size_t n = 1;
+    size_t count = 1;
     for (uint32_t i = 0; i < PEERS_MAX; i++)
         if (cluster_of(s)->peers[i].clock.sampled_ms)
-            bases[n++] = cluster_of(s)->peers[i].clock.base_ms;
-    qsort(bases, n, sizeof *bases, ascending);
-    return n > 1 ? bases[(n - 1) / 2] : 0;
+            bases[count++] = cluster_of(s)->peers[i].clock.base_ms;
+    qsort(bases, count, sizeof *bases, ascending);
+    return count > 1 ? bases[(count - 1) / 2] : 0;
 }
 
 /* Updates the estimated offset between a peer's wall clock and the local monotonic clock. A delayed message makes the

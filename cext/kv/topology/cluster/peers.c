@@ -49,14 +49,15 @@ void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { cluster_of(s)->wrong_cluster = wrong; }
 
-bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text)
+bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice datagram)
 {
-    return raft_host(s) && fc_raft_host_receive_datagram(raft_host(s), text);
+    return raft_host(s) && fc_raft_host_receive_datagram(raft_host(s), datagram);
 }
 
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
     fc_raft_peer_status peer;
+    /* The host can only enumerate its peers, so ask for the first one after the preceding ID. */
     if (!raft_host(s) || !fc_raft_host_next_peer(raft_host(s), id - 1, &peer))
         return false;
     return peer.id == id && peer.connected;
@@ -84,7 +85,7 @@ peer_info *kvs_peers_get(server *s, uint64_t id)
     peer_info *peer = find(s, id);
     if (peer)
         return peer;
-    peer_info *unused = find(s, 0);
+    peer_info *unused = find(s, 0); /* No node has the ID 0. */
     if (unused)
         unused->id = id;
     return unused;
@@ -124,6 +125,8 @@ static void count_groups(server *s, uint32_t count)
     }
 }
 
+/* Sets *all to views of this node and then of its peers, and returns their number. A standalone node is reported as the
+ * leader and only replica of one group. */
 uint32_t kvs_list_nodes(server *s, const node_view **all)
 {
     node_view *self = &cluster_of(s)->node_views[0];
@@ -165,17 +168,17 @@ static void send_buffer(server *s, uint64_t to)
 static void send_address(server *s)
 {
     enum { HOST_AT = 1 + PORT_BYTES };
-    char text[HOST_AT + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
+    char message[HOST_AT + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
     size_t host_length = strlen(s->settings.host);
-    memcpy(text + HOST_AT, s->settings.host, host_length);
-    fc_raft_host_send(raft_host(s), 0, (fc_slice){text, HOST_AT + host_length});
+    memcpy(message + HOST_AT, s->settings.host, host_length);
+    fc_raft_host_send(raft_host(s), 0, (fc_slice){message, HOST_AT + host_length});
 }
 
 static void send_clock(server *s)
 {
-    char text[9] = {PEER_CLOCK};
-    fc_put64(text + 1, fc_wall_ns() / FC_NS_PER_MS);
-    fc_raft_host_send(raft_host(s), 0, (fc_slice){text, sizeof text});
+    char message[9] = {PEER_CLOCK};
+    fc_put64(message + 1, fc_wall_ns() / FC_NS_PER_MS);
+    fc_raft_host_send(raft_host(s), 0, (fc_slice){message, sizeof message});
 }
 
 const char *kvs_group_replication_id(const server *s, uint32_t number)
@@ -184,6 +187,7 @@ const char *kvs_group_replication_id(const server *s, uint32_t number)
     return announced[0] ? announced : cluster_of(s)->replication_id;
 }
 
+/* Announces the number and the replication ID of each data group that this node leads. */
 static void send_group_ids(server *s)
 {
     fc_grow *message = &cluster_of(s)->peer_message;
@@ -225,13 +229,14 @@ static void send_leadership(server *s)
 
 void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &cluster_of(s)->announce); }
 
+/* Announces this node's address, clock and groups: periodically, and as soon as a peer has come or gone. */
 void kvs_peers_tick(server *s)
 {
     uint64_t now = fc_loop_now_ms(s->loop);
-    uint32_t count = fc_raft_host_stats_of(raft_host(s)).connected;
-    if (count == cluster_of(s)->announced_peers && now < cluster_of(s)->announced_ms + ANNOUNCE_INTERVAL_MS)
+    uint32_t connected = fc_raft_host_stats_of(raft_host(s)).connected;
+    if (connected == cluster_of(s)->announced_peers && now < cluster_of(s)->announced_ms + ANNOUNCE_INTERVAL_MS)
         return;
-    cluster_of(s)->announced_peers = count;
+    cluster_of(s)->announced_peers = connected;
     cluster_of(s)->announced_ms = now;
     send_address(s);
     send_clock(s);
@@ -279,18 +284,18 @@ void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint6
     kvs_peers_send_parts(s, type, to, (fc_slice){head, (size_t)(p - head)}, rest);
 }
 
-fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n)
+fc_slice kvs_peers_read_fields(fc_slice payload, uint64_t *const *fields, size_t n)
 {
-    const char *p = text.p;
-    const char *end = p + text.n;
+    const char *p = payload.p;
+    const char *end = p + payload.n;
     for (size_t i = 0; p && i < n; i++)
         p = fc_get_varint(p, end, fields[i]);
     return (fc_slice){p, p ? (size_t)(end - p) : 0};
 }
 
-void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text)
+void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice payload)
 {
-    kvs_peers_send_parts(s, type, to, text, (fc_slice){"", 0});
+    kvs_peers_send_parts(s, type, to, payload, (fc_slice){"", 0});
 }
 
 void kvs_peers_send_reads(server *s)
@@ -306,34 +311,36 @@ void kvs_peers_send_reads(server *s)
     }
 }
 
-void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
+void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice payload) { kvs_peers_send(s, PEER_AGENT, to, payload); }
 
 /* --- receiving ---------------------------------------------------------------------------------------------------- */
 
-static void on_address(server *s, uint64_t from, fc_slice text)
+/* Records the port (little-endian) and the host at which a peer serves clients. */
+static void on_address(server *s, uint64_t from, fc_slice payload)
 {
     peer_info *peer = kvs_peers_get(s, from);
-    if (!peer || text.n < PORT_BYTES)
+    if (!peer || payload.n < PORT_BYTES)
         return;
-    size_t host_length = text.n - PORT_BYTES;
+    size_t host_length = payload.n - PORT_BYTES;
     if (host_length >= sizeof peer->host)
         return;
-    peer->port = (uint16_t)((uint8_t)text.p[0] | (uint8_t)text.p[1] << 8);
-    memcpy(peer->host, text.p + PORT_BYTES, host_length);
+    peer->port = (uint16_t)((uint8_t)payload.p[0] | (uint8_t)payload.p[1] << 8);
+    memcpy(peer->host, payload.p + PORT_BYTES, host_length);
     peer->host[host_length] = 0;
 }
 
-static void on_clock(server *s, uint64_t from, fc_slice text)
+static void on_clock(server *s, uint64_t from, fc_slice payload)
 {
     peer_info *peer = find(s, from);
-    if (peer && text.n == 8 && fc_get64(text.p) <= INT64_MAX / 2)
-        kvs_peer_clock_observe(s, &peer->clock, fc_get64(text.p));
+    if (peer && payload.n == 8 && fc_get64(payload.p) <= INT64_MAX / 2)
+        kvs_peer_clock_observe(s, &peer->clock, fc_get64(payload.p));
 }
 
-static void on_leadership(server *s, uint64_t from, fc_slice text)
+/* Records the sender as the leader of the groups that it lists, except where a later term is already known. */
+static void on_leadership(server *s, uint64_t from, fc_slice payload)
 {
-    const char *p = text.p;
-    const char *end = p + text.n;
+    const char *p = payload.p;
+    const char *end = p + payload.n;
     while (p < end) {
         uint32_t number;
         uint64_t term = 0;
@@ -358,16 +365,17 @@ static bool is_led_by(const server *s, uint32_t number, uint64_t node)
     return node == (leader ? leader : cluster_of(s)->groups[number].leader);
 }
 
-static void on_replication_id(server *s, uint64_t from, fc_slice text)
+static void on_replication_id(server *s, uint64_t from, fc_slice payload)
 {
-    if (text.n == sizeof cluster_of(s)->replication_id - 1 && is_led_by(s, FC_KV_REPLICATED_GROUP, from))
-        memcpy(cluster_of(s)->replication_id, text.p, text.n);
+    if (payload.n == sizeof cluster_of(s)->replication_id - 1 && is_led_by(s, FC_KV_REPLICATED_GROUP, from))
+        memcpy(cluster_of(s)->replication_id, payload.p, payload.n);
 }
 
-static void on_group_ids(server *s, uint64_t from, fc_slice text)
+/* Adopts the replication IDs that the sender lists, for the groups that it is known to lead. */
+static void on_group_ids(server *s, uint64_t from, fc_slice payload)
 {
-    const char *end = text.p + text.n;
-    for (const char *p = text.p; p < end; p += GROUP_ID_DIGITS) {
+    const char *end = payload.p + payload.n;
+    for (const char *p = payload.p; p < end; p += GROUP_ID_DIGITS) {
         uint32_t number;
         p = fc_get_varint32(p, end, &number);
         if (!p || number >= FC_KV_GROUPS_MAX || end - p < GROUP_ID_DIGITS)
@@ -377,6 +385,7 @@ static void on_group_ids(server *s, uint64_t from, fc_slice text)
     }
 }
 
+/* Merges a follower's report of the keys that were read there, so that eviction treats them as used. */
 static void on_reads(server *s, fc_slice message)
 {
     uint32_t number;
@@ -386,53 +395,53 @@ static void on_reads(server *s, fc_slice message)
         fc_keyspace_merge_reads(s->shards[number]->keyspace, (fc_slice){p, (size_t)(end - p)});
 }
 
-static void on_publish(server *s, bool sharded, fc_slice text)
+static void on_publish(server *s, bool sharded, fc_slice payload)
 {
     fc_slice channel;
-    const char *end = text.p + text.n;
-    const char *p = fc_get_slice(text.p, end, &channel);
+    const char *end = payload.p + payload.n;
+    const char *p = fc_get_slice(payload.p, end, &channel);
     if (p)
         s->pubsub->deliver(s, sharded, channel, (fc_slice){p, (size_t)(end - p)});
 }
 
-void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
+void kvs_peers_receive(void *owner, uint64_t from, fc_slice message)
 {
     server *s = owner;
-    if (!text.n)
+    if (!message.n)
         return;
-    fc_slice rest = {text.p + 1, text.n - 1};
-    switch (text.p[0]) {
+    fc_slice payload = {message.p + 1, message.n - 1};
+    switch (message.p[0]) {
     case PEER_ADDRESS:
-        on_address(s, from, rest);
+        on_address(s, from, payload);
         break;
     case PEER_CLOCK:
-        on_clock(s, from, rest);
+        on_clock(s, from, payload);
         break;
     case PEER_LEADERSHIP:
-        on_leadership(s, from, rest);
+        on_leadership(s, from, payload);
         break;
     case PEER_REPLICATION_ID:
-        on_replication_id(s, from, rest);
+        on_replication_id(s, from, payload);
         break;
     case PEER_GROUP_IDS:
-        on_group_ids(s, from, rest);
+        on_group_ids(s, from, payload);
         break;
     case PEER_PUBLISH:
     case PEER_SPUBLISH:
-        on_publish(s, text.p[0] == PEER_SPUBLISH, rest);
+        on_publish(s, message.p[0] == PEER_SPUBLISH, payload);
         break;
     case PEER_MONITOR:
-        kvs_registry_push(s, MONITORS, ALL_COMMANDS, rest);
+        kvs_registry_push(s, MONITORS, ALL_COMMANDS, payload);
         break;
     case PEER_AGENT:
         if (s->settings.ops)
-            s->settings.ops->on_message(s->settings.owner, from, rest);
+            s->settings.ops->on_message(s->settings.owner, from, payload);
         break;
     case PEER_READS:
-        on_reads(s, rest);
+        on_reads(s, payload);
         break;
     default:
-        cluster_of(s)->mode->receive(s, from, (peer_message_type)text.p[0], rest);
+        cluster_of(s)->mode->receive(s, from, (peer_message_type)message.p[0], payload);
         break;
     }
 }

@@ -53,7 +53,7 @@ void kvs_peers_tick(server *s);
 /* Announces the groups that this node leads to its peers at the end of the loop iteration. */
 void kvs_peers_schedule_announce(server *s);
 void kvs_peers_on_announce(fc_loop *loop, fc_task *task);
-void kvs_peers_receive(void *owner, uint64_t from, fc_slice text);
+void kvs_peers_receive(void *owner, uint64_t from, fc_slice message);
 
 /* The first byte of a peer message. */
 typedef enum peer_message_type {
@@ -73,14 +73,14 @@ typedef enum peer_message_type {
     PEER_RELAY,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
-void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
+void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice payload);
 /* Like kvs_peers_send, for a message in two parts. */
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest);
 /* Like kvs_peers_send, for a message that has `n` fields as varints, at most 8, and then `rest`. */
 void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint64_t *const *fields, size_t n,
                            fc_slice rest);
 /* Reads the fields of such a message and returns its rest, or a NULL slice if it is truncated. */
-fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n);
+fc_slice kvs_peers_read_fields(fc_slice payload, uint64_t *const *fields, size_t n);
 /* Returns the replication ID (GROUP_ID_DIGITS hex digits, not terminated) of a group in a sharded cluster. Each leader
  * passes it on to the other nodes. It is never stored, so it survives failovers and rolling restarts, but not a restore
  * of the data directories. */

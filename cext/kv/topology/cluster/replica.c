@@ -45,6 +45,8 @@ typedef struct read_round {
     uint64_t number;
 } read_round;
 
+/* Ends a ReadIndex round, and runs the reads that waited for it. The first round of a new leader also lets it begin to
+ * serve clients. */
 static void on_read_index(fc_raft_pending_read *reading, int error)
 {
     read_round *request = FC_CONTAINER_OF(reading, read_round, reading);
@@ -66,6 +68,8 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
     kvs_shard_confirm_reads(sh, number);
 }
 
+/* Asks Raft to confirm this node's leadership, and stores the round's number in *number. Returns 0, -ENOMEM, or
+ * -EREMOTE if Raft refuses. */
 static int start_read_round(shard *sh, uint64_t *number)
 {
     replica *r = replica_of(sh);
@@ -108,17 +112,18 @@ static void fail_requests(shard *sh, bool was_leader)
     }
 }
 
+/* Records the group's new leader, which is 0 if none is known, and settles the requests that were pending. */
 static void on_leader_changed(void *owner, uint64_t leader)
 {
     shard *sh = owner;
     replica *r = replica_of(sh);
     server *s = sh->s;
     bool was_leader = sh->is_leader;
-    sh->is_leader = false;
+    sh->is_leader = false; /* Even if this node has won, it must first apply the entries of earlier terms. */
     r->leader = leader;
     if (leader && !sh->is_metadata)
         s->stats.leader_changes++;
-    r->first_round = r->rounds + 1;
+    r->first_round = r->rounds + 1; /* The rounds that have already begun confirm nothing about the new leader. */
     r->checksum.proposed_index = 0;
     if (!leader)
         r->leader_lost_ms = fc_loop_now_ms(s->loop);
@@ -150,12 +155,15 @@ static bool claim_entry(shard *sh, const fc_raft_committed_entry *e)
         return mode_of(sh)->claim_entry(sh, e);
     if (!e->is_local)
         return false;
+    /* Entries commit in order, so only the oldest batch that has an entry can match. Read-only batches have none. */
     const batch *oldest_write = sh->proposed;
     while (oldest_write && !oldest_write->entry.len)
         oldest_write = oldest_write->next;
     return oldest_write && oldest_write->position == e->index;
 }
 
+/* Applies a committed entry for which no local client waits, unless it is marked to be skipped. An entry that cannot be
+ * decoded stops the replica. */
 static void replay_entry(shard *sh, const fc_raft_committed_entry *e)
 {
     if (FC_UNLIKELY(sh->skipped_count) && kvs_shard_skips(sh, e->index, e->term)) {
@@ -200,6 +208,7 @@ static void on_snapshot_requested(void *owner) { ((shard *)owner)->snapshot_requ
 
 /* --- kv_log operations -------------------------------------------------------------------------------------------- */
 
+/* Appends an entry to the Raft log, and translates Raft's errors into those of kv_log_ops.propose. */
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     const shard *sh = shard_of_log(log);
@@ -283,6 +292,7 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
                                      .snapshot = sh->snapshot.raft,
                                      .event_group = sh->number};
     *r = (replica){.log.ops = &log_ops, .sh = sh, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
+    /* The timeouts for finding a leader and for making progress count from now. */
     r->available_ms = r->leader_lost_ms;
     sh->progress_ms = r->leader_lost_ms;
     int error = fc_raft_group_open(raft_host(s), RAFT_NUMBER(sh), &options, &r->group);

@@ -17,6 +17,8 @@ bool kvs_is_starting(const server *s)
     return fc_loop_now_ms(s->loop) < s->started_ms + 2 * (uint64_t)s->settings.election_ms;
 }
 
+/* Decides how a leader executes a command. A read runs at once if it may be stale, or if a lease is enough and the
+ * leader holds one. Any other read waits until the log has confirmed leadership. */
 exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read)
 {
     if (writes)
@@ -38,8 +40,8 @@ bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *comm
         return kvs_reject(c, command, c->s->topology->redirect_error(c->s, slot), args, argc);
     /* A node that is leaving starts no blocking pop (blocking_role.dismiss_consumers). Closing the connection now would
      * only make the client reconnect in a loop, so it is held until the node stops listening. */
-    if (FC_UNLIKELY(c->s->draining_ms) && sh->forwards && !c->multi.commands &&
-        kvs_is_blocking_pop(command, args, argc))
+    bool is_leaving = FC_UNLIKELY(c->s->draining_ms) && sh->forwards;
+    if (is_leaving && !c->multi.commands && kvs_is_blocking_pop(command, args, argc))
         return defer_request(c, HELD_RETRY);
     if (c->multi.commands && slot != NO_SLOT)
         c->multi.slot = slot;

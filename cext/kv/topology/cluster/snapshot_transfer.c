@@ -22,6 +22,7 @@ static void temp_name(char name[SNAPSHOT_NAME_MAX], const shard *sh)
 
 /* --- sending ------------------------------------------------------------------------------------------------------ */
 
+/* Opens the shard's latest snapshot for sending to a follower. Returns the file, or NULL if none can be opened. */
 void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta)
 {
     const shard *sh = owner;
@@ -36,6 +37,7 @@ void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta)
     return file;
 }
 
+/* Reads up to `n` bytes of the snapshot at `offset`. Returns their number, 0 at its end, or -errno. */
 int64_t kvs_snapshot_send_read(void *owner, void *file, uint64_t offset, char *p, size_t n)
 {
     int64_t left = fc_file_size(file) - (int64_t)offset;
@@ -76,6 +78,7 @@ bool kvs_snapshot_is_installing(const shard *sh)
     return replica_of(sh)->receiver && replica_of(sh)->receiver->loading;
 }
 
+/* Creates the temporary file for a snapshot from the leader, and abandons any earlier transfer. Returns 0 or -errno. */
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
 {
     shard *sh = owner;
@@ -148,6 +151,8 @@ static void on_loaded(fc_loop *loop, fc_job *job)
     free_receiver(receiver);
 }
 
+/* Appends a chunk to the snapshot being received. The last one starts the thread that loads the file. Returns 0 or
+ * -errno. */
 int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last)
 {
     shard *sh = owner;

@@ -35,11 +35,11 @@ static backup_state *backup_of(const client *c) { return client_state(c, &kvs_ba
 
 /* Returns the shard of a slot if this node has all its acknowledged writes. Otherwise replies with an error and returns
  * NULL. */
-static shard *require_current(client *c, fc_slice text)
+static shard *require_current(client *c, fc_slice slot_argument)
 {
     server *s = c->s;
     int64_t slot;
-    if (!arg_number(text, &slot) || slot < 0 || slot >= FC_CRC16_SLOTS) {
+    if (!arg_number(slot_argument, &slot) || slot < 0 || slot >= FC_CRC16_SLOTS) {
         PUT_ERROR(&s->out, "ERR Invalid or out of range slot");
         return NULL;
     }
@@ -64,6 +64,7 @@ static bool has_snapshot(const shard *sh, uint64_t writes)
     return sh->snapshot.bytes && sh->snapshot.applied >= writes;
 }
 
+/* BACKUP BEGIN: requests a snapshot unless the latest one has all applied writes, and replies with their number. */
 static void begin(client *c, const fc_slice *args)
 {
     shard *sh = require_current(c, args[2]);
@@ -74,6 +75,7 @@ static void begin(client *c, const fc_slice *args)
     fc_resp_put_integer(&c->s->out, (int64_t)sh->applied);
 }
 
+/* Writes the reply to a successful BACKUP OPEN. */
 static void put_snapshot_info(client *c, const shard *sh)
 {
     server *s = c->s;
@@ -101,6 +103,8 @@ static bool has_snapshot_failed(client *c, const shard *sh)
     return kvs_snapshot_failed_for(c) || (s->stats.snapshot_error && !is_pending);
 }
 
+/* BACKUP OPEN slot writes: opens the shard's snapshot if it includes that many writes. A null reply tells the client to
+ * ask again later. */
 static void open_snapshot(client *c, const fc_slice *args)
 {
     server *s = c->s;
@@ -129,6 +133,7 @@ static void open_snapshot(client *c, const fc_slice *args)
     }
 }
 
+/* BACKUP READ offset count: replies with at most CHUNK_MAX bytes of the open snapshot, and with none past its end. */
 static void read_chunk(client *c, const fc_slice *args)
 {
     fc_resp_out *out = &c->s->out;
@@ -166,10 +171,12 @@ static void list_spaces(server *s)
     }
 }
 
+/* BACKUP KEYS prefix part after: lists leaderless keys of one partition, or replies with null if other nodes hold
+ * it. */
 static void list_keys(server *s, const fc_slice *args)
 {
-    fc_leaderless *keys = kvs_leaderless_store(s);
-    const fc_leaderless_space *space = keys ? fc_leaderless_space_of(keys, args[2]) : NULL;
+    fc_leaderless *store = kvs_leaderless_store(s);
+    const fc_leaderless_space *space = store ? fc_leaderless_space_of(store, args[2]) : NULL;
     int64_t partition;
     if (!space || !arg_number(args[3], &partition) || partition < 0 || partition >= FC_LEADERLESS_PARTITIONS) {
         kvs_reply_error(&s->out,
@@ -178,7 +185,7 @@ static void list_keys(server *s, const fc_slice *args)
                         FC_LEADERLESS_PARTITIONS);
         return;
     }
-    int error = fc_leaderless_list(keys, space, (uint32_t)partition, args[4], &s->out);
+    int error = fc_leaderless_list(store, space, (uint32_t)partition, args[4], &s->out);
     if (error == -EREMOTE)
         fc_resp_put_null(&s->out);
     else if (error)

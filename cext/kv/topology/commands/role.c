@@ -28,6 +28,8 @@ typedef struct roles {
 
 static bool is_online_replica(const node_view *node) { return node->up && node->replica_count; }
 
+/* Describes the cluster as one Redis master with replicas. A node that leads no group reports the peer that leads the
+ * most groups as its master. */
 static roles roles_of(server *s)
 {
     roles r = {0};
@@ -53,12 +55,13 @@ static bool has_weak_writes(const fc_kv_settings *settings)
 {
     bool found = settings->write != FC_KV_FLUSHED;
     for (uint32_t i = 0; i < settings->rules_count; i++)
-        found |= settings->rules[i].write > FC_KV_FLUSHED;
+        found |= settings->rules[i].write > FC_KV_FLUSHED; /* Higher levels are weaker. */
     return found;
 }
 
-/* Clients take a new replication ID to mean that writes may have been lost. If a failover can lose some, the ID
- * therefore includes the Raft term. In a sharded cluster, a script gets the ID of the group in which it runs. */
+/* Appends master_replid, which has 40 hex digits. Clients take a new ID to mean that writes may have been lost, so if a
+ * failover can lose some, its last 16 digits are the Raft term. In a sharded cluster, a script gets the ID of the group
+ * in which it runs. */
 static void append_replication_id(server *s, info_buffer *info, const roles *r)
 {
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->scripting;
@@ -113,6 +116,7 @@ void kvs_info_replication(server *s, info_buffer *info)
     kvs_info_append(info, "master_repl_offset:%llu\r\n", offset);
 }
 
+/* Writes the host, port and offset of each online replica for ROLE. All of them are given this node's own offset. */
 static void put_replicas(server *s, const roles *r)
 {
     fc_resp_out *out = &s->out;

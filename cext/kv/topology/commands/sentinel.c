@@ -35,6 +35,7 @@ typedef struct replica_set {
     uint32_t voters;
 } replica_set;
 
+/* Lists the known nodes and picks their leader, which must be reachable and have a known client address. */
 static replica_set replica_set_of(server *s)
 {
     bool is_standalone = !raft_host(s);
@@ -50,6 +51,7 @@ static replica_set replica_set_of(server *s)
 
 /* --- failovers ---------------------------------------------------------------------------------------------------- */
 
+/* Remembers the current leader, and publishes +switch-master if its address differs from the previous leader's. */
 static void track_leader(server *s, const node_view *leader)
 {
     known_master *last = last_master(s);
@@ -57,11 +59,11 @@ static void track_leader(server *s, const node_view *leader)
         return;
     bool has_moved = last->port && (last->port != leader->port || strcmp(last->host, leader->host) != 0);
     if (has_moved) {
-        char text[FC_KV_MASTER_NAME_MAX + 2 * (FC_KV_HOST_MAX + 8)];
-        int n = snprintf(text, sizeof text, "%s %s %u %s %u", s->settings.master_name, last->host, last->port,
-                         leader->host, leader->port);
-        s->pubsub->deliver(s, false, (fc_slice){SWITCH_CHANNEL, sizeof SWITCH_CHANNEL - 1},
-                           (fc_slice){text, (size_t)n});
+        char message[FC_KV_MASTER_NAME_MAX + 2 * (FC_KV_HOST_MAX + 8)];
+        int length = snprintf(message, sizeof message, "%s %s %u %s %u", s->settings.master_name, last->host,
+                              last->port, leader->host, leader->port);
+        s->pubsub->deliver(s, /* sharded */ false, (fc_slice){SWITCH_CHANNEL, sizeof SWITCH_CHANNEL - 1},
+                           (fc_slice){message, (size_t)length});
     }
     *last = (known_master){.id = leader->id, .seen_ms = fc_loop_now_ms(s->loop), .port = leader->port};
     snprintf(last->host, sizeof last->host, "%s", leader->host);
@@ -93,6 +95,7 @@ typedef struct request {
     char local_host[FC_ADDR_TEXT_MAX];
 } request;
 
+/* Sets r->master to the current leader or, if there is none, to the last known one, which is reported as down. */
 static void find_master(request *r, const client *c)
 {
     const known_master *last = last_master(r->s);
@@ -125,16 +128,16 @@ static void put_number_field(fc_resp_out *out, const char *name, uint64_t value)
     put_number(out, value);
 }
 
-/* Starts the map that describes a master, replica or Sentinel. The caller adds `more` fields. */
-static void begin_instance(server *s, const node_view *n, const char *name, const char *kind, uint32_t more)
+/* Starts the map that describes a master, replica or Sentinel. The caller adds `extra_fields` fields. */
+static void begin_instance(server *s, const node_view *node, const char *name, const char *kind, uint32_t extra_fields)
 {
     char flags[64];
-    snprintf(flags, sizeof flags, "%s%s%s", n->up ? "" : "s_down,", kind, n->up ? "" : ",disconnected");
-    fc_resp_put_aggregate(&s->out, FC_RESP_MAP, 6 + more);
+    snprintf(flags, sizeof flags, "%s%s%s", node->up ? "" : "s_down,", kind, node->up ? "" : ",disconnected");
+    fc_resp_put_aggregate(&s->out, FC_RESP_MAP, 6 + extra_fields);
     put_text_field(&s->out, "name", name);
-    put_text_field(&s->out, "ip", n->host);
-    put_number_field(&s->out, "port", n->port);
-    put_text_field(&s->out, "runid", n->name);
+    put_text_field(&s->out, "ip", node->host);
+    put_number_field(&s->out, "port", node->port);
+    put_text_field(&s->out, "runid", node->name);
     put_text_field(&s->out, "flags", flags);
     put_number_field(&s->out, "down-after-milliseconds", s->settings.election_ms);
 }
@@ -163,7 +166,7 @@ static void put_master(const request *r)
     server *s = r->s;
     const shard *sh = any_shard(s);
     uint64_t term = sh && replica_of(sh)->group ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
-    begin_instance(s, &r->master, s->settings.master_name, "master", 5);
+    begin_instance(s, &r->master, s->settings.master_name, "master", /* extra_fields */ 5);
     put_text_field(&s->out, "role-reported", "master");
     put_number_field(&s->out, "config-epoch", term);
     put_number_field(&s->out, "num-slaves", count_nodes(r, is_replica));
@@ -182,14 +185,14 @@ static void put_replicas(const request *r)
 {
     fc_resp_out *out = &r->s->out;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count_nodes(r, is_replica));
-    for (const node_view *n = r->set.nodes; n < r->set.nodes + r->set.count; n++) {
-        if (!is_replica(r, n))
+    for (const node_view *node = r->set.nodes; node < r->set.nodes + r->set.count; node++) {
+        if (!is_replica(r, node))
             continue;
         char name[FC_KV_HOST_MAX + 16];
-        snprintf(name, sizeof name, strchr(n->host, ':') ? "[%s]:%u" : "%s:%u", n->host, n->port);
-        begin_instance(r->s, n, name, "slave", 5);
+        snprintf(name, sizeof name, strchr(node->host, ':') ? "[%s]:%u" : "%s:%u", node->host, node->port);
+        begin_instance(r->s, node, name, "slave", /* extra_fields */ 5);
         put_text_field(out, "role-reported", "slave");
-        put_text_field(out, "master-link-status", n->up && r->master.up ? "ok" : "err");
+        put_text_field(out, "master-link-status", node->up && r->master.up ? "ok" : "err");
         put_text_field(out, "master-host", r->master.host);
         put_number_field(out, "master-port", r->master.port);
         put_number_field(out, "slave-priority", 100);
@@ -204,6 +207,7 @@ static void put_sentinels(const request *r)
             begin_instance(r->s, n, n->name, "sentinel", 0);
 }
 
+/* SENTINEL CKQUORUM: reports whether enough nodes are reachable to elect a leader. */
 static void check_quorum(const request *r)
 {
     uint32_t usable = count_nodes(r, is_usable_voter);

@@ -70,13 +70,14 @@ static uint32_t count_reported_at(const shard *sh, uint64_t index)
 {
     const forwarder *f = forwarder_of(sh);
     const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
-    uint32_t count = 0;
+    uint32_t reported = 0;
     uint32_t voters = 0;
     for (uint32_t i = 0; i < f->match_count; i++)
-        count += f->match_indexes[i] >= index;
+        reported += f->match_indexes[i] >= index;
     for (uint32_t i = 0; i < members->len; i++)
         voters += (members->all[i].role & FC_RAFT_VOTER) != 0;
-    return count > voters / 2 ? count : voters / 2;
+    uint32_t followers_in_majority = voters / 2; /* The leader itself completes the majority. */
+    return reported > followers_in_majority ? reported : followers_in_majority;
 }
 
 /* Counts the replicas that have the client's writes in each Raft group, and returns the lowest count. */
@@ -97,6 +98,8 @@ static uint32_t min_replicas_caught_up(const client *c)
     return least == UINT32_MAX ? 0 : least;
 }
 
+/* Returns whether the WAIT covers at least one group, and this node still leads each of them and has committed the
+ * awaited index. */
 static bool all_committed(const client *c)
 {
     for (uint32_t i = 0; i < wait_of(c)->count; i++) {
@@ -116,7 +119,7 @@ static bool writes_are_flushed(const client *c)
     if (c->write >= 0) /* The connection's own level takes precedence over the settings and their rules. */
         return c->write == FC_KV_FLUSHED;
     for (uint32_t i = 0; i < settings->rules_count; i++)
-        if (settings->rules[i].write > FC_KV_FLUSHED)
+        if (settings->rules[i].write > FC_KV_FLUSHED) /* Higher levels are weaker. */
             return false;
     return settings->write == FC_KV_FLUSHED;
 }
@@ -152,6 +155,7 @@ static void put_reply(client *c, bool is_waitaof)
     } else {
         fc_resp_put_integer(out, min_replicas_caught_up(c));
     }
+    /* A later loss of leadership no longer puts these writes in doubt. */
     if (all_committed(c))
         c->written_shards = 0;
     wait_of(c)->in_doubt = false;
@@ -171,23 +175,25 @@ static void on_leadership_lost(shard *sh)
 static bool must_block(client *c, const fc_slice *args)
 {
     const wait_state *state = wait_of(c);
-    int64_t local = 0;
+    int64_t wanted_local = 0;
     if (arg_is(args[0], "waitaof")) {
-        if (!arg_number(args[1], &local) || !writes_are_flushed(c))
+        if (!arg_number(args[1], &wanted_local) || !writes_are_flushed(c))
             return false;
         args++; /* The remaining arguments are those of WAIT. */
     }
-    int64_t wanted, timeout_ms;
-    if (!raft_host(c->s) || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
+    int64_t wanted_replicas, timeout_ms;
+    if (!raft_host(c->s) || !arg_number(args[1], &wanted_replicas) || !arg_number(args[2], &timeout_ms) ||
+        timeout_ms < 0)
         return false;
     if (state->in_doubt)
         return false;
+    /* This function is polled, and its first call for a request starts the wait. */
     if (!state->points && !begin(c, timeout_ms))
         return false;
     bool has_timed_out = state->until_ms && fc_loop_now_ms(c->s->loop) >= state->until_ms;
     if (!state->count || c->conn.peer_closed || has_timed_out)
         return false;
-    return min_replicas_caught_up(c) < wanted || (local && !is_synced_locally(c));
+    return min_replicas_caught_up(c) < wanted_replicas || (wanted_local && !is_synced_locally(c));
 }
 
 static void end_wait(client *c)
@@ -201,17 +207,17 @@ static void end_wait(client *c)
 static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
     bool is_waitaof = argc == 4;
-    int64_t local = 0;
-    int64_t replicas, timeout;
-    if ((is_waitaof && !arg_number(args[1], &local)) || !arg_number(args[argc - 2], &replicas))
+    int64_t wanted_local = 0;
+    int64_t wanted_replicas, timeout;
+    if ((is_waitaof && !arg_number(args[1], &wanted_local)) || !arg_number(args[argc - 2], &wanted_replicas))
         PUT_ERROR(&c->s->out, "ERR value is not an integer or out of range");
     else if (!arg_number(args[argc - 1], &timeout))
         PUT_ERROR(&c->s->out, "ERR timeout is not an integer or out of range");
     else if (timeout < 0)
         PUT_ERROR(&c->s->out, "ERR timeout is negative");
-    else if (local < 0 || local > 1)
+    else if (wanted_local < 0 || wanted_local > 1)
         PUT_ERROR(&c->s->out, "ERR value is out of range, value must between 0 and 1");
-    else if (is_waitaof && (local || replicas > 0) && !writes_are_flushed(c))
+    else if (is_waitaof && (wanted_local || wanted_replicas > 0) && !writes_are_flushed(c))
         PUT_ERROR(&c->s->out,
                   "ERR WAITAOF cannot be used unless the connection's write level is flushed; see CONSISTENCY");
     else
