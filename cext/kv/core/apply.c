@@ -14,6 +14,8 @@
 #include "subcommands.h"
 #include "timing.h"
 
+/* Runs a keyspace command, and appends its reply to server.out. Returns 1 if a blocking command has found no data.
+ * Wrappers (ONCE) and changes of settings are implemented by features, so they are passed to those. */
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     server *s = sh->s;
@@ -52,8 +54,9 @@ enum {
     RECORD_READ_KEY = 2,   /* An empty word, and a key that it read for a tracking client. */
 };
 
-/* Processes the unlogged records of a script: either its reads, or all others. */
-static void run_records(shard *sh, client *c, const char *p, const char *end, bool reads)
+/* Processes the unlogged records that a script has left between `p` and `end`: with `wants_reads` only the keys that it
+ * read, and otherwise only its missed keys and Pub/Sub messages. */
+static void run_records(shard *sh, client *c, const char *p, const char *end, bool wants_reads)
 {
     server *s = sh->s;
     while (p < end) {
@@ -64,7 +67,7 @@ static void run_records(shard *sh, client *c, const char *p, const char *end, bo
         if (!args)
             fc_out_of_memory(0);
         bool is_read = argc == RECORD_READ_KEY;
-        if (is_read != reads)
+        if (is_read != wants_reads)
             continue;
         if (is_read) {
             RUN_REQUEST_HOOK(s, script_read, c, args[1]);
@@ -87,10 +90,10 @@ static void run_result(shard *sh, const batch *b, const item *it)
     script_result result = kvs_batch_result(b, it);
     const char *records = b->unlogged.p + result.messages;
     const char *end = b->unlogged.p + result.reply;
-    run_records(sh, it->client, records, end, true);
+    run_records(sh, it->client, records, end, /* wants_reads */ true);
     if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
         fc_out_of_memory(0);
-    run_records(sh, it->client, records, end, false);
+    run_records(sh, it->client, records, end, /* wants_reads */ false);
     size_t from = s->out.n;
     fc_resp_put_raw(&s->out, b->unlogged.p + result.reply, it->at - result.reply);
     count_if_error(s, it->command, from);
@@ -108,7 +111,8 @@ static void put_nothing_found(fc_resp_out *out, const fc_command *command)
         fc_resp_put_null_array(out);
 }
 
-/* Runs a keyspace command of a batch. */
+/* Runs a keyspace command of a batch, and then handles its outcome: a change of settings takes effect, and a command
+ * that found no data blocks its client. */
 static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args, uint32_t argc, bool in_transaction)
 {
     server *s = sh->s;
@@ -178,6 +182,8 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     count_if_error(s, it->command, from);
 }
 
+/* Returns whether the watched keys encoded at *p still have their recorded versions. Advances *p past all of them, even
+ * after a changed one, or sets it to NULL if the data is malformed. */
 bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms)
 {
     uint32_t count = 0;
@@ -209,6 +215,7 @@ static bool check_watches(shard *sh, const batch *b, const item *it)
     return kvs_watches_unchanged(sh, &p, buffer->p + buffer->len, now_ms);
 }
 
+/* Runs the commands that follow transaction item `it`, or replies with null if a watched key has changed. */
 static void run_transaction(shard *sh, const batch *b, const item *it)
 {
     server *s = sh->s;
@@ -216,7 +223,7 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, it->count);
         it->client->multi.executing = true;
         for (uint32_t i = 1; i <= it->count; i++)
-            run_item(sh, b, it + i, true);
+            run_item(sh, b, it + i, /* in_transaction */ true);
         it->client->multi.executing = false;
     } else {
         fc_resp_put_null_array(&s->out);
@@ -234,6 +241,7 @@ static void put_rejection(server *s, const batch *b, const item *it, const char 
         kvs_client_close(it->client);
 }
 
+/* Fails one request of a rejected batch. A server command that does not depend on the log still runs. */
 static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
 {
     if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
@@ -281,12 +289,13 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
         if (FC_UNLIKELY(c->login.at_ms != LOGIN_CONFIRMED) && !rejected && c->login.at_ms != LOGIN_REVOKED)
             c->login.at_ms = LOGIN_CONFIRMED;
 
+        /* Process this client's consecutive requests, until their replies are large enough to be sent. */
         uint32_t completed = 0;
         size_t begin = s->out.n;
         do {
             const item *it = &b->items[i];
             process_request(sh, b, it, rejected, reason);
-            i += 1 + it->count;
+            i += 1 + it->count; /* This skips the commands of a transaction, which ran with it. */
             completed++;
         } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);
@@ -303,6 +312,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
         s->out.protocol = interrupted->protocol;
 }
 
+/* Executes a committed batch at the time that its entry records, and replies to its clients. */
 void kvs_batch_run(shard *sh, batch *b)
 {
     if (b->entry.len) {
@@ -310,9 +320,10 @@ void kvs_batch_run(shard *sh, batch *b)
             kvs_clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
         kvs_shard_set_time(sh, batch_time(b));
     }
+    /* A batch of evictions has no items, so its entry is applied as a follower would apply it. */
     if (FC_UNLIKELY(b->evicted_bytes) && replay(sh, b->entry.p, ENTRY_HEADER_BYTES, b->entry.len) < 0)
         fc_out_of_memory(0);
-    process_items(sh, b, false, NULL);
+    process_items(sh, b, /* rejected */ false, NULL);
 }
 
 void kvs_batch_reject(shard *sh, batch *b, const char *reason) { process_items(sh, b, true, reason); }
@@ -324,43 +335,56 @@ static void replay_broadcast(server *s, const server_command *handler, const fc_
 {
     if (!s->loop)
         return;
-    client *nobody = kvs_client_new(s);
-    if (!nobody) /* Skipping the command would make this node differ from the others. */
+    client *stand_in = kvs_client_new(s);
+    if (!stand_in) /* Skipping the command would make this node differ from the others. */
         fc_out_of_memory(0);
-    nobody->conn.dead = true;
-    nobody->is_broadcasting = true;
-    size_t replies = s->out.n;
-    bool failed = s->out.failed;
-    handler->run(nobody, args, argc);
-    free(nobody);
-    s->out.n = replies;
-    s->out.failed = failed;
+    stand_in->conn.dead = true;
+    stand_in->is_broadcasting = true;
+    size_t out_length = s->out.n;
+    bool out_failed = s->out.failed;
+    handler->run(stand_in, args, argc);
+    free(stand_in);
+    /* Discard the reply, but keep what server.out already held for another client. */
+    s->out.n = out_length;
+    s->out.failed = out_failed;
 }
 
-/* Executes a logged command, and discards its reply. Returns 0, or -1 if no entry may have such a command. */
+/* Returns the command that a log entry names, or NULL. Entries also hold two commands that clients cannot send, and
+ * that are therefore in no command table. */
+static inline const fc_command *find_logged_command(fc_slice name)
+{
+    const fc_command *command = kvs_command_find(name);
+    if (FC_LIKELY(command != NULL))
+        return command;
+    if (arg_is(name, fc_evict_command.name))
+        return &fc_evict_command;
+    return arg_is(name, kvs_change_command.name) ? &kvs_change_command : NULL;
+}
+
+/* Executes one command of a log entry for which no client waits, and discards its reply. Returns 0, or -1 if the
+ * command is unknown or is never logged, which means that the entry is malformed. */
 static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_call *call)
 {
     server *s = sh->s;
-    const fc_command *command = kvs_command_find(args[0]);
-    if (FC_UNLIKELY(!command) && arg_is(args[0], fc_evict_command.name))
-        command = &fc_evict_command;
+    const fc_command *command = find_logged_command(args[0]);
     const server_command *handler = as_server_command(command);
     if (FC_UNLIKELY(handler != NULL) && (handler->flags & CMD_BROADCAST) && has_arity(command, argc)) {
         replay_broadcast(s, handler, args, argc);
         return 0;
     }
-    if (!command && arg_is(args[0], kvs_change_command.name))
-        command = &kvs_change_command;
+    /* Otherwise the log has only writes. A script is logged as the writes that it made, never as itself. */
     if (!command || !is_logged(command) || needs_interpreter(command, args))
         return -1;
-    size_t replies = s->out.n;
-    bool failed = s->out.failed;
-    call->index = ++sh->applied;
+    size_t out_length = s->out.n;
+    bool out_failed = s->out.failed;
+    sh->applied++;
+    call->index = sh->applied;
     kvs_run_command(sh, command, args, argc, call);
-    s->out.n = replies;
-    s->out.failed = failed;
+    /* Discard the reply, but keep what server.out already held for another client. */
+    s->out.n = out_length;
+    s->out.failed = out_failed;
     if (FC_UNLIKELY(command == &kvs_change_command))
-        s->configuration->change_applied(s, args, false);
+        s->configuration->change_applied(s, args, /* succeeded_here */ false);
     return 0;
 }
 
@@ -373,8 +397,8 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
     const char *prefetched = p;
     uint64_t now_ms = fc_get64(entry);
     /* Number of commands of the current MULTI transaction that are still to be replayed. */
-    uint32_t in_transaction = 0;
-    bool skips = false; /* A watched key of that transaction has changed. */
+    uint32_t transaction_commands_left = 0;
+    bool is_aborted = false; /* A watched key of that transaction has changed. */
     fc_memory_limits memory = {0, 0};
     while (p < end) {
         if (p >= prefetched)
@@ -385,6 +409,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
         p = entry_get_count(p, end, &argc, &db);
         if (!p)
             return -1;
+        /* In place of an argument count, the entry may have one of three markers (batch.h). */
         if (argc == ENTRY_RESULTS)
             break;
         if (argc == ENTRY_LIMITS) {
@@ -395,12 +420,12 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             continue;
         }
         if (argc == ENTRY_TRANSACTION) {
-            skips = !kvs_watches_unchanged(sh, &p, end, now_ms);
+            is_aborted = !kvs_watches_unchanged(sh, &p, end, now_ms);
             if (p)
-                p = fc_get_varint32(p, end, &in_transaction);
+                p = fc_get_varint32(p, end, &transaction_commands_left);
             if (!p)
                 return -1;
-            sh->watch_failures += skips;
+            sh->watch_failures += is_aborted;
             continue;
         }
         bool waited = argc & ENTRY_WAITED;
@@ -412,9 +437,9 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
         call.waited = waited;
         call.db = db;
         call.memory = memory;
-        if (in_transaction) {
-            in_transaction--;
-            if (skips)
+        if (transaction_commands_left) {
+            transaction_commands_left--;
+            if (is_aborted)
                 continue;
             call.memory = admitted_limits(memory);
         }
@@ -436,6 +461,8 @@ int kvs_batch_replay(shard *sh, fc_slice entry)
     return 0;
 }
 
+/* Applies a log entry. Meanwhile its ID is in settings.progress, so that an entry that crashes the server can be
+ * identified. Returns 0, or -1 if it is malformed. */
 int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
 {
     volatile fc_kv_entry_id *progress = sh->s->settings.progress;

@@ -34,6 +34,8 @@ static bool is_available(const shard *sh)
     return sh->is_leader || (sh->is_synced && has_remote_leader(sh) && !sh->error);
 }
 
+/* Returns whether a load balancer should use this node: it can serve requests, or it could until an election began a
+ * moment ago. */
 bool kvs_forward_is_ready(const shard *sh)
 {
     if (is_available(sh))
@@ -61,14 +63,15 @@ static void send_to_leader(shard *sh, forward_message m)
         kvs_forward_send(sh->s, replica_of(sh)->leader, &m);
 }
 
-/* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round. */
-static void poll_leader(shard *sh, bool read)
+/* Sends the session's state, which also repairs the loss of any earlier message. With `starts_round`, it also begins a
+ * ReadIndex round. */
+static void poll_leader(shard *sh, bool starts_round)
 {
     forwarder *f = forwarder_of(sh);
     bool awaits_leader = f->sequence && (sh->proposed || forwarded_scripts(sh));
     bool is_overdue = awaits_leader && fc_loop_now_ms(sh->s->loop) > sh->progress_ms + 2 * HOUSEKEEPING_MS;
     forward_message poll = {.type = FORWARD_POLL, .sequence = f->sequence, .flags = is_overdue};
-    if (read) {
+    if (starts_round) {
         f->round++;
         poll.round = f->round;
     }
@@ -96,11 +99,13 @@ static void send_entry(shard *sh, const batch *b)
     free(scripts.p);
 }
 
+/* Asks the leader for the log index at which a read-only batch may run. Returns 0, or -EAGAIN if there is no usable
+ * leader. */
 static int start_read(shard *sh, batch *b)
 {
     if (!is_available(sh))
         return -EAGAIN;
-    poll_leader(sh, true);
+    poll_leader(sh, /* starts_round */ true);
     b->position = POSITION_UNKNOWN;
     b->sequence = forwarder_of(sh)->round;
     return 0;
@@ -118,8 +123,11 @@ static bool has_room_in_flight(const shard *sh)
     return in_flight < (expects_refusal ? 1 : IN_FLIGHT_MAX);
 }
 
+/* Forwards a batch's entry to the leader, or starts a ReadIndex round if it has none. Returns 0, or -EAGAIN if it must
+ * wait. */
 int kvs_forward_submit(shard *sh, batch *b)
 {
+    /* The read queue is exempt from the limit on batches in flight. */
     if (b->state == BATCH_READS)
         return start_read(sh, b);
     if (!is_available(sh) || !has_room_in_flight(sh))
@@ -129,11 +137,12 @@ int kvs_forward_submit(shard *sh, batch *b)
     forwarder *f = forwarder_of(sh);
     f->sequence++;
     b->sequence = f->sequence;
-    b->position = POSITION_UNKNOWN;
+    b->position = POSITION_UNKNOWN; /* kvs_forward_claim sets it when the entry appears in the log. */
     send_entry(sh, b);
     return 0;
 }
 
+/* Asks the leader to run the scripts of the oldest waiting batch. Does nothing if there is no leader. */
 void kvs_forward_scripts(shard *sh)
 {
     if (!is_available(sh))
@@ -142,15 +151,15 @@ void kvs_forward_scripts(shard *sh)
     b->state = BATCH_FORWARDED;
     forwarder_of(sh)->sequence++;
     b->sequence = forwarder_of(sh)->sequence;
-    b->script_seed = fc_hash_next(&sh->s->rng);
-    b->is_suspect = false;
+    b->script_seed = fc_hash_next(&sh->s->rng); /* It identifies the log entry that will carry the results. */
+    b->is_suspect = false;                      /* The leader reports when it begins to run them. */
     send_entry(sh, b);
 }
 
 void kvs_forward_refresh_matches(shard *sh)
 {
     if (!sh->is_leader)
-        poll_leader(sh, true);
+        poll_leader(sh, /* starts_round */ true);
 }
 
 /* --- sessions ----------------------------------------------------------------------------------------------------- */
@@ -161,7 +170,7 @@ static void start_session(shard *sh)
     forwarder *f = forwarder_of(sh);
     sh->s->interpreter->cancel(sh);
     f->term = fc_raft_group_status_of(replica_of(sh)->group).raft.term;
-    f->session = fc_hash_next(&sh->s->rng) | 1;
+    f->session = fc_hash_next(&sh->s->rng) | 1; /* The ID must not be 0, which means no session. */
     f->sequence = 0;
     f->round = 0;
     f->match_count = 0;
@@ -175,7 +184,7 @@ static void start_session(shard *sh)
     if (forwarded_scripts(sh))
         sh->queued->refused = 0;
     kvs_reads_restart(sh);
-    poll_leader(sh, true);
+    poll_leader(sh, /* starts_round */ true);
 }
 
 /* Starts a new session if the term has changed. Raft does not report a term in which the same node is re-elected. */
@@ -202,9 +211,11 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
         b->read_round = 0;
     }
     start_session(sh);
-    kvs_shard_drop_forwarded(sh, 0);
+    kvs_shard_drop_forwarded(sh, 0); /* The batches of all followers go, because they now belong to the next leader. */
 }
 
+/* Marks the session as synced, and submits the unfinished batches and messages again. REQUIRES: all entries of earlier
+ * sessions that will ever commit are applied. */
 void kvs_forward_resume(shard *sh)
 {
     forwarder *f = forwarder_of(sh);
@@ -225,7 +236,8 @@ void kvs_forward_resume(shard *sh)
 
 /* --- completion --------------------------------------------------------------------------------------------------- */
 
-/* Completes the forwarded scripts at log index `index`. */
+/* Completes the scripts that this follower has forwarded, with the leader's `results` and the writes in `entry`. Their
+ * replies are sent once log index `index` is applied. */
 static void accept_results(shard *sh, uint64_t index, fc_slice entry, fc_slice results)
 {
     uint32_t next_item;
@@ -245,7 +257,8 @@ static bool has_own_results(const shard *sh, fc_slice entry)
     return scripts && entry.n > ENTRY_HEADER_BYTES && fc_get64(entry.p + ENTRY_SEED_AT) == scripts->script_seed;
 }
 
-/* Returns the proposed batch that a log entry came from, or NULL if it is not one of this node's. */
+/* Returns the proposed batch that a log entry came from, or NULL if it is not one of this node's. An entry is
+ * recognised by its length and its random seed. */
 static batch *find_own_batch(const shard *sh, fc_slice entry)
 {
     if (entry.n < ENTRY_HEADER_BYTES)
@@ -256,6 +269,7 @@ static batch *find_own_batch(const shard *sh, fc_slice entry)
     return NULL;
 }
 
+/* If a committed entry belongs to one of this follower's batches, sets that batch's position and returns true. */
 bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
 {
     if (has_own_results(sh, e->entry)) {
@@ -270,7 +284,7 @@ bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
         return false;
     /* The commit confirms the reads that preceded the entry. An earlier entry that has not appeared was refused. */
     for (batch *b = sh->proposed; b != own; b = b->next) {
-        b->position = 0;
+        b->position = 0; /* The batch waits for no further entry. */
         if (b->entry.len && !b->refused)
             b->refused = -ENOSPC;
     }
@@ -288,6 +302,8 @@ static bool matches_leader(const shard *sh)
     return status.raft.last_log_term == forwarder_of(sh)->term && status.last_applied <= status.raft.commit_index;
 }
 
+/* Executes the batches of a follower that the applied entries have made ready, and resumes its session once it has
+ * caught up with the leader. */
 void kvs_forward_advance(shard *sh)
 {
     forwarder *f = forwarder_of(sh);
@@ -295,6 +311,7 @@ void kvs_forward_advance(shard *sh)
         return;
     uint64_t applied = applied_index(sh);
     batch *scripts = forwarded_scripts(sh);
+    /* A refusal is final only once the log is applied up to its index without the scripts' entry having appeared. */
     if (scripts && scripts->refused && applied >= scripts->position) {
         int error = scripts->refused;
         scripts->state = BATCH_NEW;
@@ -325,6 +342,8 @@ static void store_match_indexes(forwarder *f, fc_slice payload)
         f->match_indexes[i] = fc_get64(payload.p + i * MATCH_INDEX_BYTES);
 }
 
+/* Takes the leader's response to a ReadIndex round. It tells a synced session when its reads may run, and a new session
+ * which index it must apply to become synced. */
 static void on_read_index(shard *sh, const forward_message *m)
 {
     forwarder *f = forwarder_of(sh);
@@ -353,24 +372,25 @@ static void mark_refused(batch *b, const forward_message *m)
     b->position = m->index;
 }
 
+/* Handles a message of the leader for the current session, and then runs the batches that it has made ready. */
 static void on_response(shard *sh, const forward_message *m)
 {
     /* Until the session is synced, the proposed batches have the numbers of an earlier session. */
-    batch *first = sh->is_synced ? sh->proposed : NULL;
+    batch *proposed = sh->is_synced ? sh->proposed : NULL;
     batch *scripts = sh->is_synced ? forwarded_scripts(sh) : NULL;
     switch (m->type) {
     case FORWARD_READ_INDEX:
         on_read_index(sh, m);
         break;
     case FORWARD_RESEND:
-        for (const batch *b = first; b; b = b->next)
+        for (const batch *b = proposed; b; b = b->next)
             if (b->entry.len && b->sequence > m->sequence)
                 send_entry(sh, b);
         if (scripts && scripts->sequence > m->sequence)
             send_entry(sh, scripts);
         break;
     case FORWARD_REFUSED:
-        for (batch *b = first; b; b = b->next)
+        for (batch *b = proposed; b; b = b->next)
             if (b->entry.len)
                 mark_refused(b, m);
         if (scripts)
@@ -391,6 +411,7 @@ static void on_response(shard *sh, const forward_message *m)
 
 /* --- the leader's scripts ----------------------------------------------------------------------------------------- */
 
+/* Tells the other nodes whether this node is running a script. The idle state is sent only once after a script. */
 void kvs_forward_announce_script(shard *sh)
 {
     server *s = sh->s;
@@ -412,16 +433,18 @@ static void set_remote_script(shard *sh, script_state state)
 
 void kvs_forward_kill_script(server *s) { send_to_leader(data_shard(s), (forward_message){.type = FORWARD_KILL}); }
 
-void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
+/* Decodes a PEER_FORWARD message, and handles it as the leader (requests) or as a follower (responses). */
+void kvs_forward_receive(server *s, uint64_t from, fc_slice encoded)
 {
     shard *sh = data_shard(s);
     forward_message m = {0};
     uint64_t *fields[] = FIELDS(m);
-    m.payload = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
+    m.payload = kvs_peers_read_fields(encoded, fields, FC_ARRAY_LEN(fields));
     if (!m.payload.p || !sh || !sh->forwards || !replica_of(sh)->group || sh->error)
         return;
     follow_term(sh);
-    if (m.type <= FORWARD_POLL) {
+    bool is_session_request = m.type == FORWARD_ENTRY || m.type == FORWARD_SCRIPTS || m.type == FORWARD_POLL;
+    if (is_session_request) {
         kvs_forward_serve(sh, from, &m);
     } else if (m.type == FORWARD_SCRIPT_STATE) {
         if (from == replica_of(sh)->leader && m.flags <= SCRIPT_BUSY)
@@ -438,25 +461,29 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
 
 /* --- time limits -------------------------------------------------------------------------------------------------- */
 
-void kvs_forward_close_listeners(server *s, bool blocked)
+/* Closes the connections that wait for pushed messages and, with `also_blocked`, those that wait for keys. Their
+ * clients have no other way to learn that they may have missed something. */
+void kvs_forward_close_listeners(server *s, bool also_blocked)
 {
     /* Forget the positions of the relayed messages, because later subscribers have missed nothing. */
     for (uint32_t i = 0; i < PEERS_MAX; i++)
         cluster_of(s)->peers[i].relayed.epoch = 0;
     for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
-        if (subscription_count(c) || c->is_tracking || (blocked && c->blocked))
+        if (subscription_count(c) || c->is_tracking || (also_blocked && c->blocked))
             kvs_client_close(c);
     }
 }
 
+/* Handles the installation of a snapshot, which skips log entries whose messages and results this node's clients may be
+ * waiting for. */
 void kvs_forward_on_snapshot(shard *sh)
 {
     kvs_forward_close_listeners(sh->s, false);
-    const batch *write = sh->proposed;
-    while (write && !write->entry.len)
-        write = write->next;
-    if (write || forwarded_scripts(sh)) { /* The snapshot does not tell whether it includes the write. */
+    const batch *pending_write = sh->proposed;
+    while (pending_write && !pending_write->entry.len)
+        pending_write = pending_write->next;
+    if (pending_write || forwarded_scripts(sh)) { /* The snapshot does not tell whether it includes the write. */
         kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
         start_session(sh);
     }
@@ -495,7 +522,9 @@ static void renew_time_limits(shard *sh, uint64_t now_ms)
     if (is_available(sh))
         r->available_ms = now_ms;
     /* Time that any node spends in a slow command does not count, because clients also wait for those on Redis. */
-    if (r->leader && fc_raft_host_stats_of(raft_host(s)).busy_ms + s->settings.election_ms > now_ms) {
+    bool was_recently_busy =
+        r->leader && fc_raft_host_stats_of(raft_host(s)).busy_ms + s->settings.election_ms > now_ms;
+    if (was_recently_busy) {
         sh->progress_ms = now_ms;
         r->available_ms = now_ms;
     }
@@ -512,6 +541,8 @@ static bool has_waited_too_long(const shard *sh, uint64_t now_ms)
     return lacks_leader || is_stalled;
 }
 
+/* Does the periodic work of forwarding: it notices a new term, gives up on a leader that is missing or stalled, and
+ * polls the leader, which repairs lost messages. */
 void kvs_forward_tick(server *s)
 {
     shard *sh = data_shard(s);
@@ -534,7 +565,7 @@ void kvs_forward_tick(server *s)
     }
     bool needs_leader = !sh->is_synced || has_requests(sh) || s->connections.held_first;
     if (!sh->is_leader && needs_leader)
-        poll_leader(sh, true);
+        poll_leader(sh, /* starts_round */ true);
 }
 
 feature kvs_forwarder_feature = {

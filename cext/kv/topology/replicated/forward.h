@@ -74,7 +74,7 @@ static inline shard *data_shard(const server *s) { return s->shards[FC_KV_REPLIC
 /* --- forward.c ---------------------------------------------------------------------------------------------------- */
 
 void kvs_forward_send(server *s, uint64_t to, const forward_message *m);
-void kvs_forward_receive(server *s, uint64_t from, fc_slice text);
+void kvs_forward_receive(server *s, uint64_t from, fc_slice encoded);
 /* Returns whether a load balancer should use this node: it can serve requests, or is waiting for a normal election. */
 bool kvs_forward_is_ready(const shard *sh);
 /* Forwards a batch's entry, or starts a ReadIndex round if it has none. Returns 0, or -EAGAIN if it must wait. */
@@ -98,8 +98,8 @@ void kvs_forward_announce_script(shard *sh);
 void kvs_forward_kill_script(server *s);
 /* Retransmits, and enforces the time limits. Called periodically. */
 void kvs_forward_tick(server *s);
-/* Closes the connections that wait for messages or, if `blocked`, for keys, because they cannot notice a loss. */
-void kvs_forward_close_listeners(server *s, bool blocked);
+/* Closes the connections that wait for messages or, if `also_blocked`, for keys, because they cannot notice a loss. */
+void kvs_forward_close_listeners(server *s, bool also_blocked);
 
 /* --- forward_leader.c --------------------------------------------------------------------------------------------- */
 
@@ -118,7 +118,7 @@ void kvs_forward_refuse(shard *sh, const batch *b, int error);
 
 void kvs_encode_scripts(fc_grow *to, const batch *b);
 /* Fills the empty batch `b` from the output of kvs_encode_scripts. */
-bool kvs_decode_scripts(server *s, batch *b, fc_slice text);
+bool kvs_decode_scripts(server *s, batch *b, fc_slice encoded);
 void kvs_encode_results(fc_grow *to, const batch *output);
 /* Returns the batch that the leader has made of `source`, and sets *next_item to the first item that has not run.
  * `entry` is that batch's log entry without the results, and may be empty. */

@@ -109,9 +109,12 @@ static bool decode_scripts(shard *sh, batch *b, const forward_message *m)
 /* Queues a follower's entry or scripts, if they are next in its session. The follower repeats what is dropped here. */
 static void accept_entry(shard *sh, uint64_t from, follower_session *session, const forward_message *m)
 {
-    if (m->sequence != session->sequence + 1 || (m->type == FORWARD_ENTRY && m->payload.n < ENTRY_HEADER_BYTES))
+    bool is_next = m->sequence == session->sequence + 1;
+    bool is_truncated = m->type == FORWARD_ENTRY && m->payload.n < ENTRY_HEADER_BYTES;
+    if (!is_next || is_truncated)
         return;
-    if (m->index < sh->s->users_version) { /* The follower checked permissions that are out of date. */
+    uint64_t settings_version = m->index;
+    if (settings_version < sh->s->users_version) { /* The follower checked permissions that are out of date. */
         kvs_forward_send(sh->s, from, &(forward_message){.type = FORWARD_OUTDATED, .session = m->session});
         return;
     }
@@ -144,6 +147,9 @@ void kvs_forward_report_trial(server *s, const batch *b)
         fc_raft_host_flush(raft_host(s));
 }
 
+/* Passes the results of a follower's scripts to it. If the scripts wrote, the results are appended to their log entry,
+ * so that they survive this leader, and true is returned: `output` must still be proposed. Otherwise they are sent
+ * directly, and false is returned. */
 bool kvs_forward_return_results(shard *sh, batch *output)
 {
     const batch *source = output->source;
@@ -195,6 +201,8 @@ static void repeat_refusals(shard *sh, uint64_t from, const follower_session *se
     send_refusal(sh, from, session->id, last_dequeued, -EAGAIN);
 }
 
+/* Responds to a follower's FORWARD_POLL: starts its ReadIndex round if it asks for one, repeats refusals that it may
+ * have missed, and asks for entries that did not arrive. */
 static void serve_poll(shard *sh, uint64_t from, const follower_session *session, const forward_message *m)
 {
     if (m->round) {
@@ -213,6 +221,8 @@ static void serve_poll(shard *sh, uint64_t from, const follower_session *session
     }
 }
 
+/* Handles a follower's request, if this node leads in the request's term. A poll with a new session ID replaces that
+ * follower's previous session. */
 void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
 {
     fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);

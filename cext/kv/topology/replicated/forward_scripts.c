@@ -34,18 +34,19 @@ static void put_bytes(fc_grow *to, const char *p, size_t n)
         fc_out_of_memory(n);
 }
 
-/* Reads `count` numbers and a string from the start of *text. Returns false if they are malformed. */
-static bool get_record(fc_slice *text, uint32_t *numbers, size_t count, fc_slice *bytes)
+/* Reads `count` numbers and a string from the start of *encoded, and advances it. Returns false if they are malformed.
+ */
+static bool get_record(fc_slice *encoded, uint32_t *numbers, size_t count, fc_slice *bytes)
 {
-    const char *p = text->p;
-    const char *end = p + text->n;
+    const char *p = encoded->p;
+    const char *end = p + encoded->n;
     for (size_t i = 0; p && i < count; i++)
         p = fc_get_varint32(p, end, &numbers[i]);
     if (p)
         p = fc_get_slice(p, end, bytes);
     if (!p)
         return false;
-    *text = (fc_slice){p, (size_t)(end - p)};
+    *encoded = (fc_slice){p, (size_t)(end - p)};
     return true;
 }
 
@@ -53,6 +54,7 @@ static bool add_bytes(fc_grow *to, fc_slice bytes) { return !bytes.n || fc_grow_
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
+/* Returns the CLIENT_FLAGS that describe what a script can observe of the client. */
 static uint32_t flags_of(const client *c)
 {
     uint32_t flags = 0;
@@ -67,6 +69,8 @@ static uint32_t flags_of(const client *c)
     return flags;
 }
 
+/* Encodes a batch with scripts for the leader: its two buffers, then a record with the user's name for each item that
+ * has yet to run. */
 void kvs_encode_scripts(fc_grow *to, const batch *b)
 {
     put_bytes(to, b->entry.p, b->entry.len);
@@ -127,12 +131,12 @@ static const fc_command *command_of(server *s, const batch *b, const item *it)
     return command ? command : &other.c;
 }
 
-/* Adds the item at the start of *text to `b`, whose buffers have already been filled. */
-static bool decode_item(server *s, batch *b, fc_slice *text)
+/* Adds the item at the start of *encoded to `b`, whose buffers have already been filled. */
+static bool decode_item(server *s, batch *b, fc_slice *encoded)
 {
     uint32_t fields[ITEM_FIELDS];
     fc_slice user;
-    if (!get_record(text, fields, ITEM_FIELDS, &user))
+    if (!get_record(encoded, fields, ITEM_FIELDS, &user))
         return false;
     uint32_t flags = fields[FIELD_FLAGS];
     /* The reply's position serves as the item's index, by which the results refer to it. */
@@ -155,21 +159,24 @@ static bool decode_item(server *s, batch *b, fc_slice *text)
     return kvs_batch_add_item(b, it);
 }
 
-bool kvs_decode_scripts(server *s, batch *b, fc_slice text)
+/* Fills the empty batch `b` from the output of kvs_encode_scripts. Returns false if that is malformed or has no
+ * items. */
+bool kvs_decode_scripts(server *s, batch *b, fc_slice encoded)
 {
     fc_slice entry, unlogged;
-    if (!get_record(&text, NULL, 0, &entry) || !get_record(&text, NULL, 0, &unlogged))
+    if (!get_record(&encoded, NULL, 0, &entry) || !get_record(&encoded, NULL, 0, &unlogged))
         return false;
     if (!add_bytes(&b->entry, entry) || !add_bytes(&b->unlogged, unlogged))
         return false;
-    while (text.n)
-        if (!decode_item(s, b, &text))
+    while (encoded.n)
+        if (!decode_item(s, b, &encoded))
             return false;
     return b->count > 0;
 }
 
 /* --- results: ENTRY_RESULTS, the number of items that ran, and a record for each result --------------------------- */
 
+/* Encodes the results of a follower's scripts: a head, and then a record for each ITEM_RESULT of `output`. */
 void kvs_encode_results(fc_grow *to, const batch *output)
 {
     uint32_t count = 0;
@@ -180,6 +187,7 @@ void kvs_encode_results(fc_grow *to, const batch *output)
         if (it->kind != ITEM_RESULT)
             continue;
         script_result result = kvs_batch_result(output, it);
+        /* In a forwarded batch, reply_seq is the index of the item. The string has the messages, then the reply. */
         PUT_NUMBERS(to, it->reply_seq, result.effects_end - result.effects, result.reply - result.messages);
         put_bytes(to, output->unlogged.p + result.messages, it->at - result.messages);
     }
@@ -227,7 +235,8 @@ static bool add_items_run(server *s, batch *b, const batch *source, const uint32
     return true;
 }
 
-/* Fills the empty batch `b`. The other parameters are those of kvs_decode_results. */
+/* Fills the empty batch `b` with the requests of `source` that the leader has run, and sets *next_item to the first one
+ * that it has not. `entry` holds their writes, and may be empty. Returns false on failure. */
 static bool fill_results(server *s, batch *b, const batch *source, fc_slice entry, fc_slice results,
                          uint32_t *next_item)
 {
@@ -240,7 +249,7 @@ static bool fill_results(server *s, batch *b, const batch *source, fc_slice entr
         return false;
     if (!add_items_run(s, b, source, head, entry, results))
         return false;
-    return b->entry.len == entry.n;
+    return b->entry.len == entry.n; /* The results must account for all writes of the entry. */
 }
 
 batch *kvs_decode_results(server *s, const batch *source, fc_slice entry, fc_slice results, uint32_t *next_item)

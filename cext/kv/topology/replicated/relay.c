@@ -106,18 +106,19 @@ static void probe(shard *sh)
         confirm(r, r->sent.sequence);
 }
 
+/* Sends a Pub/Sub message to the other nodes, and keeps it in the outbox until the leader confirms it. */
 void kvs_relay_publish(shard *sh, bool sharded, fc_slice channel, fc_slice text)
 {
     relay *r = relay_of(sh);
     size_t n = MESSAGE_HEAD_BYTES + channel.n + text.n;
     char *p = append(&r->outbox, n);
-    fc_put64(p, sh->committed);
+    fc_put64(p, sh->committed); /* Receivers hold the message until they have applied this log index. */
     p[MESSAGE_SHARDED_AT] = sharded;
     fc_put32(p + MESSAGE_CHANNEL_LENGTH_AT, (uint32_t)channel.n);
     char *channel_end = fc_slice_write(p + MESSAGE_HEAD_BYTES, channel);
     fc_slice_write(channel_end, text);
     if (!r->sent.epoch)
-        r->sent.epoch = fc_hash_next(&sh->s->rng) | 1;
+        r->sent.epoch = fc_hash_next(&sh->s->rng) | 1; /* The epoch 0 means that nothing has been sent. */
     r->sent.sequence++;
     send_own(sh, r->sent.sequence, (fc_slice){p, n});
     r->unprobed_bytes += n;
@@ -186,6 +187,7 @@ static void deliver_message(server *s, fc_slice message)
     s->pubsub->deliver(s, sharded, channel, text);
 }
 
+/* Delivers the messages of the inbox in order, up to the first one that follows a log entry that is not applied yet. */
 void kvs_relay_deliver(shard *sh)
 {
     fc_grow *inbox = &relay_of(sh)->inbox;
@@ -201,6 +203,8 @@ void kvs_relay_deliver(shard *sh)
         remove_prefix(inbox, at);
 }
 
+/* Queues a relayed message for this node's subscribers. An inbox that has grown too large is discarded first, which
+ * counts as a loss. */
 static void accept_message(shard *sh, fc_slice message)
 {
     fc_grow *inbox = &relay_of(sh)->inbox;
@@ -234,16 +238,17 @@ static void pass_on(shard *sh, packet p, fc_slice message)
 static void on_packet(shard *sh, relay_position *received, packet p, fc_slice message)
 {
     bool is_probe = !message.n;
-    uint64_t previous = is_probe ? p.sequence : p.sequence - 1;
-    uint64_t final = p.type == TO_LEADER ? p.confirmed : previous; /* Messages up to here will not be sent again. */
-    if (received->epoch != p.epoch) {
-        *received = (relay_position){.epoch = p.epoch, .sequence = final};
-    } else if (received->sequence < final) {
+    uint64_t predecessor = is_probe ? p.sequence : p.sequence - 1;
+    uint64_t last_settled =
+        p.type == TO_LEADER ? p.confirmed : predecessor; /* Messages up to here will not be sent again. */
+    if (received->epoch != p.epoch) { /* This is the first packet of its epoch here, so nothing counts as missed. */
+        *received = (relay_position){.epoch = p.epoch, .sequence = last_settled};
+    } else if (received->sequence < last_settled) {
         report_loss(sh);
         /* Closing the subscribers may have reset the epoch. */
-        *received = (relay_position){.epoch = p.epoch, .sequence = final};
+        *received = (relay_position){.epoch = p.epoch, .sequence = last_settled};
     }
-    if (received->sequence < previous) { /* There is a gap, which the origin can still fill. */
+    if (received->sequence < predecessor) { /* There is a gap, which the origin can still fill. */
         if (is_probe) {
             p.type = RESEND;
             send_packet(sh->s, p.origin, p, message);
@@ -252,21 +257,22 @@ static void on_packet(shard *sh, relay_position *received, packet p, fc_slice me
     }
     if (p.type == TO_LEADER)
         pass_on(sh, p, message);
-    if (received->sequence < p.sequence) {
+    if (received->sequence < p.sequence) { /* Otherwise the packet is a probe or a duplicate. */
         received->sequence = p.sequence;
         accept_message(sh, message);
     }
 }
 
-void kvs_relay_receive(server *s, fc_slice text)
+/* Decodes a PEER_RELAY packet, which is another node's message or probe, or a response to this node's. */
+void kvs_relay_receive(server *s, fc_slice encoded)
 {
     shard *sh = data_shard(s);
     packet p = {0};
     uint64_t *fields[] = FIELDS(p);
-    fc_slice message = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
+    fc_slice message = kvs_peers_read_fields(encoded, fields, FC_ARRAY_LEN(fields));
     if (!message.p || !p.origin || !sh || !sh->forwards || !replica_of(sh)->group)
         return;
-    bool is_response = p.type > TO_FOLLOWERS;
+    bool is_response = p.type != TO_LEADER && p.type != TO_FOLLOWERS;
     peer_info *peer = is_response ? NULL : kvs_peers_get(s, p.origin);
     if (peer) {
         on_packet(sh, &peer->relayed, p, message);

@@ -32,5 +32,5 @@ bool kvs_relay_is_congested(shard *sh);
 void kvs_relay_resend(shard *sh);
 /* Delivers the messages whose preceding log entries have been applied. */
 void kvs_relay_deliver(shard *sh);
-void kvs_relay_receive(server *s, fc_slice text);
+void kvs_relay_receive(server *s, fc_slice encoded);
 void kvs_relay_tick(shard *sh);

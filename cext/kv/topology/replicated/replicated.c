@@ -22,7 +22,8 @@ static bool is_forwarding(const shard *sh) { return sh->forwards && !sh->is_lead
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-/* A follower queues requests even during an election, after which it submits them. */
+/* Decides how this node executes a command. A follower queues requests even during an election, after which it submits
+ * them; it sends clients away only if it has failed or is cut off. */
 static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_kv_read read)
 {
     if (!sh || !replica_of(sh)->group)
@@ -67,7 +68,10 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
     bool is_plain_hello = argc < HELLO_AUTH_ARGC && !strcmp(command->name, "hello");
     if (c->s->scripting || c->s->remote_script || is_plain_hello)
         return false;
-    if (c->pipeline.caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->is_leader)
+    if (c->pipeline.caught_up)
+        return false;
+    bool can_ask_leader = exec_mode_of(c, sh, /* writes */ false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG && !sh->is_leader;
+    if (!can_ask_leader)
         return false;
     size_t from = c->s->out.n;
     if (kvs_enqueue_command(c, sh, command, ITEM_BARRIER, args, argc, FC_KV_QUORUM))
@@ -76,6 +80,8 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
     return true;
 }
 
+/* Runs a server command, through the log if every node must execute it, and after catching up with the leader if it
+ * reads replicated state. Returns false if it must wait. */
 static bool run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     if ((handler->flags & CMD_BROADCAST) && !kvs_is_help(handler, args, argc) &&
@@ -96,19 +102,21 @@ static const char *redirect_error(server *s, uint32_t slot)
            "another node or try again later";
 }
 
-/* Clients recover from a closed connection by reconnecting, but often not from an error that they do not know. */
+/* Returns the error for a request of a rejected batch, or NULL to close its connection instead. Clients recover from a
+ * closed connection by reconnecting, but often not from an error that they do not know. */
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
 {
     if (batch_is_suspect(b)) /* After LOADING or a closed connection, the client would send it to the next leader. */
         return reason ? reason : KV_UNKNOWN_LEADER;
     bool is_unknown = reason && !strcmp(reason, KV_UNKNOWN_LEADER);
     bool may_have_written = b->entry.len || b->state == BATCH_FORWARDED;
+    bool is_internal = it->client->call != NULL; /* There is no connection to close. */
     if (is_unknown && may_have_written)
-        return it->client->call ? reason : NULL;
+        return is_internal ? reason : NULL;
     if (reason && !is_unknown)
         return reason;
     bool is_cut_off = data_shard(s) && data_shard(s)->is_cut_off;
-    return it->client->call || is_cut_off ? redirect_error(s, NO_SLOT) : NULL;
+    return is_internal || is_cut_off ? redirect_error(s, NO_SLOT) : NULL;
 }
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
@@ -152,14 +160,14 @@ static void publish_read_event(server *s, fc_slice channel, fc_slice text)
 
 static void flush_registry(server *s) { fc_raft_host_flush(raft_host(s)); }
 
-static void receive(server *s, uint64_t from, peer_message_type type, fc_slice text)
+static void receive(server *s, uint64_t from, peer_message_type type, fc_slice payload)
 {
     if (type == PEER_FORWARD)
-        kvs_forward_receive(s, from, text);
+        kvs_forward_receive(s, from, payload);
     else if (type == PEER_RELAY)
-        kvs_relay_receive(s, text);
+        kvs_relay_receive(s, payload);
     else if (type == PEER_REGISTRY)
-        kvs_shared_registry_receive(s, from, text);
+        kvs_shared_registry_receive(s, from, payload);
 }
 
 /* --- the replica -------------------------------------------------------------------------------------------------- */
@@ -170,8 +178,8 @@ static void init_shard(shard *sh)
     sh->forwards = !sh->is_metadata;
 }
 
-/* The nodes share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
- * the peer secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
+/* Derives a hash seed that all nodes share, so that a SCAN cursor is valid on each of them. It depends on the peer
+ * secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
 static bool derive_seed(const server *s, fc_keyspace_options *options)
 {
     const fc_kv_settings *settings = &s->settings;

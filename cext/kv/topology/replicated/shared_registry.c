@@ -80,14 +80,16 @@ static void send_all(server *s, uint64_t to)
         version = send_local_entries(s, to, kind, version);
 }
 
-void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
+/* Handles a PEER_REGISTRY message. The peer's recorded version advances only through consecutive updates, so after a
+ * lost one its next REGISTRY_VERSION differs, and this node requests all entries again. */
+void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice payload)
 {
     uint64_t type = 0;
     uint64_t version = 0;
     uint64_t kind = 0;
     uint64_t value = 0;
     uint64_t *fields[] = {&type, &version, &kind, &value};
-    fc_slice name = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
+    fc_slice name = kvs_peers_read_fields(payload, fields, FC_ARRAY_LEN(fields));
     if (!name.p || kind > BLOCKING_KEYS)
         return;
     peer_info *peer = kvs_peers_get(s, from);
@@ -111,6 +113,8 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
     }
 }
 
+/* Forgets the clients of disconnected nodes, and sends this node's version so that the others can detect lost
+ * updates. */
 void kvs_shared_registry_tick(server *s)
 {
     for (peer_info *peer = cluster_of(s)->peers; peer < cluster_of(s)->peers + PEERS_MAX; peer++)

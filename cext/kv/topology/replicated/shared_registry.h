@@ -8,6 +8,6 @@
 
 /* Sends the state of an entry whose local clients have changed to all other nodes. */
 void kvs_shared_registry_update(server *s, registry_kind kind, const registry_entry *p);
-void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text);
+void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice payload);
 /* Forgets the clients of disconnected nodes, and lets the others detect lost updates. Called periodically. */
 void kvs_shared_registry_tick(server *s);

@@ -29,18 +29,18 @@ typedef struct group_view {
 } group_view;
 
 /* Adds a node, unless it is already listed or has not announced its client address yet. */
-static void add_node(group_view *g, const node_view *n)
+static void add_node(group_view *g, const node_view *node)
 {
     for (uint32_t i = 0; i < g->count; i++)
-        if (g->nodes[i] == n)
+        if (g->nodes[i] == node)
             return;
-    if (n && n->port)
-        g->nodes[g->count++] = n;
+    if (node && node->port)
+        g->nodes[g->count++] = node;
 }
 
 /* Fills *g with the slot range and nodes of Raft group `number`. Returns false if the group does not exist or none of
- * its nodes has a known address. `count` is the last result of kvs_list_nodes. */
-static bool describe_group(server *s, uint32_t count, uint32_t number, group_view *g)
+ * its nodes has a known address. `node_count` is the last result of kvs_list_nodes. */
+static bool describe_group(server *s, uint32_t node_count, uint32_t number, group_view *g)
 {
     *g = (group_view){.number = number};
     const slot_group *placement = &cluster_of(s)->groups[number];
@@ -48,10 +48,10 @@ static bool describe_group(server *s, uint32_t count, uint32_t number, group_vie
         return false;
     g->first = placement->first;
     g->last = placement->last;
-    add_node(g, kvs_find_node_view(s, count, kvs_leader_of(s, number)));
+    add_node(g, kvs_find_node_view(s, node_count, kvs_leader_of(s, number)));
     g->has_leader = g->count > 0;
     for (uint32_t i = 0; i < placement->replica_count; i++)
-        add_node(g, kvs_find_node_view(s, count, placement->replicas[i]));
+        add_node(g, kvs_find_node_view(s, node_count, placement->replicas[i]));
     return g->count > 0;
 }
 
@@ -72,55 +72,57 @@ static uint64_t epoch_of(const server *s)
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */
 
+/* Replies to CLUSTER INFO. The cluster is "ok" if every hash slot belongs to a group with a known leader. */
 static void put_info(server *s)
 {
     const node_view *nodes;
-    uint32_t count = kvs_list_nodes(s, &nodes);
-    uint32_t served = 0;
-    uint32_t assigned = 0;
+    uint32_t node_count = kvs_list_nodes(s, &nodes);
+    uint32_t served_slots = 0;
+    uint32_t assigned_slots = 0;
     uint32_t masters = 0;
     group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, count, number, &g)) {
-            assigned += g.last - g.first + 1;
-            served += g.has_leader ? g.last - g.first + 1 : 0;
+        if (describe_group(s, node_count, number, &g)) {
+            assigned_slots += g.last - g.first + 1;
+            served_slots += g.has_leader ? g.last - g.first + 1 : 0;
         }
-    for (uint32_t i = 0; i < count; i++)
+    for (uint32_t i = 0; i < node_count; i++)
         masters += nodes[i].leader_count > 0;
     unsigned long long epoch = epoch_of(s);
     char text[512];
-    int n = snprintf(text, sizeof text,
-                     "cluster_state:%s\r\ncluster_slots_assigned:%u\r\ncluster_slots_ok:%u\r\n"
-                     "cluster_slots_pfail:0\r\ncluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\n"
-                     "cluster_current_epoch:%llu\r\ncluster_my_epoch:%llu\r\n",
-                     served == FC_CRC16_SLOTS ? "ok" : "fail", assigned, served, FC_CRC16_SLOTS - served, count,
-                     masters, epoch, epoch);
-    fc_resp_put_verbatim(&s->out, "txt", text, (size_t)n);
+    int length =
+        snprintf(text, sizeof text,
+                 "cluster_state:%s\r\ncluster_slots_assigned:%u\r\ncluster_slots_ok:%u\r\n"
+                 "cluster_slots_pfail:0\r\ncluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\n"
+                 "cluster_current_epoch:%llu\r\ncluster_my_epoch:%llu\r\n",
+                 served_slots == FC_CRC16_SLOTS ? "ok" : "fail", assigned_slots, served_slots,
+                 FC_CRC16_SLOTS - served_slots, node_count, masters, epoch, epoch);
+    fc_resp_put_verbatim(&s->out, "txt", text, (size_t)length);
 }
 
-/* Returns the node that CLUSTER NODES reports as the master of `n`: the leader of the first Raft group that `n`
- * replicates. Returns NULL if `n` leads a group itself, or there is no such leader. */
-static const node_view *master_of(server *s, uint32_t count, const node_view *n)
+/* Returns the node that CLUSTER NODES reports as the master of `node`: the leader of the first Raft group that `node`
+ * replicates. Returns NULL if `node` leads a group itself, or there is no such leader. */
+static const node_view *master_of(server *s, uint32_t node_count, const node_view *node)
 {
-    if (n->leader_count)
+    if (node->leader_count)
         return NULL;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         group_view g;
-        if (!describe_group(s, count, number, &g) || !g.has_leader)
+        if (!describe_group(s, node_count, number, &g) || !g.has_leader)
             continue;
         for (uint32_t i = 1; i < g.count; i++)
-            if (g.nodes[i] == n)
+            if (g.nodes[i] == node)
                 return g.nodes[0];
     }
     return NULL;
 }
 
 /* Appends the slot range of each group that a node leads. */
-static void put_led_slots(server *s, uint32_t count, const node_view *n, fc_grow *to)
+static void put_led_slots(server *s, uint32_t node_count, const node_view *node, fc_grow *to)
 {
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         group_view g;
-        if (!describe_group(s, count, number, &g) || !g.has_leader || g.nodes[0] != n)
+        if (!describe_group(s, node_count, number, &g) || !g.has_leader || g.nodes[0] != node)
             continue;
         char range[32];
         int length = snprintf(range, sizeof range, " %u-%u", g.first, g.last);
@@ -129,92 +131,95 @@ static void put_led_slots(server *s, uint32_t count, const node_view *n, fc_grow
 }
 
 /* Appends a node's line of CLUSTER NODES. */
-static void put_node(server *s, uint32_t count, const node_view *n, fc_grow *to)
+static void put_node(server *s, uint32_t node_count, const node_view *node, fc_grow *to)
 {
-    const node_view *master = master_of(s, count, n);
-    const char *self_flag = n->is_self ? "myself," : "";
+    const node_view *master = master_of(s, node_count, node);
+    const char *self_flag = node->is_self ? "myself," : "";
     const char *role_flag = master ? "slave" : "master";
-    const char *failure_flag = n->up ? "" : ",fail?";
+    const char *failure_flag = node->up ? "" : ",fail?";
     const char *master_name = master ? master->name : "-";
-    const char *link_state = n->up ? "connected" : "disconnected";
+    const char *link_state = node->up ? "connected" : "disconnected";
     char text[FC_KV_HOST_MAX + 256];
-    int length = snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port,
-                          n->port + BUS_PORT_OFFSET, self_flag, role_flag, failure_flag, master_name,
+    int length = snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", node->name, host_of(node), node->port,
+                          node->port + BUS_PORT_OFFSET, self_flag, role_flag, failure_flag, master_name,
                           (unsigned long long)epoch_of(s), link_state);
     fc_grow_add(to, text, (size_t)length);
-    if (n->leader_count)
-        put_led_slots(s, count, n, to);
+    if (node->leader_count)
+        put_led_slots(s, node_count, node, to);
     fc_grow_add(to, "\n", 1);
 }
 
+/* Replies to CLUSTER NODES with a line for each node whose client address is known. */
 static void put_nodes(server *s)
 {
     const node_view *nodes;
-    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t node_count = kvs_list_nodes(s, &nodes);
     fc_grow text;
     fc_grow_init(&text, NODES_TEXT_MAX);
-    for (uint32_t i = 0; i < count; i++)
+    for (uint32_t i = 0; i < node_count; i++)
         if (nodes[i].port)
-            put_node(s, count, &nodes[i], &text);
+            put_node(s, node_count, &nodes[i], &text);
     fc_resp_put_verbatim(&s->out, "txt", text.p, text.len);
     free(text.p);
 }
 
 /* Returns the node with this ID, or NULL after replying with an error. */
-static const node_view *find_node(server *s, const node_view *nodes, uint32_t count, fc_slice id)
+static const node_view *find_node(server *s, const node_view *nodes, uint32_t node_count, fc_slice id)
 {
-    for (uint32_t i = 0; i < count; i++)
+    for (uint32_t i = 0; i < node_count; i++)
         if (arg_is(id, nodes[i].name))
             return &nodes[i];
     kvs_reply_error(&s->out, "ERR Unknown node %.*s", (int)(id.n < 64 ? id.n : 64), id.p);
     return NULL;
 }
 
+/* Replies to CLUSTER REPLICAS with the CLUSTER NODES line of each node whose master is node `id`. */
 static void put_replicas(server *s, fc_slice id)
 {
     const node_view *nodes;
     const node_view *replicas[PEERS_MAX + 1];
-    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t node_count = kvs_list_nodes(s, &nodes);
     uint32_t found = 0;
-    const node_view *master = find_node(s, nodes, count, id);
+    const node_view *master = find_node(s, nodes, node_count, id);
     if (!master)
         return;
-    if (master_of(s, count, master)) {
+    if (master_of(s, node_count, master)) {
         PUT_ERROR(&s->out, "ERR The specified node is not a master");
         return;
     }
-    for (uint32_t i = 0; i < count; i++)
-        if (master_of(s, count, &nodes[i]) == master)
+    for (uint32_t i = 0; i < node_count; i++)
+        if (master_of(s, node_count, &nodes[i]) == master)
             replicas[found++] = &nodes[i];
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, found);
     for (uint32_t i = 0; i < found; i++) {
         fc_grow line = {.max = NODES_TEXT_MAX};
-        put_node(s, count, replicas[i], &line);
+        put_node(s, node_count, replicas[i], &line);
         size_t length = line.len ? line.len - 1 : 0; /* This omits the newline. */
         fc_resp_put_blob(&s->out, line.p, length);
         free(line.p);
     }
 }
 
-/* Counts only this node's own observation. */
+/* Replies to CLUSTER COUNT-FAILURE-REPORTS: 1 if this node cannot reach node `id`, otherwise 0. */
 static void count_failure_reports(server *s, fc_slice id)
 {
     const node_view *nodes;
-    uint32_t count = kvs_list_nodes(s, &nodes);
-    const node_view *n = find_node(s, nodes, count, id);
-    if (n)
-        fc_resp_put_integer(&s->out, !n->up);
+    uint32_t node_count = kvs_list_nodes(s, &nodes);
+    const node_view *node = find_node(s, nodes, node_count, id);
+    if (node)
+        fc_resp_put_integer(&s->out, !node->up);
 }
 
+/* Replies to CLUSTER LINKS with an entry for each connected peer. Element 0 of the node list is this node. */
 static void put_links(server *s)
 {
     const node_view *nodes;
-    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t node_count = kvs_list_nodes(s, &nodes);
     uint32_t links = 0;
-    for (uint32_t i = 1; i < count; i++)
+    for (uint32_t i = 1; i < node_count; i++)
         links += nodes[i].up;
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, links);
-    for (uint32_t i = 1; i < count; i++)
+    for (uint32_t i = 1; i < node_count; i++)
         if (nodes[i].up) {
             fc_resp_put_aggregate(&s->out, FC_RESP_MAP, 2);
             put_text_field(&s->out, "direction", "to");
@@ -250,31 +255,32 @@ static void put_slot_range(server *s, const group_view *g)
     }
 }
 
-static void put_shard_node(fc_resp_out *out, const node_view *n, bool is_leader, uint64_t offset)
+static void put_shard_node(fc_resp_out *out, const node_view *node, bool is_leader, uint64_t offset)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
-    put_text_field(out, "id", n->name);
-    put_integer_field(out, "port", n->port);
-    put_text_field(out, "ip", host_of(n));
-    put_text_field(out, "endpoint", host_of(n));
+    put_text_field(out, "id", node->name);
+    put_integer_field(out, "port", node->port);
+    put_text_field(out, "ip", host_of(node));
+    put_text_field(out, "endpoint", host_of(node));
     put_text_field(out, "role", is_leader ? "master" : "replica");
     put_integer_field(out, "replication-offset", (int64_t)offset);
-    put_text_field(out, "health", n->up ? "online" : "fail");
+    put_text_field(out, "health", node->up ? "online" : "fail");
 }
 
 /* Returns the log index that a member has reached, as far as this node knows. */
-static uint64_t replication_offset(const server *s, uint32_t number, const node_view *n)
+static uint64_t replication_offset(const server *s, uint32_t number, const node_view *node)
 {
     const shard *sh = s->shards[number];
     if (!sh)
         return 0;
     fc_raft_group *group = replica_of(sh)->group;
     fc_raft_peer peer;
-    if (n->is_self || !group || !fc_raft_group_peer_of(group, n->id, &peer))
+    if (node->is_self || !group || !fc_raft_group_peer_of(group, node->id, &peer))
         return sh->committed;
     return peer.match_index < sh->committed ? peer.match_index : sh->committed;
 }
 
+/* Writes one entry of the CLUSTER SHARDS reply. */
 static void put_shard(server *s, const group_view *g)
 {
     fc_resp_out *out = &s->out;
@@ -293,14 +299,14 @@ static void put_shard(server *s, const group_view *g)
 static void put_groups(server *s, void (*put_group)(server *s, const group_view *g))
 {
     const node_view *nodes;
-    uint32_t count = kvs_list_nodes(s, &nodes);
+    uint32_t node_count = kvs_list_nodes(s, &nodes);
     uint32_t groups = 0;
     group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        groups += describe_group(s, count, number, &g);
+        groups += describe_group(s, node_count, number, &g);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (describe_group(s, count, number, &g))
+        if (describe_group(s, node_count, number, &g))
             put_group(s, &g);
 }
 
@@ -312,6 +318,7 @@ typedef struct slot_keys {
     fc_resp_out *out; /* NULL to only count the keys. */
 } slot_keys;
 
+/* Counts a key, and lists it if requested, if it is in the slot. Returns whether the scan should continue. */
 static bool visit_key(void *ctx, fc_slice key)
 {
     slot_keys *search = ctx;
@@ -353,17 +360,18 @@ static void count_keys_in_slot(server *s, fc_slice slot)
     fc_resp_put_integer(&s->out, (int64_t)search.found);
 }
 
+/* Replies to CLUSTER GETKEYSINSLOT. The keys are collected in a separate buffer, because their number comes first. */
 static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
 {
-    int64_t number, count;
-    if (!read_number(s, slot, &number) || !read_number(s, limit, &count))
+    int64_t slot_number, max_keys;
+    if (!read_number(s, slot, &slot_number) || !read_number(s, limit, &max_keys))
         return;
-    if (number < 0 || number > LAST_SLOT || count < 0) {
+    if (slot_number < 0 || slot_number > LAST_SLOT || max_keys < 0) {
         PUT_ERROR(&s->out, "ERR Invalid slot or number of keys");
         return;
     }
     fc_resp_out keys = fc_resp_out_growing(s->settings.output_bytes, s->out.protocol);
-    slot_keys search = {.slot = (uint32_t)number, .limit = (uint64_t)count, .out = &keys};
+    slot_keys search = {.slot = (uint32_t)slot_number, .limit = (uint64_t)max_keys, .out = &keys};
     scan_slot(s, &search);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, search.found);
     fc_resp_put_raw(&s->out, keys.p, keys.n);
@@ -371,7 +379,7 @@ static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
     fc_resp_out_free(&keys);
 }
 
-/* The subcommands that are declared but not implemented are those that change the topology of a Redis Cluster. */
+/* Runs a subcommand of CLUSTER. Those that would change the topology of a Redis Cluster are declared, but refused. */
 static void cluster(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;

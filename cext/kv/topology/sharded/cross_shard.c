@@ -72,6 +72,7 @@ static void random_key(client *c, const fc_command *command, const fc_slice *arg
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
         uint64_t shard_keys = fc_keyspace_stats_of(sh->keyspace).keys;
         keys += shard_keys;
+        /* This is weighted reservoir sampling: a shard replaces the choice with its share of the keys so far. */
         if (shard_keys && fc_hash_next(&s->rng) % keys < shard_keys)
             chosen = sh;
     }
@@ -98,12 +99,14 @@ static void join_keys(client *c, const fc_command *command, const fc_slice *args
         kvs_run_command(sh, command, args, argc, &call);
         if (out->failed || out->p[begin] == FC_RESP_ERROR)
             break;
+        /* The shard's reply is the line "*<count>" and the keys. Move the keys out, and take the reply back. */
         const char *keys = next_line(out->p + begin);
         total += strtoull(out->p + begin + 1, NULL, 10);
         fc_resp_put_raw(&joined, keys, (size_t)(out->p + out->n - keys));
         out->n = begin;
     }
-    if (out->n == begin && !out->failed) {
+    bool all_succeeded = out->n == begin && !out->failed; /* An error would have been left in `out`. */
+    if (all_succeeded) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, total);
         fc_resp_put_raw(out, joined.p, joined.n);
         out->failed |= joined.failed;
@@ -119,6 +122,7 @@ static void put_scan_reply(client *c, const shard *sh, const fc_resp_out *shard_
     const char *cursor_line = next_line(next_line(shard_reply->p));
     const char *keys = next_line(cursor_line);
     uint64_t shard_cursor = strtoull(cursor_line, NULL, 10);
+    /* A cursor of 0 ends this shard, so the scan continues with the next one, or ends if there is none. */
     const shard *next_shard = shard_cursor ? sh : next_served(c, sh->number + 1);
     uint64_t cursor = next_shard ? shard_cursor * CURSOR_SHARDS + next_shard->number : 0;
     char digits[FC_RESP_INTEGER_MAX];
@@ -136,8 +140,8 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
         PUT_ERROR(out, "ERR invalid cursor");
         return;
     }
-    uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
-    shard *sh = next_served(c, number ? number : 1);
+    uint32_t shard_number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
+    shard *sh = next_served(c, shard_number ? shard_number : 1);
     bool past_end = !sh;
     if (past_end) /* Run SCAN on the first shard just to validate its options. */
         sh = next_served(c, 1);
@@ -146,7 +150,7 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
         return;
     }
 
-    uint64_t shard_cursor = sh->number == number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
+    uint64_t shard_cursor = sh->number == shard_number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
     char digits[FC_RESP_INTEGER_MAX];
     fc_slice shard_args[SCAN_ARGS_MAX];
     memcpy(shard_args, args, argc * sizeof *shard_args);
@@ -168,11 +172,15 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
+/* Takes one shard's reply, at offset `from` of server.out, to a write on several shards. Discards it and returns false
+ * while other parts are outstanding. The last reply stands for the whole command, unless some part failed while another
+ * may have taken effect. */
 bool kvs_cross_shard_part_done(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
     fc_slice reply = {out->p + from, out->n - from};
     parts_of(c)->failed |= fc_arg_starts_with(reply, "-");
+    /* Only these two errors show that the part has changed nothing. */
     parts_of(c)->applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
     parts_of(c)->left--;
     if (parts_of(c)->left) {
@@ -196,7 +204,8 @@ static const char *check_write(const server *s, const fc_command *command, const
     return argc < 2 || has_valid_option ? NULL : "ERR syntax error";
 }
 
-/* Runs FLUSHALL, FLUSHDB or a change of the function libraries on every shard that this node leads. */
+/* Runs FLUSHALL, FLUSHDB or a change of the function libraries on every shard that this node leads. Each shard gets a
+ * part, and the last part to finish gives the client its one reply. Returns false if the request must wait. */
 static bool write_to_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     size_t from = c->s->out.n;
@@ -208,32 +217,38 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     }
     if (c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)
         return defer_request(c, HELD_RETRY);
-    uint32_t seq = c->replies.last_seq;
-    /* `left` counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
-     * every shard. */
+    uint32_t previous_seq = c->replies.last_seq;
+    /* This function counts as one part, so that `left` cannot reach 0 before the loop has visited every shard. */
     parts_of(c)->left = 1;
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
         if (!sh->is_leader)
             continue;
         parts_of(c)->left++;
         kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
-        bool is_queued = c->replies.last_seq != seq;
-        if (!is_queued) { /* The cause is backpressure or a lack of memory. */
+        bool is_queued = c->replies.last_seq != previous_seq; /* A queued request takes the next sequence number. */
+        if (!is_queued) {                                     /* The cause is backpressure or a lack of memory. */
             parts_of(c)->failed = true;
             kvs_cross_shard_part_done(c, from);
         }
         /* The per-shard commands share one reply sequence number, because the client gets a single reply. */
-        c->replies.last_seq = seq;
+        c->replies.last_seq = previous_seq;
     }
+    /* Finish this function's own part. If no other part was queued, that completes the command. */
     PUT_OK(&c->s->out);
-    if (kvs_cross_shard_part_done(c, from))
+    bool is_complete = kvs_cross_shard_part_done(c, from);
+    if (is_complete)
         return true;
-    parts_of(c)->applied = parts_of(c)->failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
-    c->replies.last_seq = seq + 1;
+
+    /* That OK has set `applied`. No part of a FUNCTION command has run yet, so clear it again: if every shard refuses
+     * the command, the client then gets their error instead of UNKNOWN. */
+    bool is_function_command = command->flags & FC_COMMAND_SCRIPT;
+    parts_of(c)->applied = parts_of(c)->failed || !is_function_command;
+    c->replies.last_seq = previous_seq + 1;
     kvs_client_hold(c, HELD_ORDER);
     return true;
 }
 
+/* Runs a whole-keyspace command on all shards that this node serves. Returns false if it must wait. */
 bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     if (c->pending)
@@ -246,7 +261,7 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
         random_key(c, command, args, argc);
     else if (!strcmp(command->name, "scan"))
         scan(c, command, args, argc);
-    else
+    else /* KEYS is the only other such read. */
         join_keys(c, command, args, argc);
     return true;
 }

@@ -95,6 +95,7 @@ static void on_timer(fc_timer *timer, void *ctx)
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_LEADERLESS_TICK_MS);
 }
 
+/* Replaces the list of nodes among which leaderless keys are placed. Returns 0, or -EINVAL if there are too many. */
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
 {
     leaderless_state *state = state_of(s);
@@ -104,6 +105,7 @@ int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *n
         return -EINVAL;
     memcpy(state->nodes, nodes, count * sizeof *nodes);
     state->nodes_count = count;
+    /* This node itself always counts as connected, so update_connectivity sees a change and passes the list on. */
     for (uint32_t i = 0; i < count; i++)
         state->nodes[i].connected = false;
     update_connectivity(state);
@@ -112,10 +114,10 @@ int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *n
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
-static void on_send(void *owner, uint64_t to, fc_slice text)
+static void on_send(void *owner, uint64_t to, fc_slice message)
 {
     const leaderless_state *state = owner;
-    kvs_peers_send(state->s, PEER_LEADERLESS, to, text);
+    kvs_peers_send(state->s, PEER_LEADERLESS, to, message);
 }
 
 static fc_hash_key derive_key(const char *secret)
@@ -137,7 +139,8 @@ static int prepare_directory(fc_disk *disk, fc_kv_diagnostic *diagnostic)
         return error ? error : fc_names_renew(disk, "available");
     }
     int found = fc_disk_list(disk, "available", is_data_file, NULL);
-    if (found != 0 && found != -ENOENT)
+    bool is_empty_or_missing = found == 0 || found == -ENOENT;
+    if (!is_empty_or_missing)
         return 0;
     snprintf(diagnostic->text, sizeof diagnostic->text,
              "the store of leaderless keys (available/) is missing; put it back, or delete " AVAILABLE_MARKER
@@ -145,6 +148,7 @@ static int prepare_directory(fc_disk *disk, fc_kv_diagnostic *diagnostic)
     return -EILSEQ;
 }
 
+/* Opens the store of leaderless keys, if any prefix is configured as leaderless. Returns 0 or an error. */
 static int open_store(server *s, fc_kv_diagnostic *diagnostic)
 {
     const fc_kv_settings *settings = &s->settings;
@@ -180,6 +184,7 @@ static int open_store(server *s, fc_kv_diagnostic *diagnostic)
     return 0;
 }
 
+/* Connects the open store to the event loop: a timer for its periodic work, and an eventfd for its log's syncs. */
 static int start(server *s)
 {
     leaderless_state *state = state_of(s);
@@ -208,7 +213,8 @@ int kvs_leaderless_stop(server *s)
     leaderless_state *state = state_of(s);
     if (!state || !state->store)
         return 0;
-    if (state->io.fn) {
+    bool was_started = state->io.fn != NULL;
+    if (was_started) {
         fc_loop_timer_cancel(s->loop, &state->timer);
         fc_wal_watch_remove(fc_leaderless_log(state->store), &state->watch);
         fc_loop_unwatch(s->loop, &state->io);
@@ -271,6 +277,7 @@ bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc
     return found;
 }
 
+/* Passes the store's reply to the client `ctx`, whose leaderless command has completed. */
 static void on_reply(void *ctx, fc_slice reply)
 {
     client *c = ctx;
@@ -287,6 +294,8 @@ static void on_reply(void *ctx, fc_slice reply)
     kvs_client_complete_pending(c, 1);
 }
 
+/* Passes a command to the store of leaderless keys. Returns false, without running it, if the client's earlier commands
+ * must finish first. */
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
 {
     leaderless_state *state = state_of(c->s);
@@ -301,18 +310,18 @@ bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
     c->s->intercepted_count++;
     fc_leaderless_set_time(state->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
     fc_leaderless_command(state->store, args, argc, c->protocol, on_reply, c);
-    if (c->pending)
+    if (c->pending) /* on_reply has not run yet, so later requests must wait for it. */
         kvs_client_hold(c, HELD_ORDER);
     fc_loop_later(c->s->loop, &state->tick_task);
     return true;
 }
 
-void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text)
+void kvs_leaderless_receive(server *s, uint64_t from, fc_slice message)
 {
     if (!kvs_leaderless_store(s))
         return;
     fc_leaderless_set_time(state_of(s)->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
-    fc_leaderless_receive(state_of(s)->store, from, text);
+    fc_leaderless_receive(state_of(s)->store, from, message);
     fc_loop_later(s->loop, &state_of(s)->tick_task);
 }
 

@@ -13,7 +13,7 @@ bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc
 /* Runs a command on keys that use leaderless replication. Returns false without running it if the client's earlier
  * commands must finish first. */
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc);
-void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text);
+void kvs_leaderless_receive(server *s, uint64_t from, fc_slice message);
 
 /* Returns the error reply if a key of the request has a prefix that fc_kvserver_set_prefixes disabled, or NULL.
  * `command` is NULL for an unknown command. */

@@ -7,6 +7,8 @@
 #include "kv/topology/cluster/cluster.h"
 #include "leaderless_keys.h"
 
+/* Applies the policy for prefixes on which the nodes' settings disagree. Each gets new quorums, and one that has an
+ * error text is refused with it from now on. Returns 0 or -ENOMEM. */
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
 {
     fc_kv_prefix *refused = malloc((count + 1) * sizeof *refused);
@@ -16,10 +18,11 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
     cluster_of(s)->refused = refused;
     cluster_of(s)->refused_count = 0;
     for (const fc_kv_prefix *p = prefixes; p < prefixes + count; p++) {
-        if (p->error[0])
+        bool is_refused = p->error[0] != '\0';
+        if (is_refused)
             refused[cluster_of(s)->refused_count++] = *p;
         if (kvs_leaderless_store(s))
-            fc_leaderless_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, p->error[0]);
+            fc_leaderless_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, is_refused);
     }
     return 0;
 }

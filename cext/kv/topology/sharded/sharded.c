@@ -38,7 +38,8 @@ static bool run_leaderless(client *c, const fc_command *command, fc_slice *args,
     return kvs_leaderless_run(c, args, argc);
 }
 
-/* Takes the requests on leaderless keys, and those on keys with a refused prefix. */
+/* Takes the requests on leaderless keys, and those on keys with a refused prefix. Returns whether it took this one, and
+ * then sets *done to false if the request must wait and be dispatched again. */
 static bool intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
 {
     const char *refusal = cluster_of(c->s)->refused_count ? kvs_find_prefix_error(c->s, command, args, argc) : NULL;
@@ -60,6 +61,8 @@ static bool leaves_transaction_slot(const client *c, uint32_t slot)
     return slot != NO_SLOT && slot != c->multi.slot;
 }
 
+/* Routes a keyspace command to the shard of its keys' hash slot or, if it covers the whole keyspace, to all shards.
+ * Returns false if it must wait. */
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     if (FC_UNLIKELY(cluster_of(c->s)->wrong_cluster))
@@ -78,6 +81,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     return kvs_run_in_slot(c, kvs_shard_of_slot(c->s, slot), slot, command, args, argc);
 }
 
+/* Decides how this node executes a command of a shard. Only the leader serves it, except for stale reads. A request
+ * waits instead of being redirected while the node is starting or an election is about to end. */
 static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_kv_read read)
 {
     if (!sh)
@@ -87,7 +92,7 @@ static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_k
         return kvs_leader_exec_mode(sh, writes, read);
     if (!writes && read == FC_KV_ANY && r->group && !sh->error)
         return EXEC_LOCAL;
-    if (r->leader)
+    if (r->leader) /* If this node has been elected, it is still applying the entries of earlier terms. */
         return r->leader == s->settings.id ? EXEC_WAIT : EXEC_REDIRECT;
     return kvs_replica_is_electing(sh) ? EXEC_WAIT : EXEC_REDIRECT;
 }
@@ -114,6 +119,8 @@ static const peer_info *redirect_target(server *s, uint32_t number)
     return peer;
 }
 
+/* Returns the error for a request on a slot that this node cannot serve: MOVED if it knows where to send the client,
+ * TRYAGAIN if a leader is expected soon, and otherwise CLUSTERDOWN. */
 static const char *redirect_error(server *s, uint32_t slot)
 {
     if (slot == NO_SLOT) /* MOVED must name a slot. */
@@ -135,7 +142,8 @@ static const char *redirect_error(server *s, uint32_t slot)
     return "CLUSTERDOWN The slot has no leader because a majority of its replicas is unreachable";
 }
 
-/* A command that never reached the log is safe to retry, so its client gets a redirect. */
+/* Returns the error for a request of a rejected batch. One that never reached the log is safe to retry, so its client
+ * gets a redirect. */
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
 {
     bool is_plain_read = it->kind == ITEM_COMMAND && !it->logged && !it->script;
@@ -148,6 +156,8 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
 
 /* --- scripts ------------------------------------------------------------------------------------------------------ */
 
+/* Returns whether the running script may issue a command: its keys must be in the script's slot or, with `any_slot`, in
+ * another slot of the same shard. A command on the whole keyspace may only read. */
 static bool is_within_slot(const server *s, uint32_t script_slot, bool any_slot, const fc_command *command,
                            const fc_slice *args, uint32_t argc)
 {
@@ -161,6 +171,7 @@ static bool is_within_slot(const server *s, uint32_t script_slot, bool any_slot,
     return any_slot && kvs_shard_of_slot(s, slot) == s->scripting;
 }
 
+/* Returns the error for a command that a script may not run in a sharded cluster, or NULL. */
 static const char *script_command_error(const server *s, uint32_t slot, bool any_slot, const fc_command *command,
                                         const fc_slice *args, uint32_t argc)
 {
@@ -178,10 +189,10 @@ static const char *script_command_error(const server *s, uint32_t slot, bool any
 
 /* --- the server's life -------------------------------------------------------------------------------------------- */
 
-static void receive(server *s, uint64_t from, peer_message_type type, fc_slice text)
+static void receive(server *s, uint64_t from, peer_message_type type, fc_slice payload)
 {
     if (type == PEER_LEADERLESS)
-        kvs_leaderless_receive(s, from, text);
+        kvs_leaderless_receive(s, from, payload);
 }
 
 static int open_node(server *s, fc_kv_diagnostic *diagnostic)

@@ -5,6 +5,8 @@
 
 uint32_t kvs_slot_of_key(fc_slice key) { return fc_crc16_slot(key.p, key.n); }
 
+/* Sets *slot to the hash slot of a command's keys, or to NO_SLOT if it has none. Returns false if the keys are in
+ * different slots, or if memory is exhausted. */
 bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t argc, uint32_t *slot)
 {
     *slot = NO_SLOT;
@@ -42,6 +44,8 @@ static uint32_t slot_of_item(server *s, const batch *b, const item *it)
     return slot;
 }
 
+/* Returns the hash slot of a queued request, or NO_SLOT. All keys of a transaction share one slot, so its first command
+ * with a key decides. */
 uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it)
 {
     if (it->kind != ITEM_TRANSACTION)

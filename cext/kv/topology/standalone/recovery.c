@@ -18,6 +18,8 @@ static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagno
     return error;
 }
 
+/* Applies one record of the log. A large entry spans several records, which collect in `parts` until the last one
+ * arrives. Returns 0, -ENOMEM, or -EILSEQ if the record or its entry is malformed. */
 static int replay_record(server *s, fc_grow *parts, fc_wal_record record)
 {
     if (record.type > KV_RECORD + FC_PART_FLAGS)
@@ -27,7 +29,7 @@ static int replay_record(server *s, fc_grow *parts, fc_wal_record record)
         return -ENOMEM;
     if (!complete) /* Further parts of the entry follow. */
         return 0;
-    int error = kvs_shard_replay(only_shard(s), record.pos, 0, record.payload);
+    int error = kvs_shard_replay(only_shard(s), record.pos, /* term */ 0, record.payload);
     fc_grow_reset(parts, 0);
     return error ? -EILSEQ : 0;
 }
@@ -89,9 +91,10 @@ int kvs_standalone_open(server *s, fc_kv_diagnostic *diagnostic)
     const shard *sh = kvs_shard_get_or_create(s, 0);
     if (!sh)
         return -ENOMEM;
-    error = kvs_snapshot_load_all(s, false, diagnostic);
+    error = kvs_snapshot_load_all(s, /* has_raft */ false, diagnostic);
     if (error)
         return error;
+    /* A snapshot without a node file or log records was put there to restore a backup. */
     bool is_restored = is_new_node && sh->snapshot.bytes > 0 && log.records == 0;
     error = is_restored ? adopt_snapshot(s) : replay(s, sh->snapshot.position, diagnostic);
     if (error)

@@ -101,9 +101,9 @@ static void after_request(server *s, const fc_command *command)
         kvs_shard_propose(sh);
     if (s->settings.eviction.policy == FC_NOEVICTION || !command)
         return;
-    bool may_have_grown = (command->flags & FC_COMMAND_GROWS) || !command->run;
-    if (may_have_grown && !kvs_is_paused(s, true))
-        kvs_shard_evict(sh, false);
+    bool may_have_grown = (command->flags & FC_COMMAND_GROWS) || !command->run; /* Server commands include EXEC. */
+    if (may_have_grown && !kvs_is_paused(s, /* writes */ true))
+        kvs_shard_evict(sh, /* background */ false);
 }
 
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason) { return reason; }

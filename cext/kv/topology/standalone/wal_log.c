@@ -66,20 +66,22 @@ static void request_commit(kv_log *log, uint64_t position)
         fc_loop_later(self->sh->s->loop, &self->later);
 }
 
+/* Appends an entry to the write-ahead log, in several records if it is large. Returns 0 and sets *position, or returns
+ * an error of kv_log_ops.propose. */
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     wal_log *self = FC_CONTAINER_OF(log, wal_log, log);
     size_t at = 0;
-    size_t max = kvs_wal_part_bytes(self->sh->s);
-    if (entry.n > max && !fc_wal_has_space(self->wal, entry.n))
+    size_t part_bytes_max = kvs_wal_part_bytes(self->sh->s);
+    if (entry.n > part_bytes_max && !fc_wal_has_space(self->wal, entry.n))
         return -ENOSPC;
     do { /* If a later part fails, replay drops the earlier ones. */
         fc_slice part;
-        uint8_t kind = fc_part_take(entry, &at, max, &part);
+        uint8_t kind = fc_part_take(entry, &at, part_bytes_max, &part);
         uint32_t part_flags = flags;
         if (kind & FC_PART_CONTINUES)
             part_flags |= FC_WAL_CONTINUES;
-        if (kind & FC_PART_MORE)
+        if (kind & FC_PART_MORE) /* Only the last part needs to cause a sync. */
             part_flags |= FC_WAL_LAZY;
         int error = fc_wal_append(self->wal, KV_RECORD + kind, &part, 1, part_flags, position);
         if (error == FC_WAL_EFULL) { /* The next sync makes room, and kvs_shard_commit then resumes the shard. */
@@ -94,6 +96,7 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
     return 0;
 }
 
+/* Stops the write-ahead log at shutdown, and completes the batches that it has made durable. Returns 0 or its error. */
 static int finish(kv_log *log)
 {
     wal_log *self = FC_CONTAINER_OF(log, wal_log, log);

@@ -1,7 +1,7 @@
 /* Set commands. Member lookup is a linear scan, since every operation reads the whole value anyway. */
 #include "internal.h"
 
-static uint32_t count(fc_slice state)
+static uint32_t count_members(fc_slice state)
 {
     uint32_t n = 0;
     fc_slice member;
@@ -10,7 +10,7 @@ static uint32_t count(fc_slice state)
     return n;
 }
 
-static bool has(fc_slice state, fc_slice wanted)
+static bool has_member(fc_slice state, fc_slice wanted)
 {
     fc_slice member;
     for (size_t at = 0; state.n && fc_members_next(state, &at, &member);)
@@ -29,7 +29,7 @@ static void reply_with_difference(command_call *call, int error)
     if (leaderless_reply_if_error(call, error)) {
         call->delta->len = 0;
     } else {
-        int64_t difference = (int64_t)count(slice_of(&after)) - count(call->local);
+        int64_t difference = (int64_t)count_members(slice_of(&after)) - count_members(call->local);
         fc_resp_put_integer(call->out, llabs(difference));
     }
     fc_grow_reset(&after, 0);
@@ -43,12 +43,13 @@ static void run_sadd(command_call *call)
     reply_with_difference(call, error);
 }
 
+/* SREM: writes a delta only if the set has one of the members. */
 static void run_srem(command_call *call)
 {
-    bool any = false;
-    for (uint32_t i = 2; i < call->argc && !any; i++)
-        any = has(call->local, call->args[i]);
-    if (!any) {
+    bool removes_any = false;
+    for (uint32_t i = 2; i < call->argc && !removes_any; i++)
+        removes_any = has_member(call->local, call->args[i]);
+    if (!removes_any) {
         fc_resp_put_integer(call->out, 0);
         return;
     }
@@ -59,21 +60,24 @@ static void run_srem(command_call *call)
 static void run_smembers(command_call *call)
 {
     fc_slice member;
-    fc_resp_put_aggregate(call->out, FC_RESP_SET, count(call->local));
+    fc_resp_put_aggregate(call->out, FC_RESP_SET, count_members(call->local));
     for (size_t at = 0; call->local.n && fc_members_next(call->local, &at, &member);)
         fc_resp_put_blob(call->out, member.p, member.n);
 }
 
-static void run_sismember(command_call *call) { fc_resp_put_integer(call->out, has(call->local, call->args[2])); }
+static void run_sismember(command_call *call)
+{
+    fc_resp_put_integer(call->out, has_member(call->local, call->args[2]));
+}
 
 static void run_smismember(command_call *call)
 {
     fc_resp_put_aggregate(call->out, FC_RESP_ARRAY, call->argc - 2);
     for (uint32_t i = 2; i < call->argc; i++)
-        fc_resp_put_integer(call->out, has(call->local, call->args[i]));
+        fc_resp_put_integer(call->out, has_member(call->local, call->args[i]));
 }
 
-static void run_scard(command_call *call) { fc_resp_put_integer(call->out, count(call->local)); }
+static void run_scard(command_call *call) { fc_resp_put_integer(call->out, count_members(call->local)); }
 
 const command_def leaderless_set_commands[] = {
     {"SADD", SET, CMD_WRITE, -3, run_sadd},

@@ -26,6 +26,7 @@ static void put_old(command_call *call)
         fc_resp_put_null(call->out);
 }
 
+/* Put the write into call->delta. On failure, write an error reply and return false. */
 static bool write_register(command_call *call, register_write w)
 {
     /* An expiry time of 1 marks a tombstone in the stored format, so use another time in the past. */
@@ -48,7 +49,8 @@ static bool parse_expiry(command_call *call, fc_slice text, bool seconds, bool a
         PUT_ERROR(call->out, "ERR invalid expire time");
     else
         *until_ms = (uint64_t)(amount * unit_ms + base_ms);
-    return call->out->n == 0;
+    bool has_replied_with_error = call->out->n != 0;
+    return !has_replied_with_error;
 }
 
 static bool is_expiry_option(fc_slice word, bool *seconds, bool *absolute)
@@ -58,20 +60,21 @@ static bool is_expiry_option(fc_slice word, bool *seconds, bool *absolute)
     return *seconds || fc_arg_is(word, "PX") || fc_arg_is(word, "PXAT");
 }
 
+/* Parse the options of SET into *w. On failure, write an error reply and return false. */
 static bool read_options(command_call *call, register_write *w)
 {
     bool seconds, absolute;
-    bool timed = false;
-    fc_slice old;
+    bool has_expiry_option = false;
+    fc_slice old_value;
     for (uint32_t i = 3; i < call->argc; i++) {
         fc_slice word = call->args[i];
         if (fc_arg_is(word, "GET")) {
             w->return_old = true;
-        } else if (!timed && fc_arg_is(word, "KEEPTTL")) {
-            timed = true;
-            read_old(call, &old, &w->until_ms);
-        } else if (!timed && is_expiry_option(word, &seconds, &absolute) && i + 1 < call->argc) {
-            timed = true;
+        } else if (!has_expiry_option && fc_arg_is(word, "KEEPTTL")) {
+            has_expiry_option = true;
+            read_old(call, &old_value, &w->until_ms);
+        } else if (!has_expiry_option && is_expiry_option(word, &seconds, &absolute) && i + 1 < call->argc) {
+            has_expiry_option = true;
             i++;
             if (!parse_expiry(call, call->args[i], seconds, absolute, &w->until_ms))
                 return false;
@@ -109,7 +112,8 @@ static void set_with_ttl(command_call *call, bool seconds)
 static void run_setex(command_call *call) { set_with_ttl(call, true); }
 static void run_psetex(command_call *call) { set_with_ttl(call, false); }
 
-/* Change the expiry by writing the current value again. */
+/* Change the expiry, or remove it if `until_ms` is 0, by writing the current value again. The reply is 0 if the key
+ * does not exist or has no expiry to remove. */
 static void set_expiry(command_call *call, uint64_t until_ms)
 {
     register_write w;
@@ -117,8 +121,9 @@ static void set_expiry(command_call *call, uint64_t until_ms)
     bool exists = read_old(call, &w.value, &old_until_ms);
     bool changes = exists && (until_ms != 0 || old_until_ms != 0);
     w.until_ms = until_ms;
-    if (!changes || write_register(call, w))
-        fc_resp_put_integer(call->out, changes);
+    if (changes && !write_register(call, w))
+        return;
+    fc_resp_put_integer(call->out, changes);
 }
 
 static void expire(command_call *call, bool seconds)

@@ -5,6 +5,7 @@
  *     DELSEEN key context            delete the values that the context covers */
 #include "internal.h"
 
+/* GET: reply with the key's only value, with null if it has none, or with an error if it has several. */
 static void run_get(command_call *call)
 {
     fc_slice value = {0};
@@ -18,6 +19,7 @@ static void run_get(command_call *call)
         fc_resp_put_blob(call->out, value.p, value.n);
 }
 
+/* SIBLINGS: reply with the causal context, followed by all concurrent values. */
 static void run_siblings(command_call *call)
 {
     uint64_t count = 0;
@@ -39,6 +41,7 @@ static bool observe(command_call *call, fc_slice seen)
     return !leaderless_reply_if_error(call, error ? FC_CRDT_EFUTURE : 0);
 }
 
+/* SET key value [SEEN context]: add a value that replaces those that the context covers. */
 static void run_set(command_call *call)
 {
     fc_slice seen = {0};
@@ -56,6 +59,7 @@ static void run_set(command_call *call)
         PUT_OK(call->out);
 }
 
+/* DELSEEN key context: delete the values that the context covers, and reply whether the key existed. */
 static void run_delseen(command_call *call)
 {
     bool existed = fc_crdt_exists(call->local, call->a->wall_ms);

@@ -21,6 +21,7 @@ fc_stamp leaderless_next_stamp(command_call *call, uint32_t count)
     return (fc_stamp){fc_hlc_next(&call->a->clock, call->a->wall_ms, count), call->a->actor};
 }
 
+/* If `error` is a nonzero FC_CRDT_E* code, write the matching error reply and return true. */
 bool leaderless_reply_if_error(command_call *call, int error)
 {
     if (error == FC_CRDT_ERANGE)
@@ -118,6 +119,7 @@ static const command_def *find(fc_slice name, fc_crdt_kind kind)
     return NULL;
 }
 
+/* Reply that the keyspace's CRDT type lacks the command `name`, and list the commands that it has. */
 static void reply_unsupported(const fc_leaderless_space *keyspace, fc_slice name, fc_leaderless_reply_fn on_reply,
                               void *ctx)
 {
@@ -144,25 +146,27 @@ static void reply_wrong_arity(const command_def *def, fc_leaderless_reply_fn on_
     on_reply(ctx, (fc_slice){text, (size_t)length});
 }
 
-static space *find_space(const leaderless *a, fc_slice key)
+static space *find_space(const leaderless *self, fc_slice key)
 {
-    for (uint32_t i = 0; i < a->options.spaces_count; i++)
-        if (fc_arg_starts_with(key, a->options.spaces[i].prefix))
-            return &a->spaces[i];
+    for (uint32_t i = 0; i < self->options.spaces_count; i++)
+        if (fc_arg_starts_with(key, self->options.spaces[i].prefix))
+            return &self->spaces[i];
     return NULL;
 }
 
-const fc_leaderless_space *fc_leaderless_space_of(const fc_leaderless *a, fc_slice key)
+const fc_leaderless_space *fc_leaderless_space_of(const fc_leaderless *self, fc_slice key)
 {
-    const space *s = find_space(a, key);
+    const space *s = find_space(self, key);
     return s ? s->settings : NULL;
 }
 
-static void run(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool single_key, bool forwarded,
-                fc_leaderless_reply_fn on_reply, void *ctx)
+/* Check a command on leaderless keys and start it, or reply with an error. Unless `single_key` is set, a command on
+ * several keys is split into one per key. `forwarded` means that another node has sent it. */
+static void run(leaderless *self, const fc_slice *args, uint32_t argc, uint8_t protocol, bool single_key,
+                bool forwarded, fc_leaderless_reply_fn on_reply, void *ctx)
 {
     static const char NO_SPACE[] = "-CROSSSLOT A command must not mix leaderless keys with other keys\r\n";
-    space *keyspace = argc > 1 ? find_space(a, args[1]) : NULL;
+    space *keyspace = argc > 1 ? find_space(self, args[1]) : NULL;
     const command_def *def = keyspace ? find(args[0], keyspace->settings->kind) : NULL;
     if (forwarded && (!keyspace || keyspace->refused))
         on_reply(ctx, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
@@ -173,23 +177,23 @@ static void run(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t prot
     else if (!accepts_argc(def, argc))
         reply_wrong_arity(def, on_reply, ctx);
     else if (!single_key && needs_splitting(def, argc))
-        leaderless_multi_key_begin(a, def, args, argc, protocol, on_reply, ctx);
+        leaderless_multi_key_begin(self, def, args, argc, protocol, on_reply, ctx);
     else if (def->run)
-        leaderless_command_begin(a, leaderless_partition_of(keyspace, args[1]), def, args, argc, protocol, forwarded,
+        leaderless_command_begin(self, leaderless_partition_of(keyspace, args[1]), def, args, argc, protocol, forwarded,
                                  on_reply, ctx);
-    else
+    else /* MGET has no single-key form. */
         reply_wrong_arity(def, on_reply, ctx);
 }
 
-void leaderless_dispatch(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
+void leaderless_dispatch(leaderless *self, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
                          fc_leaderless_reply_fn on_reply, void *ctx)
 {
-    run(a, args, argc, protocol, true, forwarded, on_reply, ctx);
+    run(self, args, argc, protocol, /* single_key */ true, forwarded, on_reply, ctx);
 }
 
-void fc_leaderless_command(fc_leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol,
+void fc_leaderless_command(fc_leaderless *self, const fc_slice *args, uint32_t argc, uint8_t protocol,
                            fc_leaderless_reply_fn on_reply, void *ctx)
 {
-    a->stats.commands++;
-    run(a, args, argc, protocol, false, false, on_reply, ctx);
+    self->stats.commands++;
+    run(self, args, argc, protocol, /* single_key */ false, /* forwarded */ false, on_reply, ctx);
 }

@@ -1,30 +1,32 @@
 /* FIFO queue of callbacks that wait for the write-ahead log to become durable. */
 #include "internal.h"
 
-void leaderless_when_durable(leaderless *a, wait w)
+/* Call w.done in a later tick, once all writes so far are durable. If out of memory, the callback is dropped and the
+ * waiting request times out. */
+void leaderless_when_durable(leaderless *self, wait w)
 {
     wait *queued = malloc(sizeof *queued);
     if (!queued)
         return;
     *queued = w;
     queued->next = NULL;
-    queued->pos = a->written;
-    *a->waits_end = queued;
-    a->waits_end = &queued->next;
+    queued->pos = self->written;
+    *self->waits_end = queued;
+    self->waits_end = &queued->next;
 }
 
-void leaderless_durability_tick(leaderless *a)
+void leaderless_durability_tick(leaderless *self)
 {
-    fc_wal_pos durable = fc_wal_durable(fc_store_log(a->store));
-    while (a->waits && a->waits->pos <= durable) {
-        wait *w = a->waits;
-        a->waits = w->next;
-        if (!a->waits)
-            a->waits_end = &a->waits;
-        w->done(a, w);
+    fc_wal_pos durable = fc_wal_durable(fc_store_log(self->store));
+    while (self->waits && self->waits->pos <= durable) {
+        wait *w = self->waits;
+        self->waits = w->next;
+        if (!self->waits)
+            self->waits_end = &self->waits;
+        w->done(self, w);
         free(w);
     }
 }
 
-fc_wal_pos fc_leaderless_pending_pos(const leaderless *a) { return a->waits ? a->waits->pos : FC_WAL_NOTHING; }
-fc_wal *fc_leaderless_log(leaderless *a) { return fc_store_log(a->store); }
+fc_wal_pos fc_leaderless_pending_pos(const leaderless *self) { return self->waits ? self->waits->pos : FC_WAL_NOTHING; }
+fc_wal *fc_leaderless_log(leaderless *self) { return fc_store_log(self->store); }

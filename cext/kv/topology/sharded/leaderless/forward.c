@@ -10,31 +10,33 @@ static bool was_tried(const command *c, uint64_t id)
     return false;
 }
 
-void leaderless_forward(leaderless *a, command *c)
+/* Forward the command to the next untried, connected replica, or fail it if there is none. */
+void leaderless_forward(leaderless *self, command *c)
 {
     const partition *p = c->partition;
     c->phase = PHASE_FORWARDED;
     for (uint32_t i = 0; i < p->replicas_count && c->tried_count < FC_ARRAY_LEN(c->tried); i++) {
         uint64_t id = p->replicas[i];
-        if (was_tried(c, id) || id == a->options.id || !leaderless_is_connected(a, id))
+        if (was_tried(c, id) || id == self->options.id || !leaderless_is_connected(self, id))
             continue;
         c->tried[c->tried_count++] = id;
-        a->stats.forwarded++;
-        leaderless_message_begin(a, MSG_FORWARD);
-        leaderless_put_varint(a, c->id);
-        leaderless_put_varint(a, c->protocol);
+        self->stats.forwarded++;
+        leaderless_message_begin(self, MSG_FORWARD);
+        leaderless_put_varint(self, c->id);
+        leaderless_put_varint(self, c->protocol);
         for (uint32_t k = 0; k < c->argc; k++)
-            leaderless_put_bytes(a, c->args[k]);
-        leaderless_message_send(a, id);
+            leaderless_put_bytes(self, c->args[k]);
+        leaderless_message_send(self, id);
         return;
     }
     if (c->tried_count || p->is_replica)
         leaderless_command_fail(
-            a, c,
+            self, c,
             "CLUSTERDOWN No reachable replica of this key has synchronized yet, so the command was not "
             "executed; all nodes must be up and have the same `leaderless` setting");
     else
-        leaderless_command_fail(a, c, "CLUSTERDOWN No replica of this key is reachable; the command was not executed");
+        leaderless_command_fail(self, c,
+                                "CLUSTERDOWN No replica of this key is reachable; the command was not executed");
 }
 
 /* Origin of a forwarded command. */
@@ -54,9 +56,10 @@ static void send_reply(void *ctx, fc_slice reply)
 }
 
 /* Decode a forwarded command's arguments into a new array. Returns NULL on malformed input or if out of memory. */
-static fc_slice *take_args(fc_slice text, uint32_t *argc)
+static fc_slice *take_args(fc_slice message, uint32_t *argc)
 {
-    fc_slice rest = text;
+    /* The message has no count, so a first pass counts the arguments. */
+    fc_slice rest = message;
     *argc = 0;
     while (rest.n > 0) {
         leaderless_get_bytes(&rest);
@@ -68,36 +71,38 @@ static fc_slice *take_args(fc_slice text, uint32_t *argc)
     if (!args)
         return NULL;
     for (uint32_t i = 0; i < *argc; i++)
-        args[i] = leaderless_get_bytes(&text);
+        args[i] = leaderless_get_bytes(&message);
     return args;
 }
 
-void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text)
+/* Run a command that another node has forwarded. send_reply returns the reply, and frees `origin`. */
+void leaderless_on_forward(leaderless *self, uint64_t from, fc_slice message)
 {
-    uint64_t id = leaderless_get_varint(&text);
-    uint64_t protocol = leaderless_get_varint(&text);
+    uint64_t id = leaderless_get_varint(&message);
+    uint64_t protocol = leaderless_get_varint(&message);
     uint32_t argc;
-    fc_slice *args = take_args(text, &argc);
+    fc_slice *args = take_args(message, &argc);
     if (!args)
         return;
     sender *origin = malloc(sizeof *origin);
     if (origin) {
-        *origin = (sender){a, from, id};
-        leaderless_dispatch(a, args, argc, protocol == 3 ? 3 : 2, true, send_reply, origin);
+        *origin = (sender){self, from, id};
+        leaderless_dispatch(self, args, argc, protocol == 3 ? 3 : 2, /* forwarded */ true, send_reply, origin);
     }
     free(args);
 }
 
-void leaderless_on_forward_reply(leaderless *a, uint64_t from, fc_slice text)
+/* Pass the reply to a forwarded command to its client, or try the next replica if this one could not serve the key. */
+void leaderless_on_forward_reply(leaderless *self, uint64_t from, fc_slice message)
 {
-    command *c = leaderless_find_command(a, leaderless_get_varint(&text));
-    fc_slice reply = leaderless_get_bytes(&text);
-    if (!c || c->phase != PHASE_FORWARDED || !fully_consumed(&text))
+    command *c = leaderless_find_command(self, leaderless_get_varint(&message));
+    fc_slice reply = leaderless_get_bytes(&message);
+    if (!c || c->phase != PHASE_FORWARDED || !fully_consumed(&message))
         return;
     if (reply.n == sizeof NOT_HERE - 1 && memcmp(reply.p, NOT_HERE, reply.n) == 0) {
-        leaderless_forward(a, c);
+        leaderless_forward(self, c);
         return;
     }
-    leaderless_command_reply(a, c, reply);
-    leaderless_command_end(a, c);
+    leaderless_command_reply(self, c, reply);
+    leaderless_command_end(self, c);
 }

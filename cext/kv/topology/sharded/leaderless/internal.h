@@ -79,36 +79,36 @@ struct space {
 partition *leaderless_partition_of(space *keyspace, fc_slice key);
 sync_peer *leaderless_find_peer(partition *p, uint64_t id);
 bool leaderless_is_replica(const partition *p, uint64_t id);
-bool leaderless_is_connected(const leaderless *a, uint64_t id);
+bool leaderless_is_connected(const leaderless *self, uint64_t id);
 /* Return the read or write quorum, capped at the number of replicas. */
 uint32_t leaderless_quorum_of(const partition *p, bool writes);
 /* Record that the partition's data from peer `id` has been fetched and is durable. `handing_off` means that the peer no
  * longer replicates the partition and is waiting to delete its copy. */
-void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handing_off);
-void leaderless_placement_tick(leaderless *a);
-void leaderless_on_handoff_offer(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_handoff_done(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_peer_synced(leaderless *self, partition *p, uint64_t id, bool handing_off);
+void leaderless_placement_tick(leaderless *self);
+void leaderless_on_handoff_offer(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_handoff_done(leaderless *self, uint64_t from, fc_slice message);
 /* Add the partition's metadata to a write batch: the timestamp up to which tombstones may be purged, its flags and its
  * peers. */
 void leaderless_encode_partition(fc_batch *b, const partition *p);
-bool leaderless_decode_partition(partition *p, fc_slice text);
+bool leaderless_decode_partition(partition *p, fc_slice record);
 
 /* --- replica.c ---------------------------------------------------------------------------------------------------- */
 
-int leaderless_load(leaderless *a, fc_leaderless_error *detail);
+int leaderless_load(leaderless *self, fc_leaderless_error *detail);
 /* Append the key's CRDT state to `out`, or nothing if the key is absent. Returns 0 or an error. */
-int leaderless_get(leaderless *a, partition *p, fc_slice key, fc_grow *out);
+int leaderless_get(leaderless *self, partition *p, fc_slice key, fc_grow *out);
 /* Merge `remote` into the stored state. Returns 1 if it changed, 0 if not, or an error, which leaves it unchanged. */
-int leaderless_merge(leaderless *a, partition *p, fc_slice key, fc_crdt_side remote);
+int leaderless_merge(leaderless *self, partition *p, fc_slice key, fc_crdt_side remote);
 /* Delete all local data of a partition. */
-int leaderless_drop_partition(leaderless *a, partition *p);
+int leaderless_drop_partition(leaderless *self, partition *p);
 /* Persist the partition's metadata and the clock. */
-int leaderless_save_partition(leaderless *a, partition *p);
+int leaderless_save_partition(leaderless *self, partition *p);
 /* Persist the hybrid logical clock, because anti-entropy may report only timestamps that survive a restart. Writes at
  * most twice per anti-entropy interval. */
-void leaderless_save_clock(leaderless *a);
+void leaderless_save_clock(leaderless *self);
 /* Purge tombstones and expired values that all replicas are known to have received (fc/kv/horizon.h). */
-void leaderless_purge(leaderless *a);
+void leaderless_purge(leaderless *self);
 
 /* Ordered iterator over the keys and states in a Merkle tree leaf. */
 typedef struct leaf_scan {
@@ -117,9 +117,9 @@ typedef struct leaf_scan {
     fc_slice key, state; /* Valid until the iterator advances. */
 } leaf_scan;
 /* Open an iterator over a leaf's keys after `after`, or all of them if it is empty. Returns 0 or an error. */
-int leaderless_leaf_open(leaderless *a, partition *p, uint32_t leaf, fc_slice after, leaf_scan *out);
+int leaderless_leaf_open(leaderless *self, partition *p, uint32_t leaf, fc_slice after, leaf_scan *out);
 /* Open an iterator over a whole partition's keys after `after`. Returns 0 or an error. */
-int leaderless_partition_open(leaderless *a, partition *p, fc_slice after, leaf_scan *out);
+int leaderless_partition_open(leaderless *self, partition *p, fc_slice after, leaf_scan *out);
 /* Advance the iterator. Returns 1 if there is a key, 0 at the end, or an error. */
 int leaderless_leaf_next(leaf_scan *l);
 void leaderless_leaf_close(leaf_scan *l);
@@ -130,7 +130,7 @@ typedef struct wait wait;
 struct wait {
     wait *next;
     fc_wal_pos pos;
-    void (*done)(leaderless *a, const wait *w);
+    void (*done)(leaderless *self, const wait *w);
     partition *partition;
     uint64_t node, id, time, low;
     bool handing_off;
@@ -138,8 +138,8 @@ struct wait {
 
 /* Call w.done in a later tick, once all writes so far are durable. If out of memory, the callback is dropped and the
  * waiting request times out. */
-void leaderless_when_durable(leaderless *a, wait w);
-void leaderless_durability_tick(leaderless *a);
+void leaderless_when_durable(leaderless *self, wait w);
+void leaderless_durability_tick(leaderless *self);
 
 /* --- message.c ---------------------------------------------------------------------------------------------------- */
 
@@ -169,25 +169,26 @@ typedef enum message_kind {
 
 #define MESSAGE_KEPT 65536u /* Capacity in bytes that the message buffer keeps between messages. */
 
-/* Start encoding a peer message in a->message. If that buffer cannot hold all the fields that are added later,
+/* Start encoding a peer message in self->message. If that buffer cannot hold all the fields that are added later,
  * leaderless_message_send drops the message. */
-void leaderless_message_begin(leaderless *a, message_kind kind);
-void leaderless_put_varint(leaderless *a, uint64_t v);
-void leaderless_put_bytes(leaderless *a, fc_slice bytes);
-void leaderless_put_partition(leaderless *a, const partition *p);
-void leaderless_message_send(leaderless *a, uint64_t to);
+void leaderless_message_begin(leaderless *self, message_kind kind);
+void leaderless_put_varint(leaderless *self, uint64_t v);
+void leaderless_put_bytes(leaderless *self, fc_slice bytes);
+void leaderless_put_partition(leaderless *self, const partition *p);
+void leaderless_message_send(leaderless *self, uint64_t to);
 
-/* Decode a field and advance `text`. On truncated input, text->p becomes NULL and all further fields read as zero. */
-uint64_t leaderless_get_varint(fc_slice *text);
-fc_slice leaderless_get_bytes(fc_slice *text);
-partition *leaderless_get_partition(leaderless *a, fc_slice *text);
+/* Decode a field and advance `message`. On truncated input, message->p becomes NULL and all further fields read as
+ * zero. */
+uint64_t leaderless_get_varint(fc_slice *message);
+fc_slice leaderless_get_bytes(fc_slice *message);
+partition *leaderless_get_partition(leaderless *self, fc_slice *message);
 /* Like leaderless_get_partition, but return NULL if the sender hashes keys with a different cluster secret, as happens
  * during secret rotation. The sender's Merkle trees then put keys in different leaves, so anti-entropy would treat
  * those keys as deleted. */
-partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text);
-static inline bool fully_consumed(const fc_slice *text) { return text->p && text->n == 0; }
+partition *leaderless_get_sync_partition(leaderless *self, fc_slice *message);
+static inline bool fully_consumed(const fc_slice *message) { return message->p && message->n == 0; }
 /* Validate a CRDT state from a peer, and count it in the statistics if it is rejected. */
-bool leaderless_validate_state(leaderless *a, const partition *p, fc_slice state);
+bool leaderless_validate_state(leaderless *self, const partition *p, fc_slice state);
 
 /* --- coordinator.c ------------------------------------------------------------------------------------------------ */
 
@@ -222,34 +223,36 @@ struct command {
     fc_slice args[]; /* The command's arguments. Their bytes are stored after this array, in the same allocation. */
 };
 
-void leaderless_command_begin(leaderless *a, partition *p, const command_def *def, const fc_slice *args, uint32_t argc,
-                              uint8_t protocol, bool forwarded, fc_leaderless_reply_fn on_reply, void *ctx);
-command *leaderless_find_command(leaderless *a, uint64_t id);
+void leaderless_command_begin(leaderless *self, partition *p, const command_def *def, const fc_slice *args,
+                              uint32_t argc, uint8_t protocol, bool forwarded, fc_leaderless_reply_fn on_reply,
+                              void *ctx);
+command *leaderless_find_command(leaderless *self, uint64_t id);
 /* Send the client's reply. The command stays in flight to collect the remaining acknowledgements. */
-void leaderless_command_reply(leaderless *a, command *c, fc_slice reply);
+void leaderless_command_reply(leaderless *self, command *c, fc_slice reply);
 /* Reply with the error `why`, and end the command. */
-void leaderless_command_fail(leaderless *a, command *c, const char *why);
-void leaderless_command_end(leaderless *a, command *c);
-void leaderless_commands_tick(leaderless *a);
-void leaderless_on_read(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_read_response(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_merge(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_merge_ack(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_command_fail(leaderless *self, command *c, const char *why);
+void leaderless_command_end(leaderless *self, command *c);
+void leaderless_commands_tick(leaderless *self);
+void leaderless_on_read(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_read_response(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_merge(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_merge_ack(leaderless *self, uint64_t from, fc_slice message);
 
 /* Send a key's CRDT state to replica `to` for merging. A request `id` of 0 asks for no acknowledgement. */
-void leaderless_send_merge(leaderless *a, uint64_t to, uint64_t id, const partition *p, fc_slice key, fc_slice state);
+void leaderless_send_merge(leaderless *self, uint64_t to, uint64_t id, const partition *p, fc_slice key,
+                           fc_slice state);
 
 /* --- read_repair.c ------------------------------------------------------------------------------------------------ */
 
 /* Merge the responses to a quorum read and update the replicas that were stale. Returns 0 or an error. */
-int leaderless_read_repair(leaderless *a, command *c);
+int leaderless_read_repair(leaderless *self, command *c);
 
 /* --- forward.c ---------------------------------------------------------------------------------------------------- */
 
 /* Forward the command to the next untried, connected replica, or fail it if there is none. */
-void leaderless_forward(leaderless *a, command *c);
-void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_forward_reply(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_forward(leaderless *self, command *c);
+void leaderless_on_forward(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_forward_reply(leaderless *self, uint64_t from, fc_slice message);
 /* Reply to a node that forwarded a command that this node cannot serve. That node then tries another replica. */
 #define NOT_HERE "-ELSEWHERE\r\n"
 
@@ -294,7 +297,7 @@ extern const command_def leaderless_key_commands[], leaderless_register_commands
     leaderless_set_commands[], leaderless_counter_commands[];
 
 /* Dispatch a single-key command from a client or another node. */
-void leaderless_dispatch(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
+void leaderless_dispatch(leaderless *self, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
                          fc_leaderless_reply_fn on_reply, void *ctx);
 /* Allocate `count` consecutive hybrid clock timestamps, and return the first together with this node's writer ID. */
 fc_stamp leaderless_next_stamp(command_call *call, uint32_t count);
@@ -305,7 +308,7 @@ bool leaderless_reply_if_error(command_call *call, int error);
 
 /* --- multi_key.c -------------------------------------------------------------------------------------------------- */
 
-void leaderless_multi_key_begin(leaderless *a, const command_def *def, const fc_slice *args, uint32_t argc,
+void leaderless_multi_key_begin(leaderless *self, const command_def *def, const fc_slice *args, uint32_t argc,
                                 uint8_t protocol, fc_leaderless_reply_fn on_reply, void *ctx);
 
 /* --- hinted_handoff.c --------------------------------------------------------------------------------------------- */
@@ -325,11 +328,11 @@ typedef struct node {
     uint32_t sent_count;
 } node;
 
-void leaderless_add_hint(leaderless *a, uint64_t id, const partition *p, fc_slice key, fc_slice delta);
-void leaderless_hints_tick(leaderless *a);
+void leaderless_add_hint(leaderless *self, uint64_t id, const partition *p, fc_slice key, fc_slice delta);
+void leaderless_hints_tick(leaderless *self);
 /* Handle the acknowledgement of a hinted handoff write: free the hint that was sent to node `from` as request `id`.
  * Returns false if that request was not a hint. */
-bool leaderless_ack_hint(leaderless *a, uint64_t from, uint64_t id);
+bool leaderless_ack_hint(leaderless *self, uint64_t from, uint64_t id);
 void leaderless_free_hints(node *target);
 
 /* --- anti_entropy.c ----------------------------------------------------------------------------------------------- */
@@ -354,11 +357,11 @@ typedef struct sync_session {
     fc_grow after; /* Last key merged from the current leaf. */
 } sync_session;
 
-void leaderless_anti_entropy_tick(leaderless *a);
-void leaderless_on_tree_request(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_tree_response(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_leaf_request(leaderless *a, uint64_t from, fc_slice text);
-void leaderless_on_leaf_response(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_anti_entropy_tick(leaderless *self);
+void leaderless_on_tree_request(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_tree_response(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_leaf_request(leaderless *self, uint64_t from, fc_slice message);
+void leaderless_on_leaf_response(leaderless *self, uint64_t from, fc_slice message);
 
 /* --- top-level state ---------------------------------------------------------------------------------------------- */
 
@@ -393,5 +396,5 @@ struct fc_leaderless {
     fc_leaderless_stats stats;
 };
 
-node *leaderless_find_node(const leaderless *a, uint64_t id);
+node *leaderless_find_node(const leaderless *self, uint64_t id);
 static inline fc_slice slice_of(const fc_grow *g) { return (fc_slice){g->p, g->len}; }

@@ -72,13 +72,15 @@ static int check(const fc_leaderless_options *options, fc_leaderless_error *deta
     return 0;
 }
 
-void fc_leaderless_adjust(fc_leaderless *a, const char *prefix, uint32_t r, uint32_t w, bool refused)
+/* Set whether forwarded commands for `prefix` are refused, and replace its read and write quorums `r` and `w`, unless
+ * one of them is out of range. */
+void fc_leaderless_adjust(fc_leaderless *self, const char *prefix, uint32_t r, uint32_t w, bool refused)
 {
-    for (uint32_t i = 0; i < a->options.spaces_count; i++) {
-        fc_quorum *q = &a->options.spaces[i].quorum;
-        if (strcmp(a->options.spaces[i].prefix, prefix) != 0)
+    for (uint32_t i = 0; i < self->options.spaces_count; i++) {
+        fc_quorum *q = &self->options.spaces[i].quorum;
+        if (strcmp(self->options.spaces[i].prefix, prefix) != 0)
             continue;
-        a->spaces[i].refused = refused;
+        self->spaces[i].refused = refused;
         if (r >= 1 && r <= q->n && w >= 1 && w <= q->n)
             *q = (fc_quorum){.n = q->n, .r = (uint8_t)r, .w = (uint8_t)w};
     }
@@ -94,17 +96,18 @@ static uint32_t name_of(const fc_hash_key *secret, const fc_leaderless_space *s)
     return (uint32_t)fc_hash(secret, text, (size_t)n);
 }
 
-static int make_spaces(leaderless *a)
+/* Allocate the table of commands in flight, and the state of each configured prefix. Returns 0 or -ENOMEM. */
+static int make_spaces(leaderless *self)
 {
-    const fc_hash_key *alternate = &a->options.alternate_secret;
-    a->spaces = calloc(a->options.spaces_count + 1, sizeof *a->spaces);
-    a->commands = calloc(2ull * a->options.commands_max, sizeof *a->commands);
-    if (!a->spaces || !a->commands)
+    const fc_hash_key *alternate = &self->options.alternate_secret;
+    self->spaces = calloc(self->options.spaces_count + 1, sizeof *self->spaces);
+    self->commands = calloc(2ull * self->options.commands_max, sizeof *self->commands);
+    if (!self->spaces || !self->commands)
         return -ENOMEM;
-    for (uint32_t i = 0; i < a->options.spaces_count; i++) {
-        space *s = &a->spaces[i];
-        s->settings = &a->options.spaces[i];
-        s->name = name_of(&a->options.secret, s->settings);
+    for (uint32_t i = 0; i < self->options.spaces_count; i++) {
+        space *s = &self->spaces[i];
+        s->settings = &self->options.spaces[i];
+        s->name = name_of(&self->options.secret, s->settings);
         bool has_alternate = alternate->k0 || alternate->k1;
         s->alternate_name = has_alternate ? name_of(alternate, s->settings) : s->name;
         fc_grow_init(&s->purge_cursor, FC_KEY_MAX);
@@ -118,32 +121,35 @@ static int make_spaces(leaderless *a)
 
 /* Choose the random actor ID that identifies this node's CRDT updates until it restarts. The ID has only 48 bits to
  * save space, because it is stored in every value. */
-static int choose_actor(leaderless *a)
+static int choose_actor(leaderless *self)
 {
-    uint64_t seed = a->options.seed;
+    uint64_t seed = self->options.seed;
     if (!seed && getrandom(&seed, sizeof seed, 0) != sizeof seed)
         return -EIO;
-    a->actor = (fc_hash_mix(seed) >> 16) + 1;
+    self->actor = (fc_hash_mix(seed) >> 16) + 1;
     /* Start request IDs at a random value, so that a late response from before a restart matches no new request. */
-    a->last_id = fc_hash_mix(seed + 1) >> 8;
+    self->last_id = fc_hash_mix(seed + 1) >> 8;
     return 0;
 }
 
-static int open_store(leaderless *a, fc_disk *disk, fc_leaderless_error *detail)
+/* Open the local store, and size the buffers for the largest value that one of its log records can hold. Returns 0, or
+ * an error that is described in *detail. */
+static int open_store(leaderless *self, fc_disk *disk, fc_leaderless_error *detail)
 {
-    fc_store_options options = FC_STORE_OPTIONS;
+    fc_store_options default_options = FC_STORE_OPTIONS;
     fc_damage damage = {0};
-    options.defaults.memtable_bytes = 16u << 20;
-    options.log.segment_bytes = 16u << 20; /* Keep segments small, because the WAL preallocates three of them. */
-    options.log.record_bytes_max = 8u << 20;
-    options.log.buffer_bytes_max = 16u << 20;
-    const fc_store_options *chosen = a->options.store ? a->options.store : &options;
-    uint32_t limit = chosen->log.record_bytes_max / 2;
-    if (a->options.value_bytes > limit)
-        a->options.value_bytes = limit;
-    fc_grow_init(&a->message, 2ull * a->options.value_bytes + MESSAGE_OVERHEAD);
-    fc_grow_init(&a->key_buffer, FC_KEY_MAX);
-    int error = fc_store_open(disk, chosen, &damage, &a->store);
+    default_options.defaults.memtable_bytes = 16u << 20;
+    default_options.log.segment_bytes = 16u
+                                        << 20; /* Keep segments small, because the WAL preallocates three of them. */
+    default_options.log.record_bytes_max = 8u << 20;
+    default_options.log.buffer_bytes_max = 16u << 20;
+    const fc_store_options *options = self->options.store ? self->options.store : &default_options;
+    uint32_t value_bytes_max = options->log.record_bytes_max / 2;
+    if (self->options.value_bytes > value_bytes_max)
+        self->options.value_bytes = value_bytes_max;
+    fc_grow_init(&self->message, 2ull * self->options.value_bytes + MESSAGE_OVERHEAD);
+    fc_grow_init(&self->key_buffer, FC_KEY_MAX);
+    int error = fc_store_open(disk, options, &damage, &self->store);
     if (error == FC_STORE_ECORRUPT && damage.what)
         snprintf(detail->text, sizeof detail->text, "leaderless keys: %.80s (available/%.24s, byte %llu)", damage.what,
                  damage.name, (unsigned long long)damage.offset);
@@ -157,117 +163,122 @@ int fc_leaderless_open(fc_disk *disk, const fc_leaderless_options *options, fc_l
                        fc_leaderless **out)
 {
     *detail = (fc_leaderless_error){0};
-    leaderless *a = calloc(1, sizeof *a);
-    if (!a)
+    leaderless *self = calloc(1, sizeof *self);
+    if (!self)
         return -ENOMEM;
-    a->options = *options;
-    a->waits_end = &a->waits;
-    set_defaults(&a->options);
-    a->clock.ahead_ms = a->options.ahead_ms;
-    int error = check(&a->options, detail);
+    self->options = *options;
+    self->waits_end = &self->waits;
+    set_defaults(&self->options);
+    self->clock.ahead_ms = self->options.ahead_ms;
+    int error = check(&self->options, detail);
     if (!error)
-        error = make_spaces(a);
+        error = make_spaces(self);
     if (!error)
-        error = choose_actor(a);
+        error = choose_actor(self);
     if (!error)
-        error = open_store(a, disk, detail);
+        error = open_store(self, disk, detail);
     if (!error)
-        error = leaderless_load(a, detail);
+        error = leaderless_load(self, detail);
     if (error) {
+        bool is_store_error = error < -10000; /* The store's own codes lie below all values of -errno. */
         if (!detail->text[0])
             snprintf(detail->text, sizeof detail->text, "cannot load leaderless keys: %s",
-                     error < -10000 ? fc_store_strerror(error) : strerror(-error));
-        fc_leaderless_close(a);
+                     is_store_error ? fc_store_strerror(error) : strerror(-error));
+        fc_leaderless_close(self);
         return error;
     }
-    *out = a;
+    *out = self;
     return 0;
 }
 
 /* --- shutdown ----------------------------------------------------------------------------------------------------- */
 
-static void free_spaces(leaderless *a)
+static void free_spaces(leaderless *self)
 {
-    for (uint32_t i = 0; a->spaces && i < a->options.spaces_count; i++) {
-        fc_grow_reset(&a->spaces[i].purge_cursor, 0);
+    for (uint32_t i = 0; self->spaces && i < self->options.spaces_count; i++) {
+        fc_grow_reset(&self->spaces[i].purge_cursor, 0);
         for (uint32_t k = 0; k < PARTITIONS; k++)
-            fc_hash_tree_free(a->spaces[i].partitions[k].tree);
+            fc_hash_tree_free(self->spaces[i].partitions[k].tree);
     }
-    free(a->spaces);
+    free(self->spaces);
 }
 
-int fc_leaderless_close(fc_leaderless *a)
+int fc_leaderless_close(fc_leaderless *self)
 {
-    while (a->oldest) {
-        if (a->oldest->on_reply)
-            leaderless_command_fail(a, a->oldest,
+    while (self->oldest) {
+        if (self->oldest->on_reply)
+            leaderless_command_fail(self, self->oldest,
                                     "UNKNOWN The node is shutting down; the command may or may not have been applied");
         else
-            leaderless_command_end(a, a->oldest);
+            leaderless_command_end(self, self->oldest);
     }
-    while (a->waits) {
-        wait *w = a->waits;
-        a->waits = w->next;
+    while (self->waits) {
+        wait *w = self->waits;
+        self->waits = w->next;
         free(w);
     }
-    for (uint32_t i = 0; i < a->nodes_count; i++)
-        leaderless_free_hints(&a->nodes[i]);
+    for (uint32_t i = 0; i < self->nodes_count; i++)
+        leaderless_free_hints(&self->nodes[i]);
     for (uint32_t i = 0; i < SYNC_SESSIONS; i++)
-        fc_grow_reset(&a->sessions[i].after, 0);
-    free_spaces(a);
-    free(a->commands);
-    fc_grow_reset(&a->message, 0);
-    fc_grow_reset(&a->key_buffer, 0);
-    int error = a->store ? fc_store_close(a->store) : 0;
-    free(a);
+        fc_grow_reset(&self->sessions[i].after, 0);
+    free_spaces(self);
+    free(self->commands);
+    fc_grow_reset(&self->message, 0);
+    fc_grow_reset(&self->key_buffer, 0);
+    int error = self->store ? fc_store_close(self->store) : 0;
+    free(self);
     return error;
 }
 
 /* --- time --------------------------------------------------------------------------------------------------------- */
 
-void fc_leaderless_set_time(fc_leaderless *a, uint64_t now_ms, uint64_t wall_ms)
+void fc_leaderless_set_time(fc_leaderless *self, uint64_t now_ms, uint64_t wall_ms)
 {
-    if (!a->ready_ms)
-        a->ready_ms = now_ms + a->options.ahead_ms;
-    a->now_ms = now_ms;
-    a->wall_ms = wall_ms;
+    if (!self->ready_ms)
+        self->ready_ms = now_ms + self->options.ahead_ms;
+    self->now_ms = now_ms;
+    self->wall_ms = wall_ms;
 }
 
-void fc_leaderless_tick(fc_leaderless *a, uint64_t now_ms, uint64_t wall_ms)
+/* Complete the commands that are durable or have timed out. The background work follows at most once per
+ * FC_LEADERLESS_TICK_MS, however often this is called. */
+void fc_leaderless_tick(fc_leaderless *self, uint64_t now_ms, uint64_t wall_ms)
 {
-    fc_leaderless_set_time(a, now_ms, wall_ms);
-    while (fc_store_step(a->store) == 1)
+    fc_leaderless_set_time(self, now_ms, wall_ms);
+    while (fc_store_step(self->store) == 1) /* The result is 1 for as long as the store had work to do. */
         ;
-    leaderless_durability_tick(a);
-    leaderless_commands_tick(a);
-    if (now_ms < a->upkeep_ms)
+    leaderless_durability_tick(self);
+    leaderless_commands_tick(self);
+    if (now_ms < self->upkeep_ms)
         return;
-    a->upkeep_ms = now_ms + FC_LEADERLESS_TICK_MS;
-    leaderless_hints_tick(a);
-    leaderless_anti_entropy_tick(a);
-    leaderless_placement_tick(a);
-    leaderless_purge(a);
+    self->upkeep_ms = now_ms + FC_LEADERLESS_TICK_MS;
+    leaderless_hints_tick(self);
+    leaderless_anti_entropy_tick(self);
+    leaderless_placement_tick(self);
+    leaderless_purge(self);
 }
 
-fc_leaderless_stats fc_leaderless_stats_of(const fc_leaderless *a)
+fc_leaderless_stats fc_leaderless_stats_of(const fc_leaderless *self)
 {
-    fc_leaderless_stats s = a->stats;
-    s.in_flight = a->commands_count;
-    s.error = fc_store_error(a->store);
-    for (uint32_t i = 0; i < a->nodes_count; i++) {
-        const node *n = &a->nodes[i];
-        fc_hints_stats hints = n->hints ? fc_hints_stats_of(n->hints) : (fc_hints_stats){0};
-        s.hints += hints.count + n->sent_count;
-        s.hint_bytes += hints.bytes;
-        s.hints_missed += hints.missed;
+    fc_leaderless_stats stats = self->stats;
+    stats.in_flight = self->commands_count;
+    stats.error = fc_store_error(self->store);
+    for (uint32_t i = 0; i < self->nodes_count; i++) {
+        const node *peer = &self->nodes[i];
+        fc_hints_stats hints = peer->hints ? fc_hints_stats_of(peer->hints) : (fc_hints_stats){0};
+        stats.hints += hints.count + peer->sent_count;
+        stats.hint_bytes += hints.bytes;
+        stats.hints_missed += hints.missed;
     }
-    for (uint32_t i = 0; i < a->options.spaces_count; i++)
+    for (uint32_t i = 0; i < self->options.spaces_count; i++)
         for (uint32_t k = 0; k < PARTITIONS; k++) {
-            const partition *p = &a->spaces[i].partitions[k];
-            s.keys += p->keys;
+            const partition *p = &self->spaces[i].partitions[k];
+            stats.keys += p->keys;
+            /* A partition is leaving while this node stores it without being a replica. It is joining until it has been
+             * assigned and, on a replica, synchronized. */
             if (p->tree && !p->is_replica)
-                s.leaving++;
-            s.joining += !p->replicas_count || (p->is_replica && !p->joined);
+                stats.leaving++;
+            stats.joining += !p->replicas_count || (p->is_replica && !p->joined);
         }
-    return s;
+    return stats;
 }

@@ -3,98 +3,106 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
-void leaderless_message_begin(leaderless *a, message_kind kind)
+void leaderless_message_begin(leaderless *self, message_kind kind)
 {
-    a->message.len = 0;
-    a->message_ok = fc_grow_add(&a->message, &(char){(char)kind}, 1);
-    leaderless_put_varint(a, a->clock.last);
+    self->message.len = 0;
+    self->message_ok = fc_grow_add(&self->message, &(char){(char)kind}, 1);
+    leaderless_put_varint(self, self->clock.last);
 }
 
-void leaderless_put_varint(leaderless *a, uint64_t v)
+void leaderless_put_varint(leaderless *self, uint64_t v)
 {
-    char text[FC_VARINT64_MAX];
-    a->message_ok &= fc_grow_add(&a->message, text, (size_t)(fc_put_varint(text, v) - text));
+    char encoded[FC_VARINT64_MAX];
+    self->message_ok &= fc_grow_add(&self->message, encoded, (size_t)(fc_put_varint(encoded, v) - encoded));
 }
 
-void leaderless_put_bytes(leaderless *a, fc_slice bytes)
+void leaderless_put_bytes(leaderless *self, fc_slice bytes)
 {
-    leaderless_put_varint(a, bytes.n);
-    a->message_ok &= fc_grow_add(&a->message, bytes.p, bytes.n);
+    leaderless_put_varint(self, bytes.n);
+    self->message_ok &= fc_grow_add(&self->message, bytes.p, bytes.n);
 }
 
-void leaderless_put_partition(leaderless *a, const partition *p)
+void leaderless_put_partition(leaderless *self, const partition *p)
 {
-    leaderless_put_varint(a, p->keyspace->name);
-    leaderless_put_varint(a, p->number);
+    leaderless_put_varint(self, p->keyspace->name);
+    leaderless_put_varint(self, p->number);
 }
 
-void leaderless_message_send(leaderless *a, uint64_t to)
+void leaderless_message_send(leaderless *self, uint64_t to)
 {
-    if (a->message_ok)
-        a->options.send(a->options.owner, to, slice_of(&a->message));
-    fc_grow_reset(&a->message, MESSAGE_KEPT);
+    if (self->message_ok)
+        self->options.send(self->options.owner, to, slice_of(&self->message));
+    fc_grow_reset(&self->message, MESSAGE_KEPT);
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-uint64_t leaderless_get_varint(fc_slice *text)
+/* Decode a varint and advance *message. On truncated input, message->p becomes NULL, and this and all further fields
+ * read as zero. */
+uint64_t leaderless_get_varint(fc_slice *message)
 {
     uint64_t value = 0;
-    const char *end = text->p + text->n;
-    const char *p = text->n ? fc_get_varint(text->p, end, &value) : NULL;
+    const char *end = message->p + message->n;
+    const char *p = message->n ? fc_get_varint(message->p, end, &value) : NULL;
     if (!p) {
-        *text = (fc_slice){0};
+        *message = (fc_slice){0};
         return 0;
     }
-    *text = (fc_slice){p, (size_t)(end - p)};
+    *message = (fc_slice){p, (size_t)(end - p)};
     return value;
 }
 
-fc_slice leaderless_get_bytes(fc_slice *text)
+/* Decode a length-prefixed string and advance *message. On truncated input, message->p becomes NULL. */
+fc_slice leaderless_get_bytes(fc_slice *message)
 {
-    uint64_t n = leaderless_get_varint(text);
-    if (!text->p || n > text->n) {
-        *text = (fc_slice){0};
-        return *text;
+    uint64_t n = leaderless_get_varint(message);
+    if (!message->p || n > message->n) {
+        *message = (fc_slice){0};
+        return *message;
     }
-    fc_slice bytes = {text->p, n};
-    *text = (fc_slice){text->p + n, text->n - n};
+    fc_slice bytes = {message->p, n};
+    *message = (fc_slice){message->p + n, message->n - n};
     return bytes;
 }
 
-partition *leaderless_get_partition(leaderless *a, fc_slice *text)
+/* Decode a keyspace's name and a partition number, and advance *message. Returns NULL if this node has no such
+ * partition. */
+partition *leaderless_get_partition(leaderless *self, fc_slice *message)
 {
-    uint64_t name = leaderless_get_varint(text);
-    uint64_t number = leaderless_get_varint(text);
-    if (text->p && number < PARTITIONS) {
-        for (uint32_t i = 0; i < a->options.spaces_count; i++)
-            if (a->spaces[i].name == name || a->spaces[i].alternate_name == name)
-                return &a->spaces[i].partitions[number];
+    uint64_t name = leaderless_get_varint(message);
+    uint64_t number = leaderless_get_varint(message);
+    if (message->p && number < PARTITIONS) {
+        for (uint32_t i = 0; i < self->options.spaces_count; i++)
+            if (self->spaces[i].name == name || self->spaces[i].alternate_name == name)
+                return &self->spaces[i].partitions[number];
     }
-    a->stats.rejected_messages++;
+    self->stats.rejected_messages++;
     return NULL;
 }
 
-partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text)
+/* Like leaderless_get_partition, but also return NULL if the sender used the keyspace's alternate name. It then hashes
+ * keys with another secret, so the two Merkle trees cannot be compared. */
+partition *leaderless_get_sync_partition(leaderless *self, fc_slice *message)
 {
-    fc_slice front = *text;
-    partition *p = leaderless_get_partition(a, text);
+    fc_slice unread = *message;
+    partition *p = leaderless_get_partition(self, message);
     if (!p)
         return NULL;
-    uint64_t name = leaderless_get_varint(&front);
+    uint64_t name = leaderless_get_varint(&unread);
     return name == p->keyspace->name ? p : NULL;
 }
 
-bool leaderless_validate_state(leaderless *a, const partition *p, fc_slice state)
+bool leaderless_validate_state(leaderless *self, const partition *p, fc_slice state)
 {
-    uint64_t latest = fc_hlc_latest(&a->clock, a->wall_ms);
+    uint64_t latest = fc_hlc_latest(&self->clock, self->wall_ms);
     bool valid = state.n == 0 || fc_crdt_check(state, p->keyspace->settings->kind, latest) == 0;
     if (!valid)
-        a->stats.rejected_messages++;
+        self->stats.rejected_messages++;
     return valid;
 }
 
-void fc_leaderless_receive(leaderless *a, uint64_t from, fc_slice text)
+/* Pass a peer's message to the handler for its kind, after advancing the clock to the sender's. */
+void fc_leaderless_receive(leaderless *self, uint64_t from, fc_slice message)
 {
     static void (*const HANDLERS[MSG_KIND_COUNT])(leaderless *, uint64_t, fc_slice) = {
         [MSG_READ] = leaderless_on_read,
@@ -110,15 +118,15 @@ void fc_leaderless_receive(leaderless *a, uint64_t from, fc_slice text)
         [MSG_HANDOFF_OFFER] = leaderless_on_handoff_offer,
         [MSG_HANDOFF_DONE] = leaderless_on_handoff_done,
     };
-    uint8_t kind = text.n ? (uint8_t)text.p[0] : 0;
-    fc_slice rest = text.n ? (fc_slice){text.p + 1, text.n - 1} : text;
-    uint64_t time = leaderless_get_varint(&rest);
-    if (!rest.p || kind >= MSG_KIND_COUNT || !HANDLERS[kind] || time > FC_HLC_MAX) {
-        a->stats.rejected_messages++;
+    uint8_t kind = message.n ? (uint8_t)message.p[0] : 0;
+    fc_slice fields = message.n ? (fc_slice){message.p + 1, message.n - 1} : message;
+    uint64_t sender_clock = leaderless_get_varint(&fields);
+    if (!fields.p || kind >= MSG_KIND_COUNT || !HANDLERS[kind] || sender_clock > FC_HLC_MAX) {
+        self->stats.rejected_messages++;
         return;
     }
     /* Adopt the peer's hybrid clock however far ahead it is. The peer may have persisted it while a wall clock was
      * wrong, and rejecting its messages would partition the cluster until real time caught up. */
-    fc_hlc_advance(&a->clock, time);
-    HANDLERS[kind](a, from, rest);
+    fc_hlc_advance(&self->clock, sender_clock);
+    HANDLERS[kind](self, from, fields);
 }

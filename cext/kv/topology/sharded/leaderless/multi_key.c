@@ -71,7 +71,8 @@ static void on_subcommand_reply(void *ctx, fc_slice reply)
         finish(sub->parent);
 }
 
-void leaderless_multi_key_begin(leaderless *a, const command_def *def, const fc_slice *args, uint32_t argc,
+/* Run a multi-key command as one subcommand per key. The last one to reply sends the combined reply. */
+void leaderless_multi_key_begin(leaderless *self, const command_def *def, const fc_slice *args, uint32_t argc,
                                 uint8_t protocol, fc_leaderless_reply_fn on_reply, void *ctx)
 {
     static const char NO_MEMORY[] = "-OOM out of memory for a multi-key command\r\n";
@@ -84,10 +85,11 @@ void leaderless_multi_key_begin(leaderless *a, const command_def *def, const fc_
     }
     *multi = (multi_key){
         .on_reply = on_reply, .ctx = ctx, .protocol = protocol, .sums = sums, .count = count, .left = count + 1};
+    /* `left` has one extra count, so that subcommands that reply at once cannot finish the command during the loop. */
     for (uint32_t i = 0; i < count; i++) {
         const fc_slice sub_args[2] = {sums ? args[0] : (fc_slice){"GET", 3}, args[i + 1]};
         multi->all[i].parent = multi;
-        leaderless_dispatch(a, sub_args, 2, protocol, false, on_subcommand_reply, &multi->all[i]);
+        leaderless_dispatch(self, sub_args, 2, protocol, /* forwarded */ false, on_subcommand_reply, &multi->all[i]);
     }
     multi->left--;
     if (multi->left == 0)

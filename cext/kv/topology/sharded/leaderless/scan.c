@@ -5,14 +5,14 @@
 #define STEP_BYTES (1u << 20)
 
 /* Collect one page of live keys. Returns 1 if more may follow `last`, 0 at the end, or an error. */
-static int walk(const leaderless *a, leaf_scan *scan, fc_resp_out *names, uint64_t *count, fc_grow *last)
+static int walk(const leaderless *self, leaf_scan *scan, fc_resp_out *names, uint64_t *count, fc_grow *last)
 {
     size_t bytes = 0;
     for (size_t seen = 1;; seen++) {
         int more = leaderless_leaf_next(scan);
         if (more != 1)
             return more;
-        if (fc_crdt_exists(scan->state, a->wall_ms)) {
+        if (fc_crdt_exists(scan->state, self->wall_ms)) {
             fc_resp_put_blob(names, scan->key.p, scan->key.n);
             *count += 1;
         }
@@ -22,32 +22,36 @@ static int walk(const leaderless *a, leaf_scan *scan, fc_resp_out *names, uint64
     }
 }
 
-int fc_leaderless_list(leaderless *a, const fc_leaderless_space *keyspace, uint32_t number, fc_slice after,
+/* Write one page of the keys of partition `number` that follow `after`. The reply has the read quorum, the key after
+ * which to continue (empty at the end), and the keys. Returns 0, -EREMOTE if this node is not a synchronized replica,
+ * or another error. */
+int fc_leaderless_list(leaderless *self, const fc_leaderless_space *keyspace, uint32_t number, fc_slice after,
                        fc_resp_out *out)
 {
-    partition *p = &a->spaces[keyspace - a->options.spaces].partitions[number];
+    partition *p = &self->spaces[keyspace - self->options.spaces].partitions[number];
     if (!p->is_replica || !p->joined)
         return -EREMOTE;
     leaf_scan scan;
-    int result = leaderless_partition_open(a, p, after, &scan);
-    if (result)
-        return result;
+    int status = leaderless_partition_open(self, p, after, &scan);
+    if (status)
+        return status;
     fc_resp_out names = fc_resp_out_growing(2ull * STEP_BYTES + FC_KEY_MAX, 2);
     fc_grow last;
     fc_grow_init(&last, FC_KEY_MAX);
     uint64_t count = 0;
-    result = walk(a, &scan, &names, &count, &last);
+    status = walk(self, &scan, &names, &count, &last);
     leaderless_leaf_close(&scan);
     if (names.failed)
-        result = -ENOMEM;
-    if (result >= 0) {
+        status = -ENOMEM;
+    if (status >= 0) {
+        bool has_more = status > 0;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
         fc_resp_put_integer(out, leaderless_quorum_of(p, false));
-        fc_resp_put_blob(out, result ? last.p : "", last.len);
+        fc_resp_put_blob(out, has_more ? last.p : "", last.len);
         if (count)
             fc_resp_put_raw(out, names.p, names.n);
     }
     fc_resp_out_free(&names);
     fc_grow_reset(&last, 0);
-    return result < 0 ? result : 0;
+    return status < 0 ? status : 0;
 }
