@@ -18,7 +18,7 @@ static bool is_type(const client *c, fc_slice type)
     return arg_is(type, subscription_count(c) ? "pubsub" : "normal");
 }
 
-/* Returns false after replying with an error. */
+/* Returns whether `type` is a client type of Redis. If not, replies with an error. */
 static bool check_type(fc_slice type, fc_resp_out *out)
 {
     if (arg_is(type, "normal") || arg_is(type, "pubsub") || arg_is(type, "master") || arg_is(type, "replica") ||
@@ -43,6 +43,7 @@ static bool is_listed(const client *c, const fc_slice *args, uint32_t argc)
     return false;
 }
 
+/* CLIENT LIST [TYPE type | ID id...]: replies with a line for each matching client. */
 static void client_list(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -147,6 +148,8 @@ static filter_result apply_kill_filters(server *s, client *other, const fc_slice
     return match_if(matches_all);
 }
 
+/* CLIENT KILL: closes the matching clients. The form with filters spares the caller by default and replies with a
+ * count, whereas the legacy form replies with OK or an error. */
 static void client_kill(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -178,6 +181,7 @@ static void client_kill(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR No such client");
 }
 
+/* CLIENT UNBLOCK id [TIMEOUT | ERROR]: replies with 1 if the client was blocked and has been released, otherwise 0. */
 static void client_unblock(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -217,6 +221,7 @@ static bool only_describes_client(const fc_slice *args)
     return false;
 }
 
+/* CLIENT REPLY ON | OFF | SKIP: as in Redis, only ON is itself acknowledged. */
 static void client_reply(client *c, fc_slice mode)
 {
     if (c->multi.executing) { /* The reply to EXEC would lack an element. */
@@ -249,20 +254,21 @@ static void client_setinfo(client *c, const fc_slice *args)
         PUT_OK(&c->s->out);
 }
 
-/* Server commands such as PING, INFO and CLIENT UNPAUSE still run, so that operators can inspect a paused server. */
+/* CLIENT PAUSE timeout [WRITE | ALL]: delays commands on keys. Server commands such as PING, INFO and CLIENT UNPAUSE
+ * still run, so that operators can inspect a paused server. */
 static void client_pause(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     int64_t ms;
-    bool writes = argc == 4 && arg_is(args[3], "write");
+    bool only_writes = argc == 4 && arg_is(args[3], "write");
     if (!arg_number(args[2], &ms) || ms > INT64_MAX / 2) {
         PUT_ERROR(&s->out, "ERR timeout is not an integer or out of range");
     } else if (ms < 0) {
         PUT_ERROR(&s->out, "ERR timeout is negative");
-    } else if (argc == 4 && !writes && !arg_is(args[3], "all")) {
+    } else if (argc == 4 && !only_writes && !arg_is(args[3], "all")) {
         PUT_ERROR(&s->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
     } else {
-        kvs_pause(s, (uint64_t)ms, !writes);
+        kvs_pause(s, (uint64_t)ms, !only_writes);
         PUT_OK(&s->out);
     }
 }

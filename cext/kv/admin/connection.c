@@ -9,6 +9,7 @@
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
 
+/* AUTH [username] password. If the credentials are wrong, kvs_acl_authenticate has written the error. */
 static void auth(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -46,6 +47,7 @@ static bool apply_hello_options(client *c, const fc_slice *args, uint32_t argc)
     return true;
 }
 
+/* HELLO [protover [AUTH username password] [SETNAME name]]: selects the protocol, and describes the server. */
 static void hello(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -105,6 +107,7 @@ static void quit(client *c, const fc_slice *args, uint32_t argc)
     kvs_client_close_after_reply(c);
 }
 
+/* RESET: returns the connection to the state of a new one. The features undo their own state in the hook. */
 static void reset(client *c, const fc_slice *args, uint32_t argc)
 {
     RUN_HOOK(client_reset, c);
@@ -116,7 +119,7 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     c->no_evict = false;
     c->no_touch = false;
     c->readonly = false;
-    c->read = -1;
+    c->read = -1; /* This unsets the levels of CONSISTENCY. */
     c->write = -1;
     kvs_acl_reset_client(c);
     kvs_client_update_limits(c);

@@ -35,6 +35,7 @@ static void append_bytes(info_buffer *info, const char *name, uint64_t bytes)
     kvs_info_append(info, "%s:%llu\r\n%s_human:%.2f%c\r\n", name, (unsigned long long)bytes, name, scaled, units[unit]);
 }
 
+/* Appends the section "Server". Fields that have no counterpart here get constant values. */
 static void append_server(server *s, info_buffer *info)
 {
     struct utsname os;
@@ -115,6 +116,7 @@ static void append_memory(server *s, info_buffer *info)
     append_number(info, "active_defrag_running", 0);
 }
 
+/* Appends the section "Persistence", in which snapshots stand for Redis's RDB files and the log for its AOF. */
 static void append_persistence(server *s, info_buffer *info)
 {
     uint64_t changes = 0;

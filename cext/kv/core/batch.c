@@ -44,12 +44,14 @@ fc_slice *kvs_reserve_args(server *s, uint32_t argc)
     return s->args;
 }
 
+/* Appends a command's arguments in the log entry format: their number together with the database, then each one's
+ * length and bytes. Returns false if memory is exhausted. */
 bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 {
-    size_t n = FC_VARINT64_MAX;
+    size_t bytes_max = FC_VARINT64_MAX;
     for (uint32_t i = 0; i < argc; i++)
-        n += args[i].n + FC_VARINT32_MAX;
-    if (!fc_grow_reserve(to, n))
+        bytes_max += args[i].n + FC_VARINT32_MAX;
+    if (!fc_grow_reserve(to, bytes_max))
         return false;
     char *p = entry_put_count(to->p + to->len, argc, db);
     for (uint32_t i = 0; i < argc; i++) {
@@ -60,6 +62,8 @@ bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
     return true;
 }
 
+/* Decodes `argc` arguments at *p into server.args, and advances *p. Returns NULL if they are malformed or memory is
+ * exhausted. */
 fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc)
 {
     if (argc > (size_t)(end - *p)) /* Each argument has at least one byte, so a false count allocates nothing. */
@@ -78,6 +82,8 @@ fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t a
     return args;
 }
 
+/* Starts the batch's log entry with the current time and a random seed, unless it is already started. Returns false if
+ * memory is exhausted. */
 bool kvs_batch_begin_entry(server *s, batch *b)
 {
     if (b->entry.len)
@@ -90,9 +96,11 @@ bool kvs_batch_begin_entry(server *s, batch *b)
     return true;
 }
 
+/* Records the shard's soft and hard memory limits in the batch's log entry, so that all replicas enforce the same ones.
+ * Returns false if memory is exhausted. */
 bool kvs_batch_add_limits(batch *b, const shard *sh)
 {
-    if (b->memory.hard)
+    if (b->memory.hard) /* The entry already has its limits. */
         return true;
     if (!kvs_batch_begin_entry(sh->s, b) || !fc_grow_reserve(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
         return false;
@@ -150,15 +158,18 @@ static bool amplifies(const fc_command *command, const fc_slice *args)
  * be replaced, the write never reaches the log. */
 static bool combines_many_keys(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    uint32_t at[MANY_KEYS];
+    uint32_t key_positions[MANY_KEYS];
     if (!amplifies(command, args))
         return false;
-    uint32_t inner = is_wrapper(command) ? WRAPPED_AT : 0;
-    command = kvs_command_find(args[inner]);
-    return !(command->flags & FC_COMMAND_BLOCKS) &&
-           fc_command_keys(command, args + inner, argc - inner, at, MANY_KEYS) >= MANY_KEYS;
+    uint32_t name_at = is_wrapper(command) ? WRAPPED_AT : 0;
+    command = kvs_command_find(args[name_at]);
+    if (command->flags & FC_COMMAND_BLOCKS)
+        return false;
+    return fc_command_keys(command, args + name_at, argc - name_at, key_positions, MANY_KEYS) >= MANY_KEYS;
 }
 
+/* Appends a client's command to the batch. A script or a very expensive write makes the batch need a trial, which runs
+ * it before it is logged. Returns false, without adding the command, if memory is exhausted. */
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
@@ -197,13 +208,15 @@ static uint32_t end_of(server *s, const batch *b, const item *it)
     return (uint32_t)(last.p + last.n - buffer);
 }
 
+/* Appends a copy of item `it` of batch `from`, with its arguments. A transaction's item has none: the caller has
+ * checked its watched keys, and copies its commands one by one. Returns false if memory is exhausted. */
 bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it)
 {
     fc_grow *to = it->logged ? &b->entry : &b->unlogged;
     item copy = *it;
     copy.at = (uint32_t)to->len;
     copy.watches_checked = it->kind == ITEM_TRANSACTION;
-    if (copy.watches_checked)
+    if (it->kind == ITEM_TRANSACTION)
         return kvs_batch_add_item(b, copy);
     b->grows |= it->logged && (it->command->flags & FC_COMMAND_GROWS);
     if (!kvs_batch_add_item(b, copy))
@@ -245,6 +258,8 @@ script_result kvs_batch_result(const batch *b, const item *it)
     return result;
 }
 
+/* Appends another attempt at a blocked command, whose arguments kvs_args_pack has encoded. The argument count is
+ * encoded again with ENTRY_WAITED, so that replicas also see a retry. Returns false if memory is exhausted. */
 bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
 {
     const char *end = encoded.p + encoded.n;
@@ -272,6 +287,7 @@ static bool add_varint(fc_grow *to, uint32_t value)
 /* Appends all items of `commands`, together with their arguments. Returns false if memory is exhausted. */
 static bool add_queued_commands(batch *b, const batch *commands, bool has_writes)
 {
+    /* The queued entry's own header is not copied, and the offsets of the items shift by what `b` already holds. */
     size_t header_bytes = commands->entry.len ? ENTRY_HEADER_BYTES : 0;
     size_t entry_shift = b->entry.len - header_bytes;
     size_t unlogged_shift = b->unlogged.len;
@@ -288,6 +304,9 @@ static bool add_queued_commands(batch *b, const batch *commands, bool has_writes
     return true;
 }
 
+/* Appends a transaction: its own item with the watched keys, and then the queued `commands`. It goes into the log entry
+ * only if one of them writes. Returns false, after removing what it has added of the transaction, if memory is
+ * exhausted. */
 bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count)
 {
     uint32_t write_count = 0;
@@ -381,6 +400,7 @@ static bool is_abandoned(shard *sh, const batch *b, const item *request)
 
 void kvs_batch_drop_abandoned(shard *sh, batch *b) { remove_requests(sh, b, is_abandoned, 0); }
 
+/* Replaces the requests that `fails` selects with the error `reason`. They all refer to one stored result. */
 void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const char *reason)
 {
     char reply[256];
@@ -388,9 +408,12 @@ void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const c
     script_result result = {.slot = NO_SLOT, .messages = (uint32_t)b->unlogged.len};
     if (!add_reply(b, &result, (fc_slice){reply, (size_t)n}))
         fc_out_of_memory(0);
-    remove_requests(sh, b, fails, b->unlogged.len - sizeof result);
+    size_t result_at = b->unlogged.len - sizeof result;
+    remove_requests(sh, b, fails, result_at);
 }
 
+/* Returns whether a request, or any command of a transaction, has a cost that its arguments do not bound: a script, or
+ * a write such as ZUNIONSTORE. */
 bool kvs_is_expensive(shard *sh, const batch *b, const item *request)
 {
     for (const item *it = request; it <= request + request->count; it++) {
@@ -459,6 +482,7 @@ batch *kvs_batch_take(server *s)
     return b;
 }
 
+/* Empties a batch, and its source if it owns that, and keeps it for reuse unless the pool is full. */
 void kvs_batch_recycle(server *s, batch *b)
 {
     if (FC_UNLIKELY(b->owns_source))
@@ -474,6 +498,7 @@ void kvs_batch_recycle(server *s, batch *b)
     s->batches.spares_count++;
 }
 
+/* Decodes the arguments of an item into server.args, and sets *argc. Returns NULL on failure. */
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc)
 {
     const fc_grow *from = it->logged ? &b->entry : &b->unlogged;

@@ -18,6 +18,7 @@
 
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
+/* Returns the size of the process's address space in pages, which is the first field of statm, or 0 if unknown. */
 static uint64_t mapped_pages(void)
 {
     unsigned long long pages;
@@ -37,6 +38,8 @@ static uint64_t resource_limit(int resource, uint64_t used)
     return limit.rlim_cur - smaller(used, limit.rlim_cur / 2);
 }
 
+/* Returns the bytes that keys may use: three quarters of the tightest limit among the machine's memory, the cgroup's
+ * limit (0 if there is none) and the process's resource limits. */
 uint64_t kvs_memory_capacity(uint64_t cgroup_bytes)
 {
     uint64_t page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
@@ -80,14 +83,14 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
         }
 
     double logical_per_byte = ((double)own.logical_bytes + RATIO_PRIOR) / ((double)own.bytes + RATIO_PRIOR);
-    int64_t room = (int64_t)(rejection_limit(s, used) - used);
-    int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)room * logical_per_byte);
-    if (room < 0) /* A small excess must not be rounded away. */
+    int64_t soft_room = (int64_t)(rejection_limit(s, used) - used);
+    int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)soft_room * logical_per_byte);
+    if (soft_room < 0) /* A small excess must not be rounded away. */
         soft--;
 
     uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, used);
-    uint64_t share = unused >> smaller(1 + busy_shards, SHARE_SHIFT_MAX);
-    return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1, .hard = 1 + own.logical_bytes + share};
+    uint64_t hard_room = unused >> smaller(1 + busy_shards, SHARE_SHIFT_MAX);
+    return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1, .hard = 1 + own.logical_bytes + hard_room};
 }
 
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)

@@ -51,15 +51,16 @@ static void set_awaits_login(client *c, bool awaits)
         fc_budget_release(logins, account, 1);
 }
 
+/* Sets the request limits and the login deadline. Both are tight until the client has authenticated. */
 void kvs_client_update_limits(client *c)
 {
     set_awaits_login(c, !c->authenticated && !c->conn.dead);
-    uint32_t max = c->s->settings.request_bytes;
+    uint32_t request_max = c->s->settings.request_bytes;
     uint32_t bulk_max = c->authenticated ? FC_STRING_MAX : UNAUTHENTICATED_BULK_MAX;
     c->request.limits = (fc_resp_request_limits){
         .args_max = c->authenticated ? INT32_MAX : UNAUTHENTICATED_ARGS_MAX,
-        .bulk_max = max < bulk_max ? max : bulk_max,
-        .bytes_max = c->authenticated || max < INLINE_MAX ? max : INLINE_MAX,
+        .bulk_max = request_max < bulk_max ? request_max : bulk_max,
+        .bytes_max = c->authenticated || request_max < INLINE_MAX ? request_max : INLINE_MAX,
         .inline_max = INLINE_MAX,
     };
     if (c->authenticated) {
@@ -80,7 +81,7 @@ client *kvs_client_new(server *s)
     c->s = s;
     c->protocol = 2;
     c->replies.next_seq = 1;
-    c->read = -1;
+    c->read = -1; /* The connection has chosen no consistency levels, so the server's apply. */
     c->write = -1;
     return c;
 }
@@ -106,6 +107,7 @@ client *kvs_client_find(const server *s, uint64_t id)
     return c;
 }
 
+/* Removes a client from the list of connections and, if it is waiting to retry a request, from that list too. */
 static void unlink_client(connection_list *list, client *c)
 {
     if (c->held & HELD_RETRY) {
@@ -124,6 +126,8 @@ static void unlink_client(connection_list *list, client *c)
         list->last = c->prev;
 }
 
+/* Closes the connection now, without sending its queued output. The client stays allocated for as long as batches or
+ * the event loop refer to it. */
 void kvs_client_close(client *c)
 {
     server *s = c->s;
@@ -146,6 +150,8 @@ void kvs_client_close_after_reply(client *c)
     fc_loop_later(c->s->loop, &c->resume);
 }
 
+/* Records that `count` pending requests have been replied to. After the last one, the client's later requests may run
+ * or, if it has disconnected, it may be freed. */
 void kvs_client_complete_pending(client *c, uint32_t count)
 {
     c->pending -= count;

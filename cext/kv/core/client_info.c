@@ -52,11 +52,12 @@ static client_description describe_flags(const client *c)
 
 static const char *or_empty(const char *text) { return text ? text : ""; }
 
+/* Writes the client's line of CLIENT LIST, and returns its length. Fields that have no meaning here are constant. */
 size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
 {
     const server *s = c->s;
     char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX];
-    client_description d = describe_flags(c);
+    client_description description = describe_flags(c);
     uint64_t now = fc_loop_now_ms(s->loop);
     kvs_client_address(c, address);
     kvs_client_local_address(c, local);
@@ -71,14 +72,16 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         "id=%llu addr=%s laddr=%s fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
         "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
-        (unsigned long long)c->id, address, local, c->conn.io.fd, or_empty(c->info.name), age_s, idle_s, d.flags, c->db,
-        c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
-        queued_count, c->in.len - c->in_at, queued_bytes, c->conn.out.len, c->conn.out.bytes, total_bytes, last_command,
-        c->user->name, (long long)d.redirect_id, c->protocol, or_empty(c->info.lib_name),
-        or_empty(c->info.lib_version));
+        (unsigned long long)c->id, address, local, c->conn.io.fd, or_empty(c->info.name), age_s, idle_s,
+        description.flags, c->db, c->memberships[CHANNELS].count, c->memberships[PATTERNS].count,
+        c->memberships[SHARD_CHANNELS].count, queued_count, c->in.len - c->in_at, queued_bytes, c->conn.out.len,
+        c->conn.out.bytes, total_bytes, last_command, c->user->name, (long long)description.redirect_id, c->protocol,
+        or_empty(c->info.lib_name), or_empty(c->info.lib_version));
     return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
 }
 
+/* Replaces *to with a copy of `word`, or with NULL if it is empty. Only visible ASCII characters are allowed, because
+ * spaces separate the fields of CLIENT LIST. Returns false after replying with an error that names `label`. */
 bool kvs_client_set_attribute(client *c, char **to, fc_slice word, const char *label)
 {
     for (size_t i = 0; i < word.n; i++)

@@ -51,6 +51,8 @@ static bool exceeds_output_limit(client *c)
     return bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX);
 }
 
+/* Sends queued output. A client that reads too slowly is paused and, beyond its limit, closed. Returns false if the
+ * client was closed. */
 bool kvs_client_flush(client *c)
 {
     server *s = c->s;
@@ -70,12 +72,14 @@ bool kvs_client_flush(client *c)
     return true;
 }
 
+/* Sends the bytes of server.out from offset `begin` to the client, and removes them from that buffer. What the socket
+ * does not take at once is queued. An internal client gets them through its callback instead. */
 void kvs_client_deliver(client *c, size_t begin)
 {
     server *s = c->s;
     client_release_pushes(c, &c->s->out);
     size_t n = s->out.n - begin;
-    s->out.n = begin;
+    s->out.n = begin; /* The bytes stay in the buffer until the next reply overwrites them. */
     if (FC_UNLIKELY(s->out.failed)) {
         /* A reply was dropped, so the client would pair later replies with the wrong requests. */
         s->out.failed = false;
@@ -87,7 +91,8 @@ void kvs_client_deliver(client *c, size_t begin)
         return;
     const char *p = s->out.p + begin;
     s->stats.bytes_out += n;
-    if (!c->conn.out.len && !c->conn.transport) {
+    bool can_send_directly = !c->conn.out.len && !c->conn.transport; /* Nothing is queued, and there is no TLS. */
+    if (can_send_directly) {
         ssize_t sent = fc_conn_send(&c->conn, p, n);
         if (sent < 0) {
             kvs_client_close(c);
@@ -104,22 +109,26 @@ void kvs_client_deliver(client *c, size_t begin)
         kvs_client_flush(c);
 }
 
+/* Sends out-of-band data, such as a Pub/Sub message, after the replies that have been produced so far. It never closes
+ * the client at once, so the caller may be iterating over a registry. */
 void kvs_client_push(client *c, const char *p, size_t n)
 {
     if (c->conn.dead || c->closing)
         return;
     /* The push must not overtake replies that are still in server.out or held back. */
-    bool waits = c == c->s->current || c->processing || c->replies.reorder_data_count;
-    bool fits = waits ? fc_grow_add(&c->replies.pushes, p, n) : queue_output(c, p, n) >= 0;
+    bool must_wait = c == c->s->current || c->processing || c->replies.reorder_data_count;
+    bool fits = must_wait ? fc_grow_add(&c->replies.pushes, p, n) : queue_output(c, p, n) >= 0;
     if (!fits) {
         c->s->stats.too_slow++;
         kvs_client_close_after_reply(c);
-    } else if (!waits) {
+    } else if (!must_wait) {
         c->s->stats.bytes_out += n;
         fc_loop_later(c->s->loop, &c->resume);
     }
 }
 
+/* Finalizes the reply at offset `from` of server.out: replaces it with an error if it is too large, and drops it if
+ * CLIENT REPLY has turned replies off. */
 void kvs_client_finish_reply(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;

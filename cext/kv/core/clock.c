@@ -17,6 +17,7 @@
 static int64_t wall_ms(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_MS); }
 static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS); }
 
+/* Returns the Unix time in microseconds: the system clock or, if that is far from the cluster's median, the median. */
 uint64_t kvs_clock_us(const server *s)
 {
     int64_t own_us = (int64_t)(fc_wall_ns() / FC_NS_PER_US);
@@ -27,6 +28,7 @@ uint64_t kvs_clock_us(const server *s)
     return (uint64_t)(is_wrong ? cluster_us : own_us);
 }
 
+/* Returns the node's Unix time in milliseconds. It is read only once per event loop iteration. */
 uint64_t kvs_clock_ms(server *s)
 {
     node_clock *c = &s->clock;
@@ -37,6 +39,7 @@ uint64_t kvs_clock_ms(server *s)
     return c->now_ms;
 }
 
+/* Logs and counts a jump of the wall clock by `jump_ms`, which is negative if backwards. Small jumps are ignored. */
 void kvs_clock_report_jump(server *s, int64_t jump_ms)
 {
     uint64_t now_ms = fc_loop_now_ms(s->loop);
@@ -53,6 +56,7 @@ void kvs_clock_report_jump(server *s, int64_t jump_ms)
                  jump_ms < 0 ? "back" : "forward", llabs(jump_ms) / 1000, jump_ms < 0 ? "late" : "early");
 }
 
+/* Records by how much the system clock differs from the cluster's, and logs when such a difference begins or ends. */
 static void report_error(server *s, int64_t error_ms)
 {
     if (error_ms && !s->stats.clock_error_ms)
@@ -64,7 +68,8 @@ static void report_error(server *s, int64_t error_ms)
     s->stats.clock_error_ms = error_ms;
 }
 
-/* A "base" is a wall clock minus the monotonic clock. It stays constant unless that wall clock is set. */
+/* Compares the system clock with the cluster's median and with its own last reading, and reports errors and jumps. A
+ * "base" is a wall clock minus the monotonic clock, which stays constant unless that wall clock is set. */
 void kvs_clock_tick(server *s)
 {
     node_clock *clock = &s->clock;

@@ -68,6 +68,8 @@ uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity)
     return count;
 }
 
+/* Stores the positions of a command's keys in `at`, and returns their number. For a wrapper (ONCE), they are the keys
+ * of the wrapped command. */
 int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
 {
     if (FC_LIKELY(!is_wrapper(c)))
@@ -88,6 +90,7 @@ int kvs_wrapper_placeholder(fc_keyspace *k, const fc_slice *args, uint32_t argc,
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
+/* Returns whether args[i] may be a credential, which MONITOR and SLOWLOG must not show. */
 bool kvs_is_secret(const fc_slice *args, uint32_t i)
 {
     if (arg_is(args[0], "auth") || arg_is(args[0], "migrate"))
@@ -123,9 +126,11 @@ bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
     if ((request->kind != ITEM_COMMAND && request->kind != ITEM_RETRY) || !is_blocking_write(request->command))
         return false;
     const fc_slice *args = kvs_batch_args(s, b, request, &argc);
-    return !args || kvs_may_block(request->command, args, argc);
+    return !args || kvs_may_block(request->command, args, argc); /* Without its arguments, assume that it blocks. */
 }
 
+/* Returns whether the command must wait while a script is running. Only those that manage the connection, or that
+ * inspect or stop the script or the server, need not. */
 bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     static const char *const ALLOWED[] = {"auth", "hello", "quit", "reset", "client", "multi", "discard", "shutdown"};
@@ -134,5 +139,6 @@ bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t
             return false;
     if (argc == 2 && !strcmp(command->name, "function"))
         return !arg_is(args[1], "kill") && !arg_is(args[1], "stats");
-    return !(argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill"));
+    bool is_script_kill = argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill");
+    return !is_script_kill;
 }

@@ -32,8 +32,11 @@ static void linger_for_clients(shard *sh, const batch *committed)
         fc_loop_timer(s->loop, &sh->linger, fc_loop_now_ms(s->loop) + wait_ms);
 }
 
+/* Executes, in order, the proposed batches that may run now that the log is committed up to `position`, and then the
+ * reads that waited for them. */
 void kvs_shard_commit(shard *sh, uint64_t position)
 {
+    /* Entries that were applied before their commit have no batch left that would advance `committed`. */
     if (FC_UNLIKELY(sh->speculative > sh->committed) && position >= sh->speculative)
         sh->committed = sh->speculative;
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
@@ -41,8 +44,9 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         sh->progress_ms = fc_loop_now_ms(sh->s->loop);
         if (FC_UNLIKELY(b->refused)) {
             /* A follower learns of a refusal late. A retry must not follow its clients' later requests. */
-            kvs_fail_refused(sh, b, b->refused, !sh->proposed);
-            if (b->entry.len) {
+            bool may_retry = !sh->proposed;
+            kvs_fail_refused(sh, b, b->refused, may_retry);
+            if (b->entry.len) { /* Some writes remain, so the batch is proposed again. */
                 push_front(sh, b);
                 break;
             }
@@ -80,6 +84,8 @@ static void release_rejected(shard *sh, batch *b)
     kvs_batch_recycle(sh->s, b);
 }
 
+/* Rejects all requests that are not in this node's log yet, and cancels running scripts. A NULL `reason` sends their
+ * clients to another node. Scripts that were forwarded may have run, so their outcome is reported as unknown. */
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
     sh->s->interpreter->cancel(sh);
@@ -94,6 +100,7 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
     }
 }
 
+/* Fails the proposed batches and any forwarded scripts with `reason`, because their outcome is unknown. */
 void kvs_shard_fail_proposed(shard *sh, const char *reason)
 {
     while (sh->proposed)
@@ -126,6 +133,8 @@ static void close_dismissed_consumers(shard *sh, const batch *b)
             kvs_client_close(b->items[i].client);
 }
 
+/* Makes the proposed batches wait again, ahead of the queued ones, and removes the requests that must not be repeated.
+ * REQUIRES: none of them can commit, and no script is running. */
 void kvs_shard_requeue(shard *sh)
 {
     server *s = sh->s;
@@ -134,11 +143,11 @@ void kvs_shard_requeue(shard *sh)
     sh->queued = sh->proposed;
     sh->proposed = NULL;
     sh->proposed_end = &sh->proposed;
-    batch **at = &sh->queued;
-    while (*at) {
-        if ((*at)->state == BATCH_EFFECTS)
-            *at = restore_scripts(s, *at);
-        batch *b = *at;
+    batch **link = &sh->queued;
+    while (*link) {
+        if ((*link)->state == BATCH_EFFECTS)
+            *link = restore_scripts(s, *link);
+        batch *b = *link;
         b->state = BATCH_NEW;
         b->refused = 0;
         b->read_round = 0;
@@ -146,10 +155,11 @@ void kvs_shard_requeue(shard *sh)
             fail_expensive_requests(sh, b);
         close_dismissed_consumers(sh, b);
         kvs_batch_drop_abandoned(sh, b);
-        if (b->first < b->count) {
-            at = &b->next;
+        bool has_requests_left = b->first < b->count;
+        if (has_requests_left) {
+            link = &b->next;
         } else {
-            *at = b->next;
+            *link = b->next;
             kvs_batch_recycle(s, b);
         }
     }

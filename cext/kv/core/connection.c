@@ -60,18 +60,19 @@ static uint64_t login_deadline_ms(const client *c)
     return c->auth_deadline_ms;
 }
 
-/* Close a client that is idle or has not authenticated in time. */
+/* Closes a client that is idle or has not authenticated in time. Activity does not move the connection's deadline, so
+ * this function sets a new one if the client turns out to have time left. */
 static void on_timeout(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     uint32_t idle_ms = c->s->settings.idle_ms;
     uint64_t now = fc_loop_now_ms(c->s->loop);
-    uint64_t login_ms = login_deadline_ms(c);
-    if (login_ms && !c->closing) {
-        if (now >= login_ms)
+    uint64_t login_until_ms = login_deadline_ms(c);
+    if (login_until_ms && !c->closing) {
+        if (now >= login_until_ms)
             kvs_client_close(c);
         else
-            fc_conn_deadline(conn, login_ms);
+            fc_conn_deadline(conn, login_until_ms);
         return;
     }
     if (!idle_ms && !c->closing)
@@ -80,9 +81,9 @@ static void on_timeout(fc_conn *conn)
         kvs_client_close(c);
         return;
     }
-    uint64_t at = active_ms(c) + (idle_ms ? idle_ms : LAST_REPLY_MS);
-    if (at > now) {
-        fc_conn_deadline(conn, at);
+    uint64_t idle_deadline_ms = active_ms(c) + (idle_ms ? idle_ms : LAST_REPLY_MS);
+    if (idle_deadline_ms > now) {
+        fc_conn_deadline(conn, idle_deadline_ms);
     } else {
         c->s->stats.timed_out++;
         kvs_client_close(c);
@@ -118,6 +119,8 @@ static void enable_keepalive(int fd, int idle_s)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
 }
 
+/* Returns whether a client from `peer` may connect. Unauthenticated clients share the connections that the others
+ * leave, under a budget per address. */
 bool kvs_client_admits(server *s, fc_addr peer, bool tls)
 {
     fc_account account = fc_account_of(&s->hash_key, peer);
@@ -147,6 +150,8 @@ static void append_client(connection_list *list, client *c)
     list->last = c;
 }
 
+/* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the
+ * caller still owns `fd`. */
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
     client *c = kvs_client_new(s);
@@ -175,7 +180,7 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     if (timeout_ms)
         fc_conn_deadline(&c->conn, c->info.connected_ms + timeout_ms);
     kvs_client_update_limits(c);
-    if (s->is_dozing && fc_timer_armed(&s->housekeeping))
+    if (s->is_dozing && fc_timer_armed(&s->housekeeping)) /* Housekeeping was put off while there were no clients. */
         fc_loop_timer(s->loop, &s->housekeeping, fc_loop_now_ms(s->loop));
     append_client(&s->connections, c);
     s->stats.clients++;
@@ -192,10 +197,10 @@ static void reply_protocol_error(client *c, const char *p)
     fc_resp_error error = (fc_resp_error)c->request.error;
     /* The error's position is the start of a length that is too large, but the first wrong byte of a malformed one. */
     const char *at = p + c->request.error_at;
-    bool is_long = error == FC_RESP_BAD_ARGUMENT_LENGTH && at[-1] == '$' && *at > '0' && *at <= '9';
-    bool is_large = c->authenticated && (is_long || error == FC_RESP_REQUEST_TOO_LONG);
+    bool is_argument_too_long = error == FC_RESP_BAD_ARGUMENT_LENGTH && at[-1] == '$' && *at > '0' && *at <= '9';
+    bool exceeds_limits = c->authenticated && (is_argument_too_long || error == FC_RESP_REQUEST_TOO_LONG);
     char limits[128] = "";
-    if (is_large)
+    if (exceeds_limits)
         snprintf(limits, sizeof limits,
                  " (the limits are %u bytes per argument, and %u bytes in total; see limits.request)",
                  (unsigned)c->request.limits.bulk_max, (unsigned)c->request.limits.bytes_max);
@@ -203,7 +208,7 @@ static void reply_protocol_error(client *c, const char *p)
         kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
         kvs_reply_error(&c->s->out, "ERR Protocol error: %s%s", fc_resp_error_text(error), limits);
-    if (is_large) /* The client may be too busy sending to read the reply. */
+    if (exceeds_limits) /* The client may be too busy sending to read the reply. */
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "closed a client whose request was too large%s", limits);
     c->s->stats.errors++;
     kvs_client_close_after_reply(c);
@@ -243,10 +248,10 @@ static size_t process_requests(client *c, const char *p, size_t n)
             break;
         if (at >= prefetched)
             prefetched = at + kvs_prefetch_requests(s, c->db, p + at, n - at);
-        int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
-        if (used == 0) /* The request is incomplete. */
+        int64_t request_bytes = fc_resp_request_parse(&c->request, p + at, n - at);
+        if (request_bytes == 0) /* The request is incomplete. */
             break;
-        if (used < 0) {
+        if (request_bytes < 0) {
             if (c->pending)
                 kvs_client_hold(c, HELD_ORDER); /* The parser reports the error again after the earlier replies. */
             else
@@ -255,13 +260,14 @@ static size_t process_requests(client *c, const char *p, size_t n)
         }
         if (c->request.argc && !kvs_handle_request(c))
             break;
-        at += (size_t)used;
+        at += (size_t)request_bytes;
         replied += !c->pending && !c->blocked;
         /* Each read can hold 20,000 requests, so a flood of connections could keep the node busy writing errors. */
         if (FC_UNLIKELY(!c->authenticated) && s->out.n > begin + UNAUTHENTICATED_OUT_MAX) {
             s->stats.too_slow++;
             kvs_client_close_after_reply(c);
         }
+        /* CLIENT REPLY SKIP advances by one state per request: REPLY_SKIP_NEXT, REPLY_SKIP, REPLY_SKIPPED. */
         if (FC_UNLIKELY(c->replies.mode >= REPLY_SKIP_NEXT))
             c->replies.mode = c->replies.mode == REPLY_SKIP_NEXT ? REPLY_SKIP : REPLY_SKIPPED;
         client_release_pushes(c, &c->s->out);
@@ -321,32 +327,32 @@ static void receive(client *c)
     bool buffered = c->in.len > 0;
     size_t capacity = CLIENT_READ_BYTES;
     char *p = buffered ? reserve_input(c, &capacity) : s->connections.in;
-    ssize_t got = p ? fc_conn_recv(conn, p, capacity) : -ENOMEM;
-    if (got == -EAGAIN)
+    ssize_t received = p ? fc_conn_recv(conn, p, capacity) : -ENOMEM;
+    if (received == -EAGAIN)
         return;
-    if (got == 0 && !c->blocked && !c->closing) { /* A half-closed client still receives its replies. */
+    if (received == 0 && !c->blocked && !c->closing) { /* A half-closed client still receives its replies. */
         c->read_eof = true;
         fc_loop_later(s->loop, &c->resume);
         return;
     }
-    if (got <= 0) {
+    if (received <= 0) {
         kvs_client_close(c);
         return;
     }
-    s->stats.bytes_in += (uint64_t)got;
+    s->stats.bytes_in += (uint64_t)received;
     c->pipeline.read_ns = c->s->loop->now_ns;
     c->info.last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
         /* Discard the input, because the connection is being closed. */
     } else if (buffered) {
-        c->in.len += (size_t)got;
+        c->in.len += (size_t)received;
         if (!c->held && !process_buffered(c))
             return;
     } else {
-        size_t used = c->held ? 0 : process_requests(c, p, (size_t)got);
+        size_t used = c->held ? 0 : process_requests(c, p, (size_t)received);
         if (conn->dead)
             return;
-        if (used < (size_t)got && !fc_grow_add(&c->in, p + used, (size_t)got - used)) {
+        if (used < (size_t)received && !fc_grow_add(&c->in, p + used, (size_t)received - used)) {
             kvs_client_close(c);
             return;
         }
@@ -355,6 +361,7 @@ static void receive(client *c)
         fc_conn_schedule_read(conn);
 }
 
+/* Reads from a client's socket, unless its input buffer is full of requests that have to wait. */
 static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);

@@ -31,6 +31,8 @@ void kvs_data_dir_create_marker(fc_disk *disk, const char *name)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
+/* Reports the result of opening the write-ahead log: describes `error` in `diagnostic` or, on success, logs any
+ * incomplete records that were cut from its end. */
 void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagnostic *diagnostic)
 {
     char location[64];
@@ -79,6 +81,8 @@ bool kvs_data_dir_expects_snapshot(fc_disk *disk, uint32_t number)
     return kvs_data_dir_has(disk, name);
 }
 
+/* Removes all snapshots of group `number`. The marker's removal must be durable first, or the next start would take the
+ * missing snapshot for lost data. */
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
 {
     char name[SNAPSHOT_NAME_MAX];
@@ -92,6 +96,8 @@ void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
         kvs_snapshot_remove_others(disk, (snapshot_id){number, SNAPSHOT_NONE});
 }
 
+/* Creates the marker of group `number` if its snapshot was `found`. Returns -EILSEQ if the snapshot is missing although
+ * the marker shows that there was one, and otherwise 0. */
 int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic)
 {
     if (found) {
@@ -104,6 +110,7 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
     return 0;
 }
 
+/* Atomically and durably replaces the file `name` with `content`, through the file `temporary`. Returns 0 or -errno. */
 int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary, fc_slice content)
 {
     fc_file *file;

@@ -13,6 +13,7 @@ void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_
         PUT_OK(out);
 }
 
+/* If `command` is a SELECT that will succeed, stores its database in *db. No reply is sent. */
 void kvs_predict_select(const server *s, const fc_command *command, const fc_slice *args, uint8_t *db)
 {
     if (command->run || strcmp(command->name, "select"))

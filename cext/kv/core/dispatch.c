@@ -72,6 +72,8 @@ static bool would_overtake(const client *c, bool is_read, bool may_publish)
     return overtakes_reads || overtakes_messages;
 }
 
+/* Adds a command to a batch of the shard, whose execution replies to it. Returns false if the request must be
+ * dispatched again later, and true if it was queued or has received an OOM error. */
 bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
                          uint32_t argc, fc_kv_write write)
 {
@@ -107,7 +109,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
 
     /* The batch gets the strictest durability level that any of its commands requests. Read-only scripts count too,
      * because they may need a log entry that records the expiry of keys. */
-    if (!is_read && write < b->write)
+    if (!is_read && write < b->write) /* Lower levels are stricter. */
         b->write = write;
     c->pipeline.logs_messages |= may_publish;
     c->pipeline.relays_messages |= !logged && is_loggable_publish(s, command);
@@ -136,6 +138,7 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
     count_if_error(c->s, command, from);
 }
 
+/* Runs a server command, in order with the client's pending commands. Returns false if it must wait. */
 bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     if (c->pending) {
@@ -216,21 +219,24 @@ static void put_rejection(client *c, const fc_command *command, const char *reas
     }
 }
 
+/* Replies with the error `reason` or, if it is NULL, with that for an unknown command or a wrong number of arguments. A
+ * line of an HTTP request closes the connection instead. Returns false if the client's pending commands must run first,
+ * because they may remove the cause. */
 bool kvs_reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
 {
     bool is_invalid = !command || !has_arity(command, argc);
-    bool closes = is_invalid && is_http(args, argc);
-    if (c->pending && (reason || closes))
+    bool must_close = is_invalid && is_http(args, argc);
+    if (c->pending && (reason || must_close))
         return defer_request(c, HELD_ORDER);
-    if (closes) {
+    if (must_close) {
         c->s->stats.http_requests++;
         kvs_client_close_after_reply(c);
         return true;
     }
     size_t from = c->s->out.n;
     put_rejection(c, command, reason, args, argc);
-    kvs_count_error(c->s, command, from, true);
-    c->multi.failed = true;
+    kvs_count_error(c->s, command, from, /* refused */ true);
+    c->multi.failed = true; /* If a transaction is being queued, its EXEC fails. */
     return true;
 }
 
@@ -240,6 +246,8 @@ static bool queue_in_transaction(client *c, const fc_command *command, const fc_
     return true;
 }
 
+/* Runs a keyspace command at once if it needs nothing from the log, and otherwise queues it in the shard or in the
+ * client's transaction. Returns false if it must wait. */
 bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, const fc_command *command,
                       fc_slice *args, uint32_t argc)
 {
@@ -284,20 +292,21 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
     const fc_command *logged = &kvs_change_command;
     fc_slice name = {logged->name, strlen(logged->name)};
     fc_slice steps = {ch->steps.p, ch->steps.len};
-    fc_slice parts[] = {name, steps, args[0], args[1]};
+    /* The client's command and subcommand are logged too, because the change requires their permission. */
+    fc_slice logged_args[] = {name, steps, args[0], args[1]};
     const char *reason;
     if (ch->error[0])
         reason = ch->error;
     else if (steps.n > c->s->settings.request_bytes)
         reason = "ERR The change of the settings must not exceed the maximum request size (limits.request)";
     else
-        reason = check_admission(c, logged, 0, parts, FC_ARRAY_LEN(parts));
+        reason = check_admission(c, logged, 0, logged_args, FC_ARRAY_LEN(logged_args));
     if (reason)
         return kvs_reject(c, command, reason, args, argc);
-    bool done = c->s->topology->run_keyed(c, logged, parts, FC_ARRAY_LEN(parts));
+    bool is_handled = c->s->topology->run_keyed(c, logged, logged_args, FC_ARRAY_LEN(logged_args));
     if (c->pending) /* Later requests must be checked against the new settings. */
         kvs_client_hold(c, HELD_ORDER);
-    return done;
+    return is_handled;
 }
 
 /* Not inlined, so that `dispatch` keeps a small stack frame for the commands on keys. */
@@ -309,10 +318,12 @@ __attribute__((noinline)) static bool dispatch_server_command(client *c, const s
             return defer_request(c, HELD_ORDER);
         change ch = {.steps.max = SIZE_MAX / 2};
         bool is_change = handler->prepare(c, args, argc, &ch);
-        bool done = is_change && submit_change(c, &handler->c, args, argc, &ch);
+        bool is_handled = false;
+        if (is_change)
+            is_handled = submit_change(c, &handler->c, args, argc, &ch);
         free(ch.steps.p);
         if (is_change)
-            return done;
+            return is_handled;
     }
     if (c->multi.commands && (handler->c.flags & FC_COMMAND_NO_MULTI))
         return kvs_reject(c, &handler->c, "ERR Command not allowed inside a transaction", args, argc);
@@ -338,6 +349,7 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     if (FC_UNLIKELY(reason != NULL))
         return reason == AWAITS_EVICTION ? defer_request(c, HELD_RETRY) : kvs_reject(c, command, reason, args, argc);
 
+    /* For some arguments, a server command hands the request to another command, which is routed like one on keys. */
     if (FC_UNLIKELY(handler && handler->delegate) && handler->delegate(args, argc)) {
         command = handler->delegate(args, argc);
         handler = NULL;
@@ -363,7 +375,7 @@ static bool admit_and_dispatch(client *c, const fc_command *command, fc_slice *a
     FOR_HOOKS (f, s->active_features, admit) {
         admission verdict = (*f)->admit(c, command, args, argc);
         if (FC_UNLIKELY(verdict != ADMIT))
-            return verdict == ADMIT_REFUSED;
+            return verdict == ADMIT_REFUSED; /* A refused request has its reply, so it does not wait. */
     }
     if (!dispatch(c, command, args, argc))
         return false;
@@ -375,7 +387,8 @@ static bool admit_and_dispatch(client *c, const fc_command *command, fc_slice *a
     return true;
 }
 
-/* Returns the command of a request, or NULL if it is unknown. */
+/* Returns the command of a request, or NULL if it is unknown. A subcommand without a key, such as MEMORY STATS, has a
+ * handler of its own. */
 static const fc_command *find_command(const fc_slice *args, uint32_t argc)
 {
     const fc_command *command = kvs_command_find(args[0]);
@@ -396,6 +409,8 @@ static void report_slow_request(client *c, const fc_command *command, uint64_t t
         kvs_report_slow_command(c, command, args, c->request.argc, took_us);
 }
 
+/* Handles the request that was parsed last, and updates the statistics. Returns false if it must wait, in which case it
+ * is not consumed. */
 bool kvs_handle_request(client *c)
 {
     server *s = c->s;
@@ -413,6 +428,7 @@ bool kvs_handle_request(client *c)
     s->stats.commands++;
     c->info.last_command = command;
     c->pipeline.caught_up = false;
+    /* If the request has replied at once, that reply must not overtake those of the client's pending requests. */
     if (s->out.n != from || s->out.failed) {
         kvs_client_finish_reply(c, from);
         if (FC_UNLIKELY(c->pending) && s->out.n != from)
@@ -429,6 +445,8 @@ bool kvs_handle_request(client *c)
     return true;
 }
 
+/* Calls `each` for the keys of a command, unless it is a write. If memory is exhausted, closes the client instead,
+ * because it would keep a stale value in its cache. */
 void kvs_each_read_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
                        void (*each)(client *c, fc_slice key))
 {

@@ -32,6 +32,7 @@ static uint64_t limit_of(const server *s)
 
 uint64_t kvs_eviction_margin(const server *s) { return larger(limit_of(s) / 16, MARGIN_MIN); }
 
+/* Returns the memory that the keys of all shards use, and records it along with its lowest and highest values. */
 uint64_t kvs_measure_memory(server *s)
 {
     node_eviction *node = &s->eviction;
@@ -45,6 +46,8 @@ uint64_t kvs_measure_memory(server *s)
     return node->used;
 }
 
+/* Passes the eviction settings to the keyspaces. Under LRU and LFU, followers report their reads, because the leader
+ * chooses the keys. The metadata shard never evicts. */
 void kvs_eviction_configure(server *s)
 {
     fc_eviction_options options = s->settings.eviction;
@@ -117,13 +120,14 @@ static uint64_t ceiling_of(const server *s, uint64_t used)
     return larger(safely_below_limit, smaller(used, tolerated) + margin);
 }
 
-/* Measures memory use, decides about a write, and sets the credit for the following ones. */
+/* Measures memory use and decides about a write. If it fits, the credit lets the following writes skip this check. If
+ * not, it waits for as long as pending writes or this node's evictions may change the outcome. */
 static memory_verdict admit_with_eviction(server *s)
 {
     uint64_t used = kvs_measure_memory(s);
     uint64_t pending = pending_growth(s);
-    bool evictable = kvs_can_evict(s);
-    uint64_t ceiling = evictable ? ceiling_of(s, used) : limit_of(s);
+    bool can_evict_some = kvs_can_evict(s);
+    uint64_t ceiling = can_evict_some ? ceiling_of(s, used) : limit_of(s);
     if (used + pending <= ceiling) {
         s->eviction.credit = smaller(ceiling - used - pending, CREDIT_MAX);
         return MEMORY_AVAILABLE;
@@ -136,7 +140,7 @@ static memory_verdict admit_with_eviction(server *s)
         if (shard_can_propose(sh) && can_evict(sh))
             return MEMORY_WAIT;
     /* Do not wait for other leaders to evict, because their limits may be higher than this node's. */
-    return evictable ? MEMORY_AVAILABLE : MEMORY_FULL;
+    return can_evict_some ? MEMORY_AVAILABLE : MEMORY_FULL;
 }
 
 /* Adding up many shards is too slow for every write, so they are measured only if memory was full last time. The limits
@@ -150,6 +154,8 @@ static memory_verdict admit_without_eviction(server *s)
     return measures && kvs_measure_memory(s) > limit ? MEMORY_FULL : MEMORY_AVAILABLE;
 }
 
+/* Decides whether a write fits in memory. With an eviction policy, memory is measured only once earlier writes have
+ * used up the credit. */
 static memory_verdict find_room(server *s, const fc_slice *args, uint32_t argc)
 {
     if (FC_LIKELY(s->settings.eviction.policy == FC_NOEVICTION))
@@ -162,6 +168,8 @@ static memory_verdict find_room(server *s, const fc_slice *args, uint32_t argc)
     return verdict;
 }
 
+/* Decides about a request whose command may add data. While memory is full, it still admits those that need not add
+ * any. */
 memory_verdict kvs_admit_growth(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     memory_verdict verdict = find_room(s, args, argc);
@@ -218,6 +226,7 @@ static void merge_smallest_changes(shard_eviction *e)
     memmove(smallest, smallest + 1, (size_t)(e->changes + e->count - smallest) * sizeof *smallest);
 }
 
+/* Records the memory that a proposed batch is expected to add or free, so that it counts before it is applied. */
 void kvs_eviction_on_proposed(shard *sh, const batch *b)
 {
     shard_eviction *e = &sh->eviction;
@@ -250,18 +259,19 @@ bool kvs_eviction_is_behind(shard *sh)
 static uint64_t bytes_to_free(shard *sh, uint64_t growth)
 {
     server *s = sh->s;
-    memory_change change = unapplied_change(sh);
+    memory_change unapplied = unapplied_change(sh);
     uint64_t used = kvs_measure_memory(s);
-    uint64_t expected = used + change.added + growth;
+    uint64_t expected = used + unapplied.added + growth;
     uint64_t limit = limit_of(s);
     if (expected <= limit)
         return 0;
     double share = (double)fc_keyspace_bytes(sh->keyspace) / (double)larger(used, 1);
     uint64_t needed = (uint64_t)((double)(expected - limit) * share) + 1;
-    if (needed <= change.freed)
+    if (needed <= unapplied.freed)
         return 0;
+    /* Free a little more than is needed, so that the next writes need no round of their own. */
     uint64_t extra = smaller(limit / 512, EXTRA_MAX);
-    return needed - change.freed + (uint64_t)((double)extra * share);
+    return needed - unapplied.freed + (uint64_t)((double)extra * share);
 }
 
 static bool add_victim(shard *sh, batch *b, const fc_victim *victim)
@@ -285,7 +295,8 @@ static void add_victims(shard *sh, batch *b, uint64_t wanted, uint64_t growth, u
     }
 }
 
-/* Followers admit writes too, so they must also notice when all eligible keys are exempt. */
+/* Notes on a follower whether memory is over the limit while all eligible keys are exempt. Followers admit writes too,
+ * so they must notice that as well. */
 static void update_exhausted_on_follower(shard *sh)
 {
     fc_keyspace_forget_victims(sh->keyspace);
@@ -293,6 +304,8 @@ static void update_exhausted_on_follower(shard *sh)
                              fc_keyspace_evictable_keys(sh->keyspace) > 0 && !fc_keyspace_has_victim(sh->keyspace);
 }
 
+/* Fills the empty batch `b` with evictions that make room for the writes in the log and for `next`, which may be NULL.
+ * A `background` call evicts more keys at once. Returns false if none are needed or possible. */
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
 {
     if (!shard_can_propose(sh) && background)
@@ -302,18 +315,18 @@ bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
     if (!sh->log) /* Writes do not carry the time to a keyspace without a log. */
         kvs_shard_read_time(sh);
     uint64_t growth = growth_of(next);
-    uint64_t wanted = bytes_to_free(sh, growth);
-    if (wanted > 0 && fc_keyspace_needs_sweep(sh->keyspace)) { /* Expired keys go first. */
+    uint64_t wanted_bytes = bytes_to_free(sh, growth);
+    if (wanted_bytes > 0 && fc_keyspace_needs_sweep(sh->keyspace)) { /* Expired keys go first. */
         fc_keyspace_sweep(sh->keyspace, sh->written_ms, FC_NS_PER_MS / 4);
-        wanted = bytes_to_free(sh, growth);
+        wanted_bytes = bytes_to_free(sh, growth);
     }
-    bool is_first = unapplied_change(sh).freed == 0; /* No earlier evictions are still in the log. */
-    if (wanted == 0 || (background && !is_first))
+    bool is_first_round = unapplied_change(sh).freed == 0; /* No earlier evictions are still in the log. */
+    if (wanted_bytes == 0 || (background && !is_first_round))
         return false;
-    if (is_first)
+    if (is_first_round)
         fc_keyspace_forget_victims(sh->keyspace);
-    add_victims(sh, b, wanted, growth, background ? BACKGROUND_KEYS : FOREGROUND_KEYS);
-    sh->eviction.exhausted = is_first && b->evicted_bytes == 0 && fc_keyspace_evictable_keys(sh->keyspace) > 0;
+    add_victims(sh, b, wanted_bytes, growth, background ? BACKGROUND_KEYS : FOREGROUND_KEYS);
+    sh->eviction.exhausted = is_first_round && b->evicted_bytes == 0 && fc_keyspace_evictable_keys(sh->keyspace) > 0;
     b->write = next ? next->write : sh->s->settings.write;
     return b->evicted_bytes > 0;
 }

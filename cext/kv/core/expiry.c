@@ -32,6 +32,8 @@ void kvs_shard_set_time(shard *sh, uint64_t now_ms)
     fc_keyspace_set_time(sh->keyspace, now_ms);
 }
 
+/* Returns the Unix time in milliseconds against which reads check TTLs: that of the last log entry if this node can
+ * have the time logged, and otherwise its own clock. */
 uint64_t kvs_shard_read_time(shard *sh)
 {
     if (logs_time(sh))
@@ -65,18 +67,22 @@ bool kvs_shard_may_have_overdue_keys(shard *sh)
     return next_expiry_ms <= now_ms && sh->written_ms < now_ms;
 }
 
+/* Returns whether the command names a key whose TTL has ended since the last log entry, so that its expiry must be
+ * logged first. */
 bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    uint32_t at[KEYS_MAX];
+    uint32_t positions[KEYS_MAX];
     if (FC_LIKELY(!kvs_shard_may_have_overdue_keys(sh)))
         return false;
-    int n = kvs_command_keys(command, args, argc, at, KEYS_MAX);
-    for (int i = 0; i < n; i++)
-        if (fc_keyspace_is_overdue(sh->keyspace, db, args[at[i]], kvs_clock_ms(sh->s)))
+    int key_count = kvs_command_keys(command, args, argc, positions, KEYS_MAX);
+    for (int i = 0; i < key_count; i++)
+        if (fc_keyspace_is_overdue(sh->keyspace, db, args[positions[i]], kvs_clock_ms(sh->s)))
             return true;
-    return n == (int)KEYS_MAX;
+    return key_count == (int)KEYS_MAX; /* Further keys were not checked, so assume that one of them is overdue. */
 }
 
+/* Returns whether the leader should log an entry with only the time, because keys are due to expire or the clock has
+ * moved back. */
 bool kvs_shard_must_log_time(shard *sh)
 {
     if (!logs_time(sh) || !sh->is_leader) {
@@ -84,7 +90,8 @@ bool kvs_shard_must_log_time(shard *sh)
         return false;
     }
     uint64_t now_ms = kvs_clock_ms(sh->s);
-    if (now_ms + LOG_TIME_MS < sh->written_ms)
+    bool has_moved_back = now_ms + LOG_TIME_MS < sh->written_ms;
+    if (has_moved_back)
         return true;
     bool is_due = sh->s->publishes_expiry || now_ms >= sh->written_ms + LOG_TIME_MS;
     return is_due && kvs_shard_may_have_overdue_keys(sh);

@@ -23,6 +23,7 @@ static size_t extend(size_t *size, size_t more)
     return offset;
 }
 
+/* Appends a feature, and reserves room for its state at the end of each server, client and shard. */
 void kvs_register_feature(feature *f)
 {
     if (feature_count == FEATURES_MAX)
@@ -42,6 +43,7 @@ static bool is_on_request_path(const feature *f)
     return f->admit || f->after_command || f->after_enqueue || f->before_apply || f->nested_command || f->script_read;
 }
 
+/* Lists the features whose hooks are called for each request, so that those not in use cost nothing. */
 void kvs_update_active_features(server *s)
 {
     uint32_t count = 0;

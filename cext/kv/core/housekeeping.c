@@ -27,6 +27,7 @@ static void log_time(shard *sh)
     fc_loop_later(sh->s->loop, &sh->propose);
 }
 
+/* Does the server's periodic work, and arms its timer again. */
 void kvs_on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;

@@ -13,6 +13,8 @@ static const fc_kv_rule *find_rule(const fc_kv_settings *settings, fc_slice key)
     return NULL;
 }
 
+/* Returns the read and write levels for a client and a key. The connection's own levels override the key's prefix rule,
+ * which overrides the server's defaults. A negative level is unset. */
 levels kvs_choose_levels(const client *c, fc_slice key)
 {
     const fc_kv_settings *settings = &c->s->settings;
@@ -31,7 +33,8 @@ levels kvs_choose_levels(const client *c, fc_slice key)
     return chosen;
 }
 
-/* Stricter levels have lower values. */
+/* Returns the strictest levels among `strictest` and those of each of the command's keys. Stricter levels have lower
+ * values. If memory is exhausted, the strictest possible ones are used. */
 levels kvs_strictest_levels(const client *c, levels strictest, const fc_command *command, const fc_slice *args,
                             uint32_t argc)
 {

@@ -7,13 +7,15 @@
 
 #define ACCEPT_BATCH 16
 
+/* Accepts a few waiting connections, and rejects those beyond the limits. A TLS client gets no error text, because it
+ * could not read one before the handshake. */
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
-    server *s = l->owner;
-    fc_securer *securer = (fc_securer *)l->settings; /* NULL for connections without TLS. */
+    fc_listener *listener = FC_CONTAINER_OF(io, fc_listener, io);
+    server *s = listener->owner;
+    fc_securer *securer = (fc_securer *)listener->settings; /* NULL for connections without TLS. */
     const char *rejection = securer ? NULL : "-ERR max number of clients reached\r\n";
-    uint64_t rejected = loop->stats.rejected;
+    uint64_t rejected_before = loop->stats.rejected;
     for (int i = 0; i < ACCEPT_BATCH; i++) {
         fc_addr peer;
         int fd = fc_accept(loop, io->fd, FC_FD_CLIENT, rejection, &peer);
@@ -21,20 +23,21 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             continue;
         if (fd < 0) {
             if (fd != -EAGAIN)
-                fc_listener_back_off(l);
+                fc_listener_back_off(listener);
             break;
         }
         s->stats.connections++;
         if (!kvs_client_admits(s, peer, securer != NULL) || kvs_client_open(s, fd, &peer, securer) < 0)
             fc_reject(loop, fd, rejection);
     }
-    s->stats.refused += loop->stats.rejected - rejected;
+    s->stats.refused += loop->stats.rejected - rejected_before;
 }
 
+/* Creates a client with all permissions for a socket that is already connected. Returns 0 or -errno. */
 int fc_kvserver_add_client(fc_kvserver *s, int fd)
 {
     int error = kvs_client_open(s, fd, &(fc_addr){0}, NULL);
-    if (!error) {
+    if (!error) { /* The new client is the last in the list. */
         s->access->trust(s->connections.last);
         kvs_client_update_limits(s->connections.last);
     }

@@ -51,6 +51,8 @@ static const char *read_key(const char *p, const char *end, fc_slice *key)
     return p;
 }
 
+/* Prefetches the keys of the first few RESP requests at `p` into the CPU cache. Returns the number of bytes
+ * examined. */
 size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t n)
 {
     fc_slice keys[PREFETCH_KEYS];
@@ -71,26 +73,27 @@ size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t 
     return (size_t)(at - p);
 }
 
-/* Prefetches the keys of a log entry's next commands, stopping at the first transaction or change of database. */
+/* Prefetches the keys of a log entry's next commands, and returns the end of those commands. It stops at a marker, at a
+ * command with many arguments, and at a change of database. */
 const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
 {
     fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
     uint8_t db = 0;
     while (count < PREFETCH_KEYS && p < end) {
-        uint32_t argc, n;
+        uint32_t argc, length;
         uint8_t next_db;
         const char *at = entry_get_count(p, end, &argc, &next_db);
         if (at == NULL || argc < 2 || argc > ARGS_MAX || (count > 0 && next_db != db))
             break;
         db = next_db;
         for (uint32_t i = 0; i < argc; i++) {
-            at = fc_get_varint32(at, end, &n);
-            if (at == NULL || n > (size_t)(end - at))
+            at = fc_get_varint32(at, end, &length);
+            if (at == NULL || length > (size_t)(end - at))
                 return p;
-            if (i == 1)
-                keys[count] = (fc_slice){at, n};
-            at += n;
+            if (i == 1) /* The first argument is usually the key. */
+                keys[count] = (fc_slice){at, length};
+            at += length;
         }
         count++;
         p = at;

@@ -30,12 +30,14 @@ batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
     return kvs_shard_open_batch(sh);
 }
 
+/* Counts the request that was just added to `b` as pending, and has `b` submitted at the end of the loop iteration. A
+ * batch that has grown large is closed to further requests. */
 void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
 {
     c->replies.last_seq++;
     c->pipeline.last_shard = sh->number;
     c->pending++;
-    if (!b->read_ns && !c->call && !c->blocked)
+    if (!b->read_ns && !c->call && !c->blocked) /* Internal calls and retries do not count towards latency. */
         b->read_ns = c->pipeline.read_ns;
     c->pipeline.only_reads = b->state == BATCH_READS;
     sh->s->batches.waiting_bytes += batch_bytes(b) - b->accounted_bytes;
@@ -45,6 +47,8 @@ void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
     fc_loop_later(sh->s->loop, &sh->propose);
 }
 
+/* Appends a batch's entry to the log. A batch without one gets the position that it must wait for, and a ReadIndex
+ * round if the log needs one. Returns 0 or the log's error. */
 int kvs_shard_submit(shard *sh, batch *b)
 {
     kv_log *log = sh->log;
@@ -93,15 +97,16 @@ static void queue_evictions(shard *sh, const batch *next, bool background)
         kvs_batch_recycle(sh->s, b);
 }
 
-/* Nothing may come between scripts and their writes, and scripts that wait for an idle log must not be overtaken.
- * propose_batch evicts after them instead. */
+/* Proposes evictions if memory use exceeds the limit, unless scripts are next. Nothing may come between scripts and
+ * their writes, and scripts that wait for an idle log must not be overtaken, so propose_batch evicts after them. */
 void kvs_shard_evict(shard *sh, bool background)
 {
     const batch *next = first_waiting(sh);
     if (next && (next->needs_trial || next->state == BATCH_EFFECTS))
         return;
     queue_evictions(sh, NULL, background);
-    if (first_waiting(sh) != next)
+    bool has_queued_evictions = first_waiting(sh) != next;
+    if (has_queued_evictions)
         kvs_shard_propose(sh);
 }
 
@@ -151,9 +156,9 @@ static void on_submitted(shard *sh, batch *b)
     }
 }
 
-/* Passes the first waiting batch to the log, unless it can run at once. Clears *evicts if the log refuses evictions,
+/* Passes the first waiting batch to the log, unless it can run at once. Clears *may_evict if the log refuses evictions,
  * because it would refuse the next ones too. */
-static next_step submit(shard *sh, batch *b, bool *evicts)
+static next_step submit(shard *sh, batch *b, bool *may_evict)
 {
     if (can_run_now(sh, b)) {
         run_now(sh, take_waiting(sh)); /* This may queue retries for blocked clients. */
@@ -167,10 +172,10 @@ static next_step submit(shard *sh, batch *b, bool *evicts)
     if (error == -EAGAIN)
         return WAIT;
     if (b->evicted_bytes)
-        *evicts = false;
-    if (error == -EREMOTE) {
+        *may_evict = false;
+    if (error == -EREMOTE) { /* This node is not the leader, so the clients are redirected. */
         reject(sh, take_waiting(sh), NULL);
-    } else if (!b->entry.len) {
+    } else if (!b->entry.len) { /* The ReadIndex round could not start. */
         const char *reason = kvs_note_log_error(sh->s, error);
         reject(sh, take_waiting(sh), reason);
     } else {
@@ -180,18 +185,18 @@ static next_step submit(shard *sh, batch *b, bool *evicts)
 }
 
 /* Takes the first waiting batch as far as it can go. */
-static next_step propose_batch(shard *sh, batch *b, bool *evicts)
+static next_step propose_batch(shard *sh, batch *b, bool *may_evict)
 {
     if (b->state == BATCH_FORWARDED)
         return WAIT;
     if (b->state == BATCH_EFFECTS) { /* Nothing may come between scripts and their writes, so evictions follow them. */
-        next_step next = submit(sh, b, evicts);
-        if (next == START_OVER && *evicts)
+        next_step next = submit(sh, b, may_evict);
+        if (next == START_OVER && *may_evict)
             queue_evictions(sh, NULL, true);
         return next;
     }
     kvs_check_permissions(sh, b);
-    if (FC_UNLIKELY(*evicts)) {
+    if (FC_UNLIKELY(*may_evict)) {
         next_step next = make_room(sh, b);
         if (next != PROCEED)
             return next;
@@ -200,7 +205,7 @@ static next_step propose_batch(shard *sh, batch *b, bool *evicts)
         return RUN_SCRIPTS;
     if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
         fc_put64(b->entry.p, kvs_clock_ms(sh->s));
-    return submit(sh, b, evicts);
+    return submit(sh, b, may_evict);
 }
 
 /* Returns whether `b` should wait for the next leader, because this node is shutting down. If the leadership moved
@@ -225,10 +230,10 @@ static bool can_run_scripts(const shard *sh, const batch *b)
 /* Proposes waiting batches in order. Returns true if it stopped at one whose scripts can run now. */
 static bool propose_waiting(shard *sh)
 {
-    bool evicts = sh->s->settings.eviction.policy != FC_NOEVICTION;
+    bool may_evict = sh->s->settings.eviction.policy != FC_NOEVICTION;
     next_step next = sh->s->scripting == sh ? WAIT : START_OVER;
     while (next == START_OVER && first_waiting(sh))
-        next = propose_batch(sh, first_waiting(sh), &evicts);
+        next = propose_batch(sh, first_waiting(sh), &may_evict);
     return next == RUN_SCRIPTS && can_run_scripts(sh, first_waiting(sh));
 }
 
@@ -239,6 +244,7 @@ void kvs_shard_propose(shard *sh)
         fc_loop_later(sh->s->loop, &sh->propose);
 }
 
+/* Returns the oldest waiting batch, whose scripts are about to run, after closing it to new commands. */
 batch *kvs_shard_close_scripts(shard *sh)
 {
     fc_loop_timer_cancel(sh->s->loop, &sh->linger);
@@ -248,12 +254,14 @@ batch *kvs_shard_close_scripts(shard *sh)
     return sh->queued;
 }
 
+/* Runs the scripts of the oldest waiting batch, whose writes go into a new batch. If memory is exhausted, rejects all
+ * waiting requests. */
 void kvs_shard_start_scripts(shard *sh)
 {
     batch *b = kvs_shard_close_scripts(sh);
     batch *output = kvs_batch_take(sh->s);
     if (output && kvs_batch_begin_entry(sh->s, output)) {
-        if (b->origin)
+        if (b->origin) /* The follower recognises the entry by this seed. */
             fc_put64(output->entry.p + ENTRY_SEED_AT, b->script_seed);
         if (sh->s->interpreter->start(sh, b, output))
             return;
@@ -291,6 +299,8 @@ static void link_effects(shard *sh, batch *output, uint32_t next_item)
         take_waiting(sh);
 }
 
+/* Replaces the first queued batch's items before `next_item` with `output`, which holds their scripts' writes and
+ * replies, and proposes it. The topology may have disposed of the results itself. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
 {
     link_effects(sh, output, next_item);
@@ -312,22 +322,24 @@ void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item)
     add_proposed(sh, output);
 }
 
+/* Appends a follower's batch to the shard's queue. */
 void kvs_shard_add_forwarded(shard *sh, batch *b)
 {
     /* Followers may overtake the open batch only while another local batch is queued. This node's clients then neither
      * starve nor end up in many small batches. */
-    batch **end = &sh->queued;
+    batch **queue_end = &sh->queued;
     bool has_local = false;
-    for (; *end; end = &(*end)->next)
-        has_local |= !(*end)->origin;
+    for (; *queue_end; queue_end = &(*queue_end)->next)
+        has_local |= !(*queue_end)->origin;
     if (!has_local && batch_has_work(sh->open_batch)) {
         queue_open_batch(sh);
-        end = &(*end)->next;
+        queue_end = &(*queue_end)->next;
     }
     fc_loop_later(sh->s->loop, &sh->propose);
-    *end = b;
+    *queue_end = b;
 }
 
+/* Discards the queued batches of follower `origin`, or of all followers if it is 0. */
 void kvs_shard_drop_forwarded(shard *sh, uint64_t origin)
 {
     batch **link = &sh->queued;

@@ -5,6 +5,8 @@
 #include "read_queue.h"
 #include "server.h"
 
+/* Returns the batch that takes new reads, or NULL if memory is exhausted. A batch whose ReadIndex round has begun takes
+ * no more, because that round does not cover reads that arrive later. */
 batch *kvs_reads_open_batch(shard *sh)
 {
     read_queue *q = &sh->reads;
@@ -23,6 +25,8 @@ batch *kvs_reads_open_batch(shard *sh)
     return b;
 }
 
+/* Starts a ReadIndex round for each batch of reads that has none. After an error the rest wait for the next call,
+ * unless this node is not the leader, in which case all reads are redirected. */
 void kvs_reads_submit(shard *sh)
 {
     if (!sh->reads.first || sh->reads.last->state != BATCH_READS)
@@ -52,6 +56,8 @@ static bool is_confirmed(const shard *sh, const batch *b, uint64_t position)
     return b->state == BATCH_CONFIRMING && b->position <= position && b->read_round <= sh->confirmed_round;
 }
 
+/* Executes the confirmed reads in order; the log is applied up to `position`. They wait while a script has tentative
+ * changes in the shard. */
 void kvs_reads_run(shard *sh, uint64_t position)
 {
     while (sh->reads.first && is_confirmed(sh, sh->reads.first, position) && sh->s->scripting != sh) {

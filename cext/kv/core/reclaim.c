@@ -50,7 +50,8 @@ static bool discard_block(reclaimer *r)
     return end <= heap_end;
 }
 
-/* Returns true if work remains. */
+/* Continues to return free heap pages to the system until `until_ns`. With `may_start`, a new round begins if memory
+ * use has fallen well below its peak. Returns true if work remains. */
 static bool return_pages(server *s, bool may_start, uint64_t until_ns)
 {
     reclaimer *r = &s->reclaimer;
@@ -64,9 +65,14 @@ static bool return_pages(server *s, bool may_start, uint64_t until_ns)
         r->peak = used;
         s->interpreter->collect_garbage(s); /* It is scattered among the deleted keys, and would pin their pages. */
     }
-    while (discard_block(r) && --r->blocks_left > 0)
+    while (discard_block(r)) {
+        r->blocks_left--;
+        if (!r->blocks_left)
+            break;
         if (fc_monotonic_ns() >= until_ns)
             return true;
+    }
+    /* The large free areas have been discarded. The longer malloc_trim takes for the rest, the later it runs again. */
     now_ns = fc_monotonic_ns();
     free_blocks(r);
     malloc_trim(0);
@@ -83,6 +89,8 @@ void kvs_reclaim_purge(server *s)
 
 /* --- steps -------------------------------------------------------------------------------------------------------- */
 
+/* Spends about a millisecond on sweeping and evicting keys, and on returning free pages. The shards take turns at being
+ * first. Another step is scheduled if work remains. */
 void kvs_reclaim_step(server *s)
 {
     reclaimer *r = &s->reclaimer;
@@ -109,7 +117,8 @@ void kvs_reclaim_step(server *s)
     kvs_measure_memory(s);
     if (may_evict)
         kvs_clients_release_held(s);
-    if (return_pages(s, !sweeping, until_ns) || sweeping || evicting)
+    bool returning_pages = return_pages(s, /* may_start */ !sweeping, until_ns);
+    if (returning_pages || sweeping || evicting)
         kvs_reclaim_soon(s);
 }
 

@@ -8,6 +8,8 @@
 
 #define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
 
+/* Records an error of the log, and returns the reply for the requests that it fails. A full disk is assumed to last for
+ * FULL_MS, and any error other than that or a lack of memory is permanent. */
 const char *kvs_note_log_error(server *s, int error)
 {
     switch (error) {
@@ -53,6 +55,8 @@ static bool needs_log(shard *sh, const batch *b, const item *request)
     return false;
 }
 
+/* Fails the requests of a batch that the log has refused; its reads remain. With `may_retry`, the first refusal for a
+ * full disk fails only the requests that add data, so that deletions are proposed again. */
 void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry)
 {
     const char *reason = kvs_note_log_error(sh->s, error);
@@ -63,19 +67,22 @@ void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry)
         b->grows = false;
         for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
             if (needs_log(sh, b, &b->items[i]))
-                return;
+                return; /* The batch keeps its entry for the retry. */
     }
     kvs_batch_fail_requests(sh, b, needs_log, reason);
     b->entry.len = 0;
     b->needs_trial = false;
 }
 
+/* Handles the log's refusal of the oldest waiting batch. Its requests that can still succeed stay at the head of the
+ * queue, and scripts whose writes were refused are restored. */
 void kvs_shard_on_refused(shard *sh, int error)
 {
     batch *b = take_waiting(sh);
     if (b->origin) /* The follower decides what to send again. */
         sh->s->topology->refuse_forwarded(sh, b, error);
-    if (b->origin || b->first == b->count) {
+    bool has_local_requests = !b->origin && b->first != b->count;
+    if (!has_local_requests) {
         kvs_note_log_error(sh->s, error);
         kvs_batch_recycle(sh->s, b);
         return;
@@ -84,7 +91,7 @@ void kvs_shard_on_refused(shard *sh, int error)
     if (b->state == BATCH_EFFECTS)
         sh->queued = restore_scripts(sh->s, b);
     sh->queued->state = BATCH_NEW;
-    kvs_fail_refused(sh, sh->queued, error, true);
+    kvs_fail_refused(sh, sh->queued, error, /* may_retry */ true);
 }
 
 static bool is_no_longer_permitted(shard *sh, const batch *b, const item *request)

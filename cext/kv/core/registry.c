@@ -28,6 +28,7 @@ registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice 
     return r->count ? find(r, fc_hash(&s->hash_key, name.p, name.n), name) : NULL;
 }
 
+/* Doubles the number of hash buckets. Returns false if memory is exhausted. */
 static bool grow(registry *r)
 {
     uint32_t capacity = r->capacity ? r->capacity * 2 : INITIAL_CAPACITY;
@@ -65,6 +66,7 @@ static registry_entry *add(registry *r, uint64_t hash, fc_slice name)
     return entry;
 }
 
+/* Unlinks and frees an entry. The table itself is freed with its last entry. */
 static void drop(registry *r, registry_entry *entry)
 {
     registry_entry **at = slot_of(r, entry->hash);
@@ -95,6 +97,8 @@ static membership *find_membership(const client *c, registry_kind kind, const re
     return NULL;
 }
 
+/* Registers the client under `name`, as the last in order of arrival. Returns 1, 0 if it was already registered, or
+ * -ENOMEM. */
 int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
 {
     registry *r = &c->s->registries[kind];
@@ -154,13 +158,15 @@ static void unlink_from_client(membership_list *list, membership *m)
     list->count--;
 }
 
+/* Ends one registration of a client, and frees the entry if no client of any node is left in it. */
 static void remove_membership(client *c, registry_kind kind, membership *m)
 {
     registry_entry *entry = m->entry;
     membership_list *list = &c->memberships[kind];
     unlink_from_entry(m);
     unlink_from_client(list, m);
-    if (c->s->topology->share_registry_entry && (kind != BLOCKING_KEYS || !m->prev))
+    bool affects_other_nodes = kind != BLOCKING_KEYS || !m->prev; /* Of a key, they know only the first waiter. */
+    if (c->s->topology->share_registry_entry && affects_other_nodes)
         c->s->topology->share_registry_entry(c->s, kind, entry);
     free(m);
     if (!entry->count && !entry->remote)
@@ -192,6 +198,8 @@ void kvs_registry_push(server *s, registry_kind kind, fc_slice name, fc_slice da
 
 /* --- clients of other nodes --------------------------------------------------------------------------------------- */
 
+/* Removes an entry's records of the clients of `node`, or of all other nodes if it is 0. An entry without any clients
+ * is freed. */
 void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *entry, uint64_t node)
 {
     remote_clients **link = &entry->remote;
@@ -208,6 +216,8 @@ void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *ent
         drop(&s->registries[kind], entry);
 }
 
+/* Replaces what is known of the clients that `node` has under `name`; a `value` of 0 means that it has none. Returns
+ * false if memory is exhausted. */
 bool kvs_registry_set_remote(server *s, registry_kind kind, fc_slice name, uint64_t node, uint64_t value)
 {
     registry_entry *entry = kvs_registry_find(s, kind, name);
@@ -230,6 +240,7 @@ bool kvs_registry_set_remote(server *s, registry_kind kind, fc_slice name, uint6
     return true;
 }
 
+/* Forgets the clients of `node`, or of all other nodes if it is 0. Only the kinds up to BLOCKING_KEYS are shared. */
 void kvs_registry_drop_node(server *s, uint64_t node)
 {
     for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)

@@ -45,6 +45,8 @@ static error_count *find_error_count(counts *all, const char *code, size_t lengt
     return counter;
 }
 
+/* Counts the error reply at offset `from` of server.out, by command and by its first word, the error code. `refused`
+ * means that the command did not run. */
 void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused)
 {
     s->stats.errors++;

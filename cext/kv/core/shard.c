@@ -75,6 +75,7 @@ void kvs_update_observed_events(server *s)
             fc_keyspace_observe(sh->keyspace, classes);
 }
 
+/* Gives the shard the keyspace `k`, frees any previous one, and tells the features. */
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
     static const fc_keyspace_ops ops = {
@@ -122,6 +123,7 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
 
 static void on_free(fc_loop *loop, fc_task *task) { free(FC_CONTAINER_OF(task, shard, propose)); }
 
+/* Removes a shard from the server and frees it. REQUIRES: it has no pending batches. */
 void kvs_shard_free(shard *sh)
 {
     server *s = sh->s;
@@ -135,10 +137,11 @@ void kvs_shard_free(shard *sh)
     RUN_HOOK(shard_removed, sh);
     release_keyspace(sh->keyspace);
     free(sh->skipped);
+    /* The event loop may still have the `propose` task queued, so that task frees the struct while the loop runs. */
     sh->propose.fn = on_free;
     if (!s->loop || s->stopped)
         free(sh);
-    else if (!sh->propose.queued) /* Free the shard from the event loop, by reusing its `propose` task. */
+    else if (!sh->propose.queued)
         fc_loop_later(s->loop, &sh->propose);
 }
 

@@ -14,14 +14,16 @@
 #define RECORD_MIN 12u /* Minimum size in bytes of one key's record in a snapshot. */
 #define THREADS_MAX 8u
 
+/* Loads all blocks of an open snapshot into `k`. Returns 0 or a negative error code. */
 static int load_blocks(snapshot_reader *reader, fc_keyspace *k)
 {
+    /* A damaged header must not cause a huge allocation. */
     bool is_plausible = reader->header.keys < (uint64_t)fc_file_size(reader->file) / RECORD_MIN;
     if (is_plausible)
         fc_keyspace_reserve(k, reader->header.keys);
     for (;;) {
         int more = kvs_snapshot_reader_next(reader);
-        if (more != 1)
+        if (more != 1) /* The snapshot has ended (0), or cannot be read. */
             return more;
         size_t used;
         if (fc_keyspace_load(k, reader->block.p, reader->block.len, &used) < 0)
@@ -45,6 +47,8 @@ typedef struct latest_snapshots {
     uint32_t found[FC_KV_GROUPS_MAX]; /* Number of each shard's snapshot files. */
 } latest_snapshots;
 
+/* Counts the file `name` if it is a snapshot, and keeps the one with the highest position for each shard. Returns 0, so
+ * that the listing continues. */
 static int track_latest(void *ctx, const char *name)
 {
     latest_snapshots *latest = ctx;
@@ -121,6 +125,7 @@ static void load_in_parallel(load_queue *queue)
         pthread_join(threads[i], NULL);
 }
 
+/* Creates a shard and a load job for each group that has a snapshot. Returns 0 or -ENOMEM. */
 static int prepare(load_queue *queue, const latest_snapshots *latest)
 {
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++) {
@@ -134,6 +139,8 @@ static int prepare(load_queue *queue, const latest_snapshots *latest)
     return 0;
 }
 
+/* Gives the shard the log position of its loaded snapshot. Returns the job's error, which it describes in
+ * `diagnostic`. */
 static int finish_load(const load_job *job, fc_kv_diagnostic *diagnostic)
 {
     char name[SNAPSHOT_NAME_MAX];
@@ -145,6 +152,8 @@ static int finish_load(const load_job *job, fc_kv_diagnostic *diagnostic)
     return job->error;
 }
 
+/* Finds the latest snapshot of each group, checks that none is missing, and loads them in parallel. With `has_raft`
+ * each must have Raft metadata, and otherwise none may. Returns 0 or a negative error code. */
 int kvs_snapshot_load_all(server *s, bool has_raft, fc_kv_diagnostic *diagnostic)
 {
     latest_snapshots *latest = calloc(1, sizeof *latest);

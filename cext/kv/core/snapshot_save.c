@@ -72,6 +72,7 @@ static int write_bytes(snapshot_writer *w, const char *p, size_t n)
     return error;
 }
 
+/* Creates the temporary file of a snapshot, and writes its header. Returns 0 or -errno. */
 static int begin_file(snapshot_writer *w)
 {
     fc_disk *disk = w->sh->s->disk;
@@ -128,6 +129,8 @@ void kvs_snapshot_remove_others(fc_disk *disk, snapshot_id id)
     fc_disk_list(disk, "", remove_other, &(remove_context){disk, id});
 }
 
+/* Ends the snapshot with an empty block, and gives it its final name. Older snapshots are removed only once that name
+ * is durable. Returns 0 or -errno. */
 static int finalize_file(snapshot_writer *w)
 {
     fc_disk *disk = w->sh->s->disk;
@@ -156,11 +159,12 @@ static int write_next(snapshot_writer *w)
     return !error && w->last ? finalize_file(w) : error;
 }
 
+/* Runs on the writer thread: waits for each block from the event loop, writes it, and hands the writer back. */
 static void *writer_main(void *arg)
 {
     snapshot_writer *w = arg;
     for (bool done = false; !done;) {
-        while (sem_wait(&w->ready) < 0)
+        while (sem_wait(&w->ready) < 0) /* A signal has interrupted the wait. */
             ;
         if (__atomic_load_n(&w->cancelled, __ATOMIC_RELAXED))
             break;
@@ -264,6 +268,7 @@ static void on_written(fc_loop *loop, fc_job *job)
     finish_writer(w);
 }
 
+/* Starts a background snapshot of the shard. If that is not possible now, it is requested for later. */
 void kvs_snapshot_start(shard *sh)
 {
     snapshot_writer *w = new_writer(sh);
@@ -285,6 +290,7 @@ void kvs_snapshot_start(shard *sh)
     sem_post(&w->ready);
 }
 
+/* Stops the shard's background snapshot and waits for its thread. Returns whether there was one. */
 bool kvs_snapshot_cancel(shard *sh)
 {
     snapshot_writer *w = sh->s->snapshots.writer;
@@ -303,6 +309,7 @@ bool kvs_snapshot_cancel(shard *sh)
     return true;
 }
 
+/* Writes a complete snapshot on the calling thread, in place of any background one. Returns 0 or -errno. */
 int kvs_snapshot_save_blocking(shard *sh)
 {
     kvs_snapshot_cancel(sh);

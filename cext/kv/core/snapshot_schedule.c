@@ -8,6 +8,8 @@
 #define FULL_DISK_PAUSE_MS 1000u
 #define FULL_DISK_BYTES_PER_MS 10000u
 
+/* Returns whether the shard should write a snapshot: periodically if it has no log, and otherwise once the log has
+ * grown enough or the disk is full. */
 static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
@@ -36,7 +38,7 @@ void kvs_snapshot_start_next(server *s)
     fc_kvserver_log_report(s, &log);
     for (uint32_t i = 0; i < s->shards_end && !s->snapshots.writer; i++) {
         shard *sh = s->shards[s->snapshots.next_shard++ % s->shards_end];
-        if (!sh || !shard_is_open(sh) || sh->error == -EILSEQ)
+        if (!sh || !shard_is_open(sh) || sh->error == -EILSEQ) /* A malformed entry may be partly applied. */
             continue;
         if (!sh->snapshot_requested && !is_snapshot_due(sh, log.full))
             continue;

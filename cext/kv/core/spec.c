@@ -32,6 +32,7 @@ static uint16_t *find_slot(fc_slice name)
 
 static uint16_t *slot_of(const fc_command *spec) { return find_slot((fc_slice){spec->name, strlen(spec->name)}); }
 
+/* Gives a command the next ID, and its subcommands the following ones. A duplicate name or a full table aborts. */
 static void add_spec(const fc_command *spec)
 {
     if (*slot_of(spec) || spec_count == SPECS_MAX)
@@ -42,6 +43,8 @@ static void add_spec(const fc_command *spec)
         add_spec(&spec->subcommands[i]);
 }
 
+/* Assigns IDs to all commands and subcommands. Where a command has a keyless handler, that row is used, because it
+ * declares all the subcommands. */
 void kvs_index_specs(void)
 {
     const fc_command *all[SPECS_MAX];
@@ -85,6 +88,7 @@ const fc_command *kvs_spec_of(const fc_slice *args, uint32_t argc)
     return argc > 1 && kvs_spec_subcommands(spec) ? kvs_find_subcommand(spec, args[1]) : spec;
 }
 
+/* Returns a command's ACL categories (CAT_*): those that it declares, and those that its flags imply in Redis. */
 uint32_t kvs_spec_categories(const fc_command *spec)
 {
     uint32_t flags = reported_flags(spec);
@@ -111,6 +115,8 @@ uint32_t kvs_category_find(fc_slice name)
     return 0;
 }
 
+/* Visits the keys of a request as fc_command_visit_keys does. For a wrapper (ONCE), it visits those of the wrapped
+ * command, and always returns true. */
 bool kvs_spec_keys(const fc_command *spec, const fc_slice *args, uint32_t argc, fc_key_visitor *v)
 {
     if (!is_wrapper(spec))

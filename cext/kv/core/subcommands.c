@@ -11,6 +11,7 @@ bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc)
     const fc_command *spec = kvs_spec_of(args, argc);
     if (spec)
         return is_subcommand(spec) && !has_arity(spec, argc);
+    /* Either name may be unknown, so look up the command without its subcommand. */
     bool is_known_command = kvs_spec_of(args, 1) != NULL;
     return is_known_command;
 }
@@ -31,6 +32,7 @@ void kvs_reply_subcommand_error(client *c, const fc_slice *args)
 
 static bool is_listed_in_help(const fc_command *row) { return row->syntax && !strstr(row->name, "|help"); }
 
+/* Replies to HELP with a line for each implemented subcommand: its name in upper case, and its syntax. */
 static void put_help(fc_resp_out *out, const fc_command *subcommands)
 {
     uint64_t count = 0;
@@ -53,7 +55,8 @@ bool kvs_is_help(const server_command *handler, const fc_slice *args, uint32_t a
     return handler->c.subcommands && argc == 2 && arg_is(args[1], "help");
 }
 
-/* Subcommands without an arity are checked by their handler, and those without a syntax are not implemented. */
+/* Returns whether the request names an unknown subcommand, or has the wrong number of arguments for one. Subcommands
+ * without an arity are checked by their handler, and those without a syntax are not implemented. */
 static bool rejects_subcommand(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     if (!command->subcommands || !command->subcommands->arity || argc < 2)

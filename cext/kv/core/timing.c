@@ -13,8 +13,8 @@ uint64_t kvs_coarse_ns(void) { return read_clock(CLOCK_MONOTONIC_COARSE); }
 uint64_t kvs_timing_ns(const server *s) { return read_clock(s->timing.clock); }
 void kvs_start_timing(server *s) { s->timing.last_ns = kvs_timing_ns(s); }
 
-/* By default, commands are timed with the low-resolution monotonic clock, which is very cheap to read. Its steps of a
- * few milliseconds are precise enough for SLOWLOG. */
+/* Charges the time since the last measurement to `command`, sets *took_us to it, and returns whether the command must
+ * be reported as slow. The default clock advances only every few milliseconds, so usually no time has passed. */
 bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
 {
     uint64_t now = kvs_timing_ns(s);
@@ -35,6 +35,8 @@ void kvs_record_latency(server *s, uint64_t since_ns, uint32_t requests)
 
 const uint64_t *fc_kvserver_request_times(const fc_kvserver *s) { return s->timing.request_us; }
 
+/* Finds the lowest threshold at which a feature wants slow commands reported, and uses the cheap coarse clock unless
+ * that threshold needs a precise one. */
 void kvs_update_timing(server *s)
 {
     uint64_t lowest_us = UINT64_MAX;
