@@ -46,6 +46,7 @@ static bool skip_block(snapshot_reader *reader)
     char block_header[BLOCK_HEADER_BYTES];
     if (fc_file_read(reader->file, block_header, sizeof block_header, reader->header.bytes) != 0)
         return false;
+    /* A block's header has its length and its checksum, 4 bytes each. header.bytes is the reader's file offset. */
     uint64_t next = reader->header.bytes + sizeof block_header + fc_get32(block_header);
     if ((int64_t)next >= fc_file_size(reader->file))
         return false;
@@ -69,13 +70,14 @@ static int load_blocks(snapshot_reader *reader, fc_keyspace *k, fc_kv_snapshot_r
     for (;;) {
         uint64_t start = reader->header.bytes;
         int status = kvs_snapshot_reader_next(reader);
-        if (status == 0)
+        if (status == 0) /* The snapshot has ended. */
             return 0;
         bool was_read = status == 1;
         size_t used;
         if (was_read && fc_keyspace_load(k, reader->block.p, reader->block.len, &used) == 0)
             continue;
-        if (status < 0 && status != -EILSEQ && status != -EIO)
+        bool is_damage = status == -EILSEQ || status == -EIO;
+        if (status < 0 && !is_damage)
             return status;
         if (!was_read && !skip_block(reader)) {
             report_damage(report, start, fc_file_size(reader->file));
@@ -86,6 +88,8 @@ static int load_blocks(snapshot_reader *reader, fc_keyspace *k, fc_kv_snapshot_r
     }
 }
 
+/* Loads as much of a snapshot as is intact, and describes the damage in *report. Returns 0, or an error that is not
+ * caused by damage. */
 int fc_kv_replay_load(fc_kv_replay *replay, fc_disk *disk, const char *name, fc_kv_snapshot_report *report)
 {
     snapshot_reader reader;
@@ -120,6 +124,8 @@ fc_slice fc_kv_replay_metadata(fc_kv_replay *replay)
     return value;
 }
 
+/* Writes the keyspace to `disk` as a snapshot at `position`. Unless `voter` is 0, it is that of a Raft group whose only
+ * member is that node. Returns 0 or -errno. */
 int fc_kv_replay_save(fc_kv_replay *replay, fc_disk *disk, uint64_t position, uint64_t voter)
 {
     fc_raft_snapshot_meta raft = {.index = position, .term = 1, .members = {1, {{voter, FC_RAFT_VOTER}}}};

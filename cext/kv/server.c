@@ -74,6 +74,8 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     return NULL;
 }
 
+/* Creates a server and loads its data directory. Returns 0 and sets *out, or returns an error that `diagnostic`
+ * describes. */
 int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *diagnostic, fc_kvserver **out)
 {
     server *s = kvs_server_new(disk, settings);
@@ -114,6 +116,8 @@ void fc_kvserver_use_one_heap(void)
 #endif
 }
 
+/* Attaches an opened server to the event loop, and starts its topology, its features and its housekeeping. Returns 0 or
+ * -errno. */
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
 {
     disable_fastbins();
@@ -163,11 +167,13 @@ static void close_idle(server *s)
     }
 }
 
+/* Stops serving: proposes what can still be logged and rejects the rest, closes the logs, and disconnects all clients.
+ * Returns 0 or an error. */
 int fc_kvserver_stop(fc_kvserver *s)
 {
     if (!s->loop)
         return 0;
-    if (s->stopped)
+    if (s->stopped) /* A second call lets the topology retry a final snapshot that has failed. */
         return s->topology->stop(s);
     fc_kvserver_drain(s);
     fc_listeners_close(&s->connections.listeners);
@@ -195,7 +201,7 @@ void fc_kvserver_free(fc_kvserver *s)
         kvs_batch_free(sh->open_batch);
         kvs_shard_free(sh);
     }
-    kvs_registry_drop_node(s, 0);
+    kvs_registry_drop_node(s, 0); /* The ID 0 stands for all other nodes. */
     RUN_HOOK(free, s);
     kvs_counts_clear(&s->counts);
     fc_resp_out_free(&s->out);

@@ -187,7 +187,9 @@ static bool reserve_reorder(client *c, uint32_t outstanding)
     return true;
 }
 
-/* Not inlined, so that the usual case in kvs_client_order_reply needs no stack frame. */
+/* If reply number `seq`, at offset `from` of server.out, is the next one, appends the buffered replies that waited for
+ * it. Otherwise moves it to the reorder buffer. It is not inlined, so that the usual case in kvs_client_order_reply
+ * needs no stack frame. */
 __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, size_t from, bool has_data)
 {
     fc_resp_out *out = &c->s->out;

@@ -161,8 +161,8 @@ bool kvs_run_server_command(client *c, const server_command *handler, const fc_s
 static bool try_fast_get(server *s, shard *sh, uint8_t db, fc_slice key)
 {
     fc_slice value;
-    int found = fc_keyspace_get(sh->keyspace, db, key, kvs_shard_read_time(sh), &value);
-    if (found < 0)
+    int error = fc_keyspace_get(sh->keyspace, db, key, kvs_shard_read_time(sh), &value);
+    if (error < 0) /* The key does not hold a string. */
         return false;
     if (value.p)
         fc_resp_put_blob(&s->out, value.p, value.n);
@@ -309,7 +309,8 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
     return is_handled;
 }
 
-/* Not inlined, so that `dispatch` keeps a small stack frame for the commands on keys. */
+/* Runs or queues a server command, or logs the change of settings that it asks for. Returns false if it must wait. It
+ * is not inlined, so that `dispatch` keeps a small stack frame for the commands on keys. */
 __attribute__((noinline)) static bool dispatch_server_command(client *c, const server_command *handler,
                                                               const fc_slice *args, uint32_t argc)
 {

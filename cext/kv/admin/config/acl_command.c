@@ -32,7 +32,7 @@ static bool join_rules(const fc_slice *rules, uint32_t count, fc_grow *to)
     for (uint32_t i = 0; i < count; i++) {
         char hashed[1 + PASSWORD_HASH_BYTES];
         fc_slice rule = rules[i];
-        if (is_password_rule(rule)) {
+        if (is_password_rule(rule)) { /* ">password" becomes "#hash", and "<password" becomes "!hash". */
             hashed[0] = rule.p[0] == '>' ? '#' : '!';
             kvs_hash_password((fc_slice){rule.p + 1, rule.n - 1}, hashed + 1);
             rule = (fc_slice){hashed, sizeof hashed};
@@ -43,8 +43,8 @@ static bool join_rules(const fc_slice *rules, uint32_t count, fc_grow *to)
     return true;
 }
 
-/* Applies the arguments of ACL SETUSER to `trial`, so that errors quote them as the client sent them. A selector may
- * span several arguments. */
+/* Applies the arguments of ACL SETUSER to `trial`, so that errors quote them as the client sent them. A selector in
+ * parentheses may span several arguments, which are joined first. Returns false after writing `error`. */
 static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, bool all_channels, char *error)
 {
     fc_grow selector = {.max = 2 * DEFINITION_MAX};
@@ -70,18 +70,20 @@ static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, b
     return valid;
 }
 
+/* Adds the step that applies `rules` to user `name` to `ch`, or sets its error. The rules are tried on a copy of the
+ * user first, so that invalid ones never reach the log. */
 void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch)
 {
     const acl_user *user = kvs_acl_find_user(s, name);
     const char *initial = acl_of(s)->all_channels ? "&*" : "";
     const char *current = user ? user->definition : initial;
-    fc_grow text = {.max = DEFINITION_MAX};
+    fc_grow hashed_rules = {.max = DEFINITION_MAX};
     char error[RULE_ERROR_MAX];
     acl_rules trial;
     kvs_rules_init(&trial);
     if (!logs_settings(s)) {
         kvs_change_fail(ch, SHARDED_USERS_ERROR);
-    } else if (!join_rules(rules, count, &text)) {
+    } else if (!join_rules(rules, count, &hashed_rules)) {
         kvs_change_fail(ch, DEFINITION_TOO_LONG);
     } else if (!kvs_rules_apply_text(&trial, (fc_slice){current, strlen(current)}, false, error) ||
                !try_rules(&trial, rules, count, acl_of(s)->all_channels, error)) {
@@ -89,10 +91,10 @@ void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint
     } else {
         setting configured = kvs_config_configured(s, SETTING_USER, name);
         change_step step = acl_of(s)->all_channels ? STEP_RULES_ALL_CHANNELS : STEP_RULES;
-        kvs_change_add(ch, step, &configured, list_text(&text));
+        kvs_change_add(ch, step, &configured, list_text(&hashed_rules));
     }
     kvs_rules_free(&trial);
-    free(text.p);
+    free(hashed_rules.p);
 }
 
 static bool is_valid_name(fc_slice name)
@@ -103,6 +105,8 @@ static bool is_valid_name(fc_slice name)
     return is_one_word && !memchr(name.p, 0, name.n);
 }
 
+/* Adds a step for each name of ACL DELUSER to `ch`, or sets its error. It stops early once the change is too large to
+ * be accepted. */
 static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, change *ch)
 {
     bool others_have_files = s->topology->users_may_lag && s->settings.acl_file[0];
@@ -124,13 +128,13 @@ static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, c
 static void prepare_load(client *c, change *ch)
 {
     fc_kv_diagnostic error;
-    fc_grow text = {.max = SIZE_MAX / 2};
+    fc_grow encoded_users = {.max = SIZE_MAX / 2};
     setting_list users = {0};
     if (c->multi.commands)
         kvs_change_fail(ch, "ERR Command not allowed inside a transaction");
-    else if (!kvs_acl_read_users(c->s, &text, &error))
+    else if (!kvs_acl_read_users(c->s, &encoded_users, &error))
         kvs_change_fail(ch, "ERR %s. The users were not changed", error.text);
-    kvs_settings_decode(&users, list_text(&text));
+    kvs_settings_decode(&users, list_text(&encoded_users));
     kvs_change_add(ch, STEP_RESET_USERS, &(setting){SETTING_USER, OTHER_USERS, 0, {"", 0}}, (fc_slice){"", 0});
     for (uint32_t i = 0; i < users.count; i++) {
         setting configured = kvs_config_configured(c->s, SETTING_USER, users.items[i].name);
@@ -138,9 +142,11 @@ static void prepare_load(client *c, change *ch)
         kvs_change_add(ch, STEP_SET, &configured, users.items[i].value);
     }
     free(users.items);
-    free(text.p);
+    free(encoded_users.p);
 }
 
+/* Returns whether the request changes users (SETUSER, DELUSER or LOAD), and then fills `ch` with the steps to log or
+ * with an error. */
 static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
 {
     server *s = c->s;
@@ -169,6 +175,7 @@ static void use_file(server *s, bool saves)
         PUT_ERROR(&s->out, NO_FILE);
         return;
     }
+    /* After a successful save, the file is read back, so that it becomes the configured state. */
     int failure = saves ? kvs_acl_write_users(s) : 0;
     if (failure)
         kvs_reply_error(&s->out, "ERR cannot write the ACL file: %s", strerror(-failure));
@@ -202,6 +209,8 @@ static void put_selector(fc_resp_out *out, const acl_selector *selector)
     put_joined(out, (fc_slice[]){list_text(&selector->channels)}, 1);
 }
 
+/* Writes the reply to ACL GETUSER. The first selector holds the user's own permissions, and only the others are listed
+ * as selectors. */
 static void put_user(fc_resp_out *out, const acl_rules *rules)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 6);
@@ -213,7 +222,8 @@ static void put_user(fc_resp_out *out, const acl_rules *rules)
     if (rules->sanitize)
         kvs_reply_text(out, rules->sanitize);
     PUT_TEXT(out, "passwords");
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, rules->passwords.len / (PASSWORD_HASH_BYTES + 1));
+    size_t password_count = rules->passwords.len / (PASSWORD_HASH_BYTES + 1); /* Each hash has a separator. */
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, password_count);
     fc_slice hashes = list_text(&rules->passwords);
     fc_slice hash;
     while (kvs_next_word(&hashes, &hash))
@@ -227,6 +237,7 @@ static void put_user(fc_resp_out *out, const acl_rules *rules)
     }
 }
 
+/* Replies to ACL USERS with the users' names or, `with_rules`, to ACL LIST with their definitions. */
 static void put_users(server *s, bool with_rules)
 {
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, acl_of(s)->count);
@@ -241,6 +252,7 @@ static void put_users(server *s, bool with_rules)
     }
 }
 
+/* ACL CAT [category]: replies with the names of all categories, or with the commands of one. */
 static void put_categories(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     uint32_t count = 0;
@@ -257,6 +269,7 @@ static void put_categories(fc_resp_out *out, const fc_slice *args, uint32_t argc
     }
 }
 
+/* Writes the sentence with which ACL DRYRUN explains a denial. */
 static void put_denial(fc_resp_out *out, denial denied)
 {
     const char *start = "This user has no permissions to access the '";
@@ -283,6 +296,7 @@ static void put_verdict(fc_resp_out *out, denial denied)
         PUT_OK(out);
 }
 
+/* ACL DRYRUN: replies whether user `name` would be allowed to run the command in `args`, without running it. */
 static void dry_run(server *s, fc_slice name, const fc_slice *args, uint32_t argc)
 {
     const acl_user *user = kvs_acl_find_user(s, name);
@@ -297,6 +311,7 @@ static void dry_run(server *s, fc_slice name, const fc_slice *args, uint32_t arg
         put_verdict(&s->out, kvs_acl_check(user, args, argc));
 }
 
+/* ACL LOG [count | RESET]: replies with the latest denials, or discards all of them. */
 static void read_log(server *s, const fc_slice *args, uint32_t argc)
 {
     int64_t count = 10;
@@ -310,6 +325,7 @@ static void read_log(server *s, const fc_slice *args, uint32_t argc)
     }
 }
 
+/* ACL GENPASS [bits]: replies with a random password, in hex digits of 4 bits each. */
 static void put_password(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     uint8_t entropy[512];

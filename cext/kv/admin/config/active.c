@@ -117,7 +117,8 @@ static void get_password(const server *s, char value[PARAMETER_TEXT_MAX])
         value[0] = 0;
 }
 
-/* Replaces a password with its hash. The current result of CONFIG GET stays as it is, because tools write it back. */
+/* Writes the stored form of a new password to `value`: "#" and its hash, or an empty string if there is none. The
+ * current result of CONFIG GET stays as it is, because tools write it back. Any password is valid. */
 static const char *check_password(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
     get_password(s, value);
@@ -184,6 +185,8 @@ static void set_output_limits(server *s, const char *value)
     parse_output_limits((fc_slice){value, strlen(value)}, s->connections.output_limits);
 }
 
+/* Writes the limits of all classes to `value`, with those that `text` names replaced. Returns the reason why `text` is
+ * invalid, or NULL. */
 static const char *check_output_limits(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
     output_limit limits[CLIENT_CLASSES];

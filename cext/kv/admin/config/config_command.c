@@ -58,6 +58,8 @@ static bool reject_value(change *ch, fc_slice name, const char *reason)
     return false;
 }
 
+/* Returns whether CONFIG SET has pairs of arguments whose names are known and distinct. If not, sets the error of
+ * `ch`. */
 static bool check_names(const fc_slice *args, uint32_t argc, change *ch)
 {
     if (argc % 2) {
@@ -84,6 +86,7 @@ static void add_password(server *s, uint32_t index, const char *value, change *c
     const char *rule = value[0] ? value : "nopass";
     const fc_slice rules[] = {{"resetpass", 9}, {rule, strlen(rule)}};
     kvs_parameter_get(s, index, current);
+    /* A sharded cluster cannot change passwords, but accepts a request that repeats the current one. */
     if (logs_settings(s) || strcmp(value, current))
         kvs_acl_prepare_rules(s, DEFAULT_USER, rules, FC_ARRAY_LEN(rules), ch);
 }

@@ -35,16 +35,17 @@ static config_state *config_of(const server *s) { return server_state(s, &kvs_co
 
 /* --- configured settings ------------------------------------------------------------------------------------------ */
 
+/* Replaces the configured settings with a copy of `list`. Encoding and decoding it makes the copy own its texts. */
 static void set_configured(config_state *config, const setting_list *list)
 {
-    fc_grow text = {.max = SIZE_MAX / 2};
-    kvs_settings_encode(list, &text);
-    config->unsaved |= !fc_slice_equal(list_text(&text), list_text(&config->text));
+    fc_grow encoded = {.max = SIZE_MAX / 2};
+    kvs_settings_encode(list, &encoded);
+    config->unsaved |= !fc_slice_equal(list_text(&encoded), list_text(&config->text));
     config->applied = false;
     free(config->text.p);
-    config->text = text;
+    config->text = encoded;
     config->configured.count = 0;
-    kvs_settings_decode(&config->configured, list_text(&text));
+    kvs_settings_decode(&config->configured, list_text(&encoded));
 }
 
 /* Makes `list` the configured settings. Those that differ from the previous ones get the time `now_ms`, or keep their
@@ -125,6 +126,8 @@ static int read_configuration(server *s, uint64_t now_ms, fc_kv_diagnostic *diag
     return valid ? 0 : -EINVAL;
 }
 
+/* Reads this node's configuration at startup, and compares it with that of the previous start to date its edits.
+ * Returns 0 or an error. */
 static int load_configured(server *s, fc_kv_diagnostic *diagnostic)
 {
     config_state *config = config_of(s);
@@ -154,12 +157,15 @@ setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name)
     return found ? *found : (setting){kind, name, 0, {"", 0}};
 }
 
+/* Reads the ACL file again, without counting its differences as edits that replace overrides. Returns false after
+ * writing the reason to `error`. */
 bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
 {
     config_state *config = config_of(s);
     fc_grow users = {.max = SIZE_MAX / 2};
     setting_list list = {0};
     bool valid = kvs_acl_read_users(s, &users, error);
+    /* Keep the configured parameters, which precede the users in the list. */
     for (uint32_t i = 0; i < config->configured.count && config->configured.items[i].kind == SETTING_PARAMETER; i++)
         kvs_settings_put(&list, config->configured.items[i]);
     kvs_settings_decode(&list, list_text(&users));
@@ -172,6 +178,7 @@ bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
 
 /* --- effective settings ------------------------------------------------------------------------------------------- */
 
+/* Makes the value of a parameter's setting take effect on this node. */
 static void apply_parameter(server *s, const setting *entry)
 {
     char value[PARAMETER_TEXT_MAX];
@@ -283,6 +290,8 @@ static void save_history(server *s)
         config->unsaved = false;
 }
 
+/* Applies the configured settings and the replicated overrides, if either has changed since the last time. The
+ * overrides are one key, whose version is 0 if it does not exist. */
 void kvs_config_refresh(server *s)
 {
     config_state *config = config_of(s);
@@ -308,6 +317,7 @@ void kvs_config_refresh(server *s)
         save_history(s);
 }
 
+/* Makes a committed change of the settings take effect. args[3] is the client's subcommand. */
 static void on_change(server *s, const fc_slice *args, bool succeeded)
 {
     /* Otherwise the next start would take the loaded file for an edit that replaces later changes. */
@@ -346,7 +356,7 @@ static void submit_adoption(server *s, shard *sh, uint64_t now_ms)
     size_t begin = s->out.n;
     config->adopted_ms = now_ms;
     config->call.on_reply = on_adopted;
-    exec_mode mode = exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE);
+    exec_mode mode = exec_mode_of(c, sh, /* writes */ true, FC_KV_LINEARIZABLE);
     if (mode == EXEC_LOCAL || mode == EXEC_VIA_LOG) {
         bool is_accepted = kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, FC_ARRAY_LEN(args), FC_KV_FLUSHED);
         if (is_accepted && s->out.n == begin) /* No error was written, so the reply follows later. */
@@ -354,7 +364,7 @@ static void submit_adoption(server *s, shard *sh, uint64_t now_ms)
     }
     s->out.n = begin;
     config->call.on_reply = NULL;
-    kvs_client_complete_pending(c, 0);
+    kvs_client_complete_pending(c, 0); /* Nothing is pending, so this frees the internal client. */
 }
 
 /* Refreshes the settings, and logs the edits of the configuration that replace overrides, so that other nodes and

@@ -34,6 +34,7 @@ setting *kvs_settings_find(const setting_list *list, setting_kind kind, fc_slice
     return found ? &list->items[at] : NULL;
 }
 
+/* Inserts a setting at its place in the sorted list, or replaces the one with the same kind and name. */
 void kvs_settings_put(setting_list *list, setting entry)
 {
     uint32_t at = position_of(list, entry.kind, entry.name);
@@ -86,13 +87,14 @@ static bool take_field(fc_slice *text, fc_slice *field)
     return true;
 }
 
+/* Removes one encoded setting from the start of *text, and stores it in *entry. Returns false if it is malformed. */
 static bool take_setting(fc_slice *text, setting *entry)
 {
-    fc_slice kind_and_name, time;
+    fc_slice kind_and_name, changed_ms_digits;
     int64_t changed_ms;
     if (!take_field(text, &kind_and_name) || !kind_and_name.n)
         return false;
-    if (!take_field(text, &time) || !arg_number(time, &changed_ms))
+    if (!take_field(text, &changed_ms_digits) || !arg_number(changed_ms_digits, &changed_ms))
         return false;
     entry->kind = (setting_kind)kind_and_name.p[0];
     entry->name = (fc_slice){kind_and_name.p + 1, kind_and_name.n - 1};
@@ -139,12 +141,13 @@ typedef struct editor {
     char error[RULE_ERROR_MAX];
 } editor;
 
-/* Applies ACL rules to the user with definition `current`, and stores the result in edit->definition. */
+/* Applies the ACL rules in `text` to the user with definition `current`, and stores the result in edit->definition.
+ * Returns false after writing edit->error. */
 static bool apply_rules(editor *edit, fc_slice current, fc_slice text, bool all_channels)
 {
     acl_rules rules;
     kvs_rules_init(&rules);
-    if (!current.n && all_channels)
+    if (!current.n && all_channels) /* A new user starts with access to all channels. */
         current = (fc_slice){"&*", 2};
     bool valid = kvs_rules_apply_text(&rules, current, false, edit->error) &&
                  kvs_rules_apply_text(&rules, text, all_channels, edit->error);
@@ -170,10 +173,10 @@ static bool run_step(editor *edit, const setting *configured, change_step step, 
     setting_list *list = &edit->overrides;
     setting *override = kvs_settings_find(list, configured->kind, configured->name);
     fc_slice current = current_value(edit, configured);
-    setting result = *configured;
-    result.value = operand;
+    setting new_override = *configured;
+    new_override.value = operand;
     /* The change must take effect even if the clock has been set back since the configuration was edited. */
-    result.changed_ms = edit->now_ms > configured->changed_ms ? edit->now_ms : configured->changed_ms;
+    new_override.changed_ms = edit->now_ms > configured->changed_ms ? edit->now_ms : configured->changed_ms;
 
     switch (step) {
     case STEP_SET:
@@ -198,10 +201,10 @@ static bool run_step(editor *edit, const setting *configured, change_step step, 
     default: /* The step has rules. */
         if (edit->definition.len || !apply_rules(edit, current, operand, step == STEP_RULES_ALL_CHANNELS))
             return false;
-        result.value = list_text(&edit->definition);
+        new_override.value = list_text(&edit->definition);
         break;
     }
-    kvs_settings_put(list, result);
+    kvs_settings_put(list, new_override);
     return true;
 }
 
@@ -221,9 +224,10 @@ static bool run_steps(editor *edit, fc_slice steps)
     return true;
 }
 
-static void store(fc_keyspace *k, fc_slice text, fc_call call)
+/* Writes the encoded overrides to their key in the system database, by running SET. */
+static void store(fc_keyspace *k, fc_slice encoded, fc_call call)
 {
-    const fc_slice set[] = {{"set", 3}, OVERRIDES_KEY, text};
+    const fc_slice set[] = {{"set", 3}, OVERRIDES_KEY, encoded};
     fc_resp_out ignored = fc_resp_out_growing(1024, 2);
     call.db = FC_SYSTEM_DB;
     call.memory = (fc_memory_limits){0, 0}; /* An operator must be able to raise maxmemory once it is exceeded. */
@@ -231,30 +235,32 @@ static void store(fc_keyspace *k, fc_slice text, fc_call call)
     fc_resp_out_free(&ignored);
 }
 
+/* Runs a logged change of the settings: applies the steps in args[1] to the stored overrides, and stores the result
+ * only if all of them are valid. It replies with OK, with the number of deleted users, or with an error. */
 int kvs_change_apply(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     editor edit = {.now_ms = call->now_ms, .definition.max = SIZE_MAX / 2};
-    fc_grow text = {.max = SIZE_MAX / 2};
+    fc_grow encoded = {.max = SIZE_MAX / 2};
     fc_slice stored = {NULL, 0};
     fc_keyspace_get(k, FC_SYSTEM_DB, OVERRIDES_KEY, call->now_ms, &stored);
     kvs_settings_decode(&edit.overrides, stored);
     bool valid = argc == 4 && run_steps(&edit, args[1]);
-    kvs_settings_encode(&edit.overrides, &text);
+    kvs_settings_encode(&edit.overrides, &encoded);
     /* A deletion may add a short record, and must succeed even at the limit. */
     size_t bytes_max = edit.deletes ? 2 * SETTINGS_BYTES_MAX : SETTINGS_BYTES_MAX;
     if (!valid) {
         kvs_reply_error(out, "%s", edit.error[0] ? edit.error : "ERR the change of the settings is malformed");
-    } else if (text.len > bytes_max) {
+    } else if (encoded.len > bytes_max) {
         PUT_ERROR(out, "ERR The definitions of all users together must not exceed 4 MB. Delete unused users. With an "
                        "ACL file, then send ACL SAVE and ACL LOAD to one node, which discards the deleted names");
     } else {
-        store(k, list_text(&text), *call);
+        store(k, list_text(&encoded), *call);
         if (edit.deletes)
             fc_resp_put_integer(out, edit.deleted);
         else
             PUT_OK(out);
     }
-    free(text.p);
+    free(encoded.p);
     free(edit.definition.p);
     free(edit.overrides.items);
     return 0;

@@ -36,6 +36,7 @@ int kvs_parameter_find(fc_slice name)
     return -1;
 }
 
+/* Parses a size such as "100mb". Returns false if it is invalid or exceeds INT64_MAX. */
 bool kvs_parse_memory(fc_slice text, int64_t *bytes)
 {
     static const struct {
@@ -93,6 +94,7 @@ static bool fail(char reason[PARAMETER_TEXT_MAX], const char *text)
     return false;
 }
 
+/* Sets *number to the position of `text` among the parameter's choices. Returns false after writing `reason`. */
 static bool parse_choice(const parameter *p, fc_slice text, int64_t *number, char reason[PARAMETER_TEXT_MAX])
 {
     for (int64_t position = 0; choice_at(p, position).p; position++)
@@ -129,6 +131,8 @@ static bool parse_number(const parameter *p, fc_slice text, int64_t *number, cha
     return false;
 }
 
+/* Validates `text` for a parameter, and writes its canonical form to `value`. Returns false after writing the reason to
+ * `value` instead. A fixed parameter accepts only its current value. */
 bool kvs_parameter_parse(const server *s, uint32_t index, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
     const parameter *p = parameters[index];
@@ -166,6 +170,8 @@ void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEX
         snprintf(value, PARAMETER_TEXT_MAX, "%s", remembered_of(s)[index] ? remembered_of(s)[index] : p->initial);
 }
 
+/* Changes a parameter on this node to the canonical `value`. One without a setter has no effect, so its value is only
+ * remembered for CONFIG GET. */
 void kvs_parameter_set(server *s, uint32_t index, const char *value)
 {
     const parameter *p = parameters[index];

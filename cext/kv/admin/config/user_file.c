@@ -31,7 +31,8 @@ static bool use_configured_passwords(const fc_kv_settings *settings, acl_rules *
     return !settings->alternate_password[0] || add_password(rules, settings->alternate_password, error);
 }
 
-/* Adds a user to `to`. Returns false after writing an error reply to `error`. */
+/* Appends the user with the rules in `text` to `to`, encoded as a setting. The default user gets the configured
+ * passwords. Returns false after writing an error reply to `error`. */
 static bool add_user(const server *s, fc_slice name, fc_slice text, fc_grow *to, char error[RULE_ERROR_MAX])
 {
     acl_rules rules;
@@ -62,7 +63,8 @@ static const char *reason_without_rule(const char *error)
     return error + strlen("ERR ");
 }
 
-/* Returns the reason why the line is invalid, or NULL. `seen` receives the user's name. */
+/* Appends the user that a line of the ACL file defines to `to`, and its name to `seen`. Blank lines and comments are
+ * skipped. Returns the reason why the line is invalid, or NULL. */
 static const char *read_line(const server *s, fc_slice line, setting_list *seen, fc_grow *to,
                              char error[RULE_ERROR_MAX])
 {
@@ -127,6 +129,8 @@ static bool read_lines(const server *s, const fc_grow *file, setting_list *seen,
     return true;
 }
 
+/* Appends the configured users to `to`, encoded as settings: those of the ACL file, and the default user if the file
+ * lacks it. Returns false after writing the reason to `diagnostic`. */
 bool kvs_acl_read_users(const server *s, fc_grow *to, fc_kv_diagnostic *diagnostic)
 {
     const char *path = s->settings.acl_file;
@@ -180,6 +184,7 @@ static int write_lines(const server *s, int fd)
     return 0;
 }
 
+/* Atomically and durably replaces the ACL file with the current users. Returns 0 or -errno. */
 int kvs_acl_write_users(const server *s)
 {
     const char *path = s->settings.acl_file;
