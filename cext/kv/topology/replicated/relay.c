@@ -239,8 +239,8 @@ static void on_packet(shard *sh, relay_position *received, packet p, fc_slice me
 {
     bool is_probe = !message.n;
     uint64_t predecessor = is_probe ? p.sequence : p.sequence - 1;
-    uint64_t last_settled =
-        p.type == TO_LEADER ? p.confirmed : predecessor; /* Messages up to here will not be sent again. */
+    /* The messages up to this one will not be sent again. */
+    uint64_t last_settled = p.type == TO_LEADER ? p.confirmed : predecessor;
     if (received->epoch != p.epoch) { /* This is the first packet of its epoch here, so nothing counts as missed. */
         *received = (relay_position){.epoch = p.epoch, .sequence = last_settled};
     } else if (received->sequence < last_settled) {
