@@ -57,6 +57,7 @@ static source_iter begin(const source *s)
     return iter;
 }
 
+/* Stores the input's next member, with the score 1 if the input is a plain set. Returns false at the end. */
 static bool next(const source *s, source_iter *iter, zset_item *item)
 {
     dict_item plain;
@@ -116,6 +117,8 @@ static bool is_in_all(const request *r, zset_item *item)
     return true;
 }
 
+/* Adds the members that all inputs have to the result `to`. Iterating over the smallest input needs the fewest
+ * lookups. */
 static void intersect(void *to, const request *r)
 {
     zset_item item;
@@ -125,21 +128,23 @@ static void intersect(void *to, const request *r)
             put(to, r, item);
 }
 
+/* Adds the members of all inputs to the result `to`, and aggregates the scores of a member that several inputs have. */
 static void unite(void *to, const request *r)
 {
     zset_item item;
-    double before;
+    double earlier_score;
     if (r->type == KV_ZSET)
         qsort(r->from, r->n, sizeof *r->from, smaller_first);
     for (uint32_t i = 0; i < r->n; i++)
         for (source_iter iter = begin(&r->from[i]); next(&r->from[i], &iter, &item);) {
             item.score = weighted(&r->from[i], item.score);
-            if (r->type == KV_ZSET && zset_find(to, item.name, &before))
-                item.score = aggregate_scores(r->aggregate, before, item.score);
+            if (r->type == KV_ZSET && zset_find(to, item.name, &earlier_score))
+                item.score = aggregate_scores(r->aggregate, earlier_score, item.score);
             put(to, r, item);
         }
 }
 
+/* Returns whether any input but the first contains `name`. */
 static bool is_in_another(const request *r, fc_slice name)
 {
     double score;
@@ -157,6 +162,7 @@ static void remove_member(void *from, const request *r, fc_slice name)
         zset_remove(from, name);
 }
 
+/* Adds the members of the first input that no other input has to the result `to`. */
 static void subtract(void *to, const request *r)
 {
     zset_item item;
@@ -273,6 +279,7 @@ static uint64_t result_bytes(const request *r, set_operation *op)
     return r->sizes.smallest;
 }
 
+/* Replies with the size of the intersection, without building it. Counting stops at LIMIT, unless that is 0. */
 static void reply_cardinality(const request *r, fc_resp_out *out)
 {
     int64_t count = 0;
@@ -285,23 +292,25 @@ static void reply_cardinality(const request *r, fc_resp_out *out)
     fc_resp_put_integer(out, count);
 }
 
-/* `event` is the keyspace event of a command that stores its result, or NULL. */
+/* Implements SINTER, SUNION, SDIFF and their STORE variants, whose destination precedes the input keys. `event` is the
+ * keyspace event of a command that stores its result, or NULL. */
 static int combine_sets(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                        set_operation *op, const char *event)
+                        set_operation *operation, const char *event)
 {
-    uint32_t at = event ? 2 : 1;
-    request r = {.type = KV_SET, .n = argc - at};
-    if (find_sources(k, args + at, &r, call, out) && ks_reserve_memory(k, result_bytes(&r, op), call, out)) {
-        dict *d = dict_new(false, ks_hash_key(k));
+    uint32_t first_input = event ? 2 : 1;
+    request r = {.type = KV_SET, .n = argc - first_input};
+    if (find_sources(k, args + first_input, &r, call, out) &&
+        ks_reserve_memory(k, result_bytes(&r, operation), call, out)) {
+        dict *result = dict_new(false, ks_hash_key(k));
         dict_item item;
-        op(d, &r);
+        operation(result, &r);
         if (event) {
-            fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, d, event, call));
+            fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, result, event, call));
         } else {
-            fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(d));
-            for (dict_iter iter = {0}; dict_next(d, &iter, &item);)
+            fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(result));
+            for (dict_iter iter = {0}; dict_next(result, &iter, &item);)
                 ks_reply_text(out, item.name);
-            dict_free(d, UINT32_MAX);
+            dict_free(result, UINT32_MAX);
         }
     }
     free(r.from);
@@ -334,23 +343,23 @@ int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
 
 /* Like combine_sets, for the commands on sorted sets. `no_keys` is the error for a numkeys of 0. */
 static int combine_sorted(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                          set_operation *op, options allowed, const char *event, const char *no_keys)
+                          set_operation *operation, options allowed, const char *event, const char *no_keys)
 {
     request r;
     bool may_run = read_request(k, args, argc, event ? 2 : 1, &r, allowed, call, out, no_keys);
     if (may_run && event)
-        may_run = ks_reserve_memory(k, result_bytes(&r, op), call, out);
+        may_run = ks_reserve_memory(k, result_bytes(&r, operation), call, out);
     if (may_run) {
-        zset *z = zset_new(ks_hash_key(k));
+        zset *result = zset_new(ks_hash_key(k));
         zset_item item;
-        op(z, &r);
+        operation(result, &r);
         if (event) {
-            fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, event, call));
+            fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, result, event, call));
         } else {
-            ks_reply_scored_head(zset_count(z), r.scores, out);
-            for (zset_iter iter = zset_from(z, 0, false); zset_next(&iter, &item);)
+            ks_reply_scored_head(zset_count(result), r.scores, out);
+            for (zset_iter iter = zset_from(result, 0, false); zset_next(&iter, &item);)
                 ks_reply_scored(item.name, item.score, r.scores, out);
-            zset_free(z, UINT32_MAX);
+            zset_free(result, UINT32_MAX);
         }
     }
     free(r.from);

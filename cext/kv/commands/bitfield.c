@@ -48,6 +48,7 @@ static void overwrite(bitmap_edit *change, uint64_t at, fc_slice bytes)
 bool bitmap_edit_begin(bitmap_edit *change, fc_keyspace *k, fc_slice key, uint64_t bits, const fc_call *call,
                        fc_resp_out *out)
 {
+    /* With no bits to write, the command only reads, so its lookup counts as a hit or a miss. */
     entry *e = bits > 0 ? ks_find(k, key, call) : ks_find_source(k, key, call);
     *change = (bitmap_edit){.k = k, .call = call, .key = key, .e = e};
     if (!ks_check_type(change->e, KV_STRING, out))
@@ -60,18 +61,21 @@ bool bitmap_edit_begin(bitmap_edit *change, fc_keyspace *k, fc_slice key, uint64
         return ks_reply_error(out, BAD_BIT_OFFSET);
     if (!ks_reserve_memory(k, needed - length, call, out))
         return false;
+    /* Writing a zero as the last byte also pads the gap before it with zeros. */
     overwrite(change, needed - 1, (fc_slice){"", 1});
     return true;
 }
 
+/* Replaces a field within the bytes that contain it, which are treated as one big-endian integer. A write that changes
+ * nothing is skipped. */
 void bitmap_write(bitmap_edit *change, uint64_t offset, uint32_t width, uint64_t value)
 {
     uint64_t from = offset / 8;
     uint64_t end = bytes_for(offset + width);
-    uint64_t shift = end * 8 - offset - width;
+    uint64_t bits_after_field = end * 8 - offset - width;
     wide old = read_bytes(string_of(change->e), from, end);
-    wide field_mask = mask_of(width) << shift;
-    wide new = (old & ~field_mask) | ((value & mask_of(width)) << shift);
+    wide field_mask = mask_of(width) << bits_after_field;
+    wide new = (old & ~field_mask) | ((value & mask_of(width)) << bits_after_field);
     if (new == old)
         return;
     char bytes[9];
@@ -140,7 +144,7 @@ static bool read_overflow_modes(field_operation *op)
     return true;
 }
 
-/* Advances to the next operation. Returns false after the last one, or after setting o->error. */
+/* Advances to the next operation. Returns false after the last one, or after setting op->error. */
 static bool next_operation(field_operation *op)
 {
     if (!read_overflow_modes(op) || op->next == op->end)
@@ -154,10 +158,10 @@ static bool next_operation(field_operation *op)
         op->action = FIELD_GET;
     else
         return fail(op, "ERR syntax error");
-    int count = op->action == FIELD_GET ? 3 : 4;
-    if (op->end - args < count)
+    int arg_count = op->action == FIELD_GET ? 3 : 4;
+    if (op->end - args < arg_count)
         return fail(op, "ERR syntax error");
-    op->next += count;
+    op->next += arg_count;
     if (!parse_encoding(op, args[1]))
         return fail(op, "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 "
                         "is.");
@@ -201,6 +205,8 @@ static wide wrap(const field_operation *op, wide value)
     return is_negative ? value - mask_of(op->width) - 1 : value;
 }
 
+/* Runs one BITFIELD operation. It replies with the new value for INCRBY, with the old one otherwise, and with null if
+ * the value overflows under OVERFLOW FAIL. */
 static void run_operation(bitmap_edit *change, const field_operation *op, fc_resp_out *out)
 {
     wide old = 0;
@@ -226,20 +232,21 @@ static void run_operation(bitmap_edit *change, const field_operation *op, fc_res
     fc_resp_put_integer(out, (int64_t)(op->action == FIELD_INCRBY ? wrap(op, new) : old));
 }
 
+/* Implements BITFIELD and BITFIELD_RO in two passes, so that an invalid operation is found before any is applied. */
 static int bitfield(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                     bool read_only)
 {
     field_operation op = operations_of(args, argc);
-    uint32_t count;
-    uint64_t bits = survey(&op, &count);
+    uint32_t operation_count;
+    uint64_t written_bits = survey(&op, &operation_count);
     if (op.error != NULL)
         return ks_reply_error(out, op.error);
-    if (read_only && bits > 0)
+    if (read_only && written_bits > 0)
         return ks_reply_error(out, "ERR BITFIELD_RO only supports the GET subcommand");
     bitmap_edit change;
-    if (!bitmap_edit_begin(&change, k, args[1], bits, call, out))
+    if (!bitmap_edit_begin(&change, k, args[1], written_bits, call, out))
         return 0;
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, operation_count);
     op = operations_of(args, argc);
     while (next_operation(&op))
         run_operation(&change, &op, out);

@@ -86,6 +86,7 @@ static bool peek_word(fc_slice s, bit_range r, uint64_t *word)
     return true;
 }
 
+/* Counts the set bits in the range, 64 at a time where it can. */
 static int64_t count_bits(fc_slice s, bit_range r)
 {
     int64_t count = 0;
@@ -118,11 +119,12 @@ static int64_t find_bit(fc_slice s, bit_range r, bool bit)
     return -1;
 }
 
+/* Implements `BITCOUNT key [start end [BYTE|BIT]]`. */
 static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     bit_range r = {0, -1};
-    int64_t unit = 8;
+    int64_t bits_per_unit = 8;
     if (e == NULL)
         return 0;
     if (argc == 3 || argc > 5)
@@ -131,22 +133,24 @@ static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         return 0;
     if (argc > 2 && !ks_read_integer_or_reply(args[3], &r.last, out))
         return 0;
+    /* A reversed negative range is empty, but resolve_range could clamp both of its ends to 0. */
     if (r.first < 0 && r.first > r.last) {
         ks_reply_zero(out);
         return 0;
     }
-    if (argc == 5 && !read_unit(args[4], &unit, out))
+    if (argc == 5 && !read_unit(args[4], &bits_per_unit, out))
         return 0;
-    r = resolve_range(string_of(e), r, unit);
+    r = resolve_range(string_of(e), r, bits_per_unit);
     fc_resp_put_integer(out, count_bits(string_of(e), r));
     return 0;
 }
 
+/* Implements `BITPOS key bit [start [end [BYTE|BIT]]]`. A missing key counts as a string of zeros. */
 static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bit_range r = {0, -1};
     int64_t bit;
-    int64_t unit = 8;
+    int64_t bits_per_unit = 8;
     if (!ks_read_integer_or_reply(args[2], &bit, out))
         return 0;
     if (bit != 0 && bit != 1)
@@ -160,11 +164,11 @@ static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return ks_reply_syntax(out);
     if (argc > 3 && !ks_read_integer_or_reply(args[3], &r.first, out))
         return 0;
-    if (argc > 5 && !read_unit(args[5], &unit, out))
+    if (argc > 5 && !read_unit(args[5], &bits_per_unit, out))
         return 0;
     if (argc > 4 && !ks_read_integer_or_reply(args[4], &r.last, out))
         return 0;
-    r = resolve_range(string_of(e), r, unit);
+    r = resolve_range(string_of(e), r, bits_per_unit);
     int64_t found = find_bit(string_of(e), r, bit);
     /* Unless the range has an explicit end, the string counts as padded with zeros. */
     bool in_padding = found < 0 && !bit && argc < 5 && r.first <= r.last;
@@ -184,6 +188,7 @@ static inline uint64_t combine_word(bit_operation operation, uint64_t a, uint64_
     return a ^ b;
 }
 
+/* Applies the operation to `to` in place, with the bytes of `from`: eight at a time, and then the rest. */
 static void combine(bit_operation operation, char *to, fc_slice from)
 {
     size_t i = 0;
@@ -213,11 +218,13 @@ static char *combine_all(const fc_keyspace *k, bit_operation operation, const fc
         shortest = value.n < shortest ? value.n : shortest;
         combine(operation, result, value);
     }
+    /* Beyond the shortest source, AND meets its padding of zeros. */
     if (operation == BIT_AND)
         memset(result + shortest, 0, longest - shortest);
     return result;
 }
 
+/* Implements `BITOP operation destination key...`. An empty result deletes the destination. */
 static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     static const char *const NAMES[BIT_OPERATIONS] = {"and", "or", "xor", "not"};

@@ -28,16 +28,16 @@ static const char *removal_event(kv_type type)
 static int remove_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                           kv_type type)
 {
-    edit x = edit_existing(k, args[1], type, call, out, ks_reply_zero);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], type, call, out, ks_reply_zero);
+    if (change.value == NULL)
         return 0;
     int64_t removed = 0;
     for (uint32_t i = 2; i < argc; i++) {
-        bool existed = type == KV_ZSET ? zset_remove(x.value, args[i]) : dict_remove(x.value, args[i]);
+        bool existed = type == KV_ZSET ? zset_remove(change.value, args[i]) : dict_remove(change.value, args[i]);
         if (existed)
             removed++;
     }
-    edit_end_with_event(&x, removed > 0, removal_event(type));
+    edit_end_with_event(&change, removed > 0, removal_event(type));
     return ks_reply_integer(out, removed);
 }
 

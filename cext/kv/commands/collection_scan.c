@@ -52,7 +52,8 @@ static void reply_small(scan *s, const void *value)
             reply_dict_item(s, pair);
 }
 
-/* Replies with up to COUNT members below the index `cursor`, and returns the next cursor. */
+/* Replies with up to COUNT members below the index `cursor`, and returns the next cursor. The cursor 0 starts a scan at
+ * the last member. */
 static uint64_t reply_batch(scan *s, const void *value, uint64_t cursor)
 {
     uint64_t count = ks_collection_count(s->type, value);
@@ -72,6 +73,7 @@ static uint64_t reply_batch(scan *s, const void *value, uint64_t cursor)
 
 static void reply_empty_scan(fc_resp_out *out) { ks_reply_scanned(out, 0, 0); }
 
+/* Implements HSCAN, SSCAN and ZSCAN. A small collection is returned whole, whatever the cursor. */
 static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         kv_type type)
 {

@@ -23,7 +23,8 @@ static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return ks_reply_integer(out, (int64_t)k->t->keys);
 }
 
-/* ASYNC and SYNC are equivalent: keys disappear immediately and their memory is freed lazily. */
+/* Implements FLUSHDB, or FLUSHALL if `all` is set, which spares the system database. ASYNC and SYNC are equivalent:
+ * keys disappear immediately and their memory is freed lazily. */
 static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool all)
 {
     bool has_mode = argc == 2 && (fc_arg_is(args[1], "async") || fc_arg_is(args[1], "sync"));

@@ -55,6 +55,7 @@ static inline name read_name(fc_slice text)
 /* Returns the slot that holds `name`, or else the empty slot where it belongs. The table is never full. */
 static inline uint32_t find_slot(name name)
 {
+    /* This is Fibonacci hashing, whose high bits are the best mixed. Collisions probe linearly. */
     uint64_t hash = (name.first ^ name.last * 31) * 0x9E3779B97F4A7C15ull;
     uint32_t i = (uint32_t)(hash >> 40) % SLOTS;
     for (;; i = (i + 1) % SLOTS) {
@@ -73,10 +74,11 @@ static int compare(const void *a, const void *b)
     return strcmp(left->name, right->name);
 }
 
-/* The priority lets the constructors of the server layer list the commands. */
+/* Builds the lookup table, the sorted list and the arity errors of all commands at load time. It aborts on a duplicate
+ * name or a full table. The priority lets the constructors of the server layer list the commands. */
 __attribute__((constructor(101))) static void register_commands(void)
 {
-    static char texts[32768];
+    static char error_texts[32768];
     size_t used = 0;
     for (size_t t = 0; t < FC_ARRAY_LEN(TABLES); t++)
         for (const fc_command *c = TABLES[t]; c->name != NULL; c++) {
@@ -86,11 +88,11 @@ __attribute__((constructor(101))) static void register_commands(void)
                 abort();
             by_name[i] = (slot){name, c};
             sorted_commands[command_count++] = c;
-            arity_errors[i] = texts + used;
-            int length =
-                snprintf(texts + used, sizeof texts - used, "ERR wrong number of arguments for '%s' command", c->name);
+            arity_errors[i] = error_texts + used;
+            int length = snprintf(error_texts + used, sizeof error_texts - used,
+                                  "ERR wrong number of arguments for '%s' command", c->name);
             used += (size_t)length + 1;
-            if (used > sizeof texts)
+            if (used > sizeof error_texts)
                 abort();
         }
     qsort(sorted_commands, command_count, sizeof *sorted_commands, compare);
@@ -119,6 +121,7 @@ const char *fc_command_check(const fc_command *c, uint32_t argc)
     bool is_valid = c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
     if (FC_LIKELY(is_valid))
         return NULL;
+    /* register_commands has formatted the error in advance, and stored it under the command's slot. */
     uint32_t i = find_slot(read_name((fc_slice){c->name, strlen(c->name)}));
     return arity_errors[i];
 }

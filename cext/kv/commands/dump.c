@@ -40,6 +40,7 @@ typedef struct restore_request {
     int64_t idle_seconds, frequency; /* -1 if the option is absent. */
 } restore_request;
 
+/* Parses the options of RESTORE; IDLETIME and FREQ exclude each other. Returns false after an error reply. */
 static bool read_options(restore_request *request, const fc_slice *args, uint32_t argc, bool *absolute)
 {
     for (uint32_t i = 4; i < argc; i++) {
@@ -102,7 +103,7 @@ static bool reply_invalid(const restore_request *request, const char *prefix, co
     return ks_reply_error(request->out, text);
 }
 
-/* Returns false after an error reply. Either way, the caller must free *v. */
+/* Decodes the output of DUMP into *v. Returns false after an error reply. Either way, the caller must free *v. */
 static bool decode(restore_request *request, fc_slice payload, rdb_value *v)
 {
     rdb_reader r = rdb_open_payload(payload);
@@ -116,6 +117,7 @@ static bool decode(restore_request *request, fc_slice payload, rdb_value *v)
         rdb_fail(&r, r.p, "there is data after the value");
     if (rdb_value_is_empty(v))
         rdb_fail(&r, r.start, "the collection is empty");
+    /* For RDB_TOO_LARGE, `fits` has already replied. */
     if (r.error != NULL && r.error != RDB_TOO_LARGE)
         reply_invalid(request, "ERR Bad data format", &r);
     return r.error == NULL;

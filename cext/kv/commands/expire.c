@@ -7,14 +7,14 @@
 bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call,
                     int64_t *at_ms, fc_resp_out *out)
 {
-    int64_t v;
-    if (!ks_read_integer_or_reply(text, &v, out))
+    int64_t expiry;
+    if (!ks_read_integer_or_reply(text, &expiry, out))
         return false;
-    if (__builtin_mul_overflow(v, (int64_t)unit, &v))
+    if (__builtin_mul_overflow(expiry, (int64_t)unit, &expiry))
         return ks_reply_bad_expiry(out, command);
-    if (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v))
+    if (from_now && __builtin_add_overflow(expiry, (int64_t)call->now_ms, &expiry))
         return ks_reply_bad_expiry(out, command);
-    *at_ms = v;
+    *at_ms = expiry;
     return true;
 }
 
@@ -62,6 +62,8 @@ static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *condi
     return true;
 }
 
+/* Implements the EXPIRE family. It replies 0 if the key is missing or a condition fails. A time in the past deletes the
+ * key. */
 static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                      const char *name, time_unit unit, bool from_now)
 {
@@ -102,7 +104,8 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return ks_reply_integer(out, had_ttl);
 }
 
-/* `fastcore kv import --follow` applies writes later than their source did, so only the source may expire keys. */
+/* Keeps keys from expiring for args[1] milliseconds; 0 ends the pause. `fastcore kv import --follow` applies writes
+ * later than their source did, so only the source may expire keys. */
 static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t until;
@@ -118,6 +121,8 @@ static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 enum { TTL_NO_KEY = -2, TTL_NO_EXPIRY = -1 };
 
+/* Implements TTL and PTTL if `from_now` is set, and otherwise EXPIRETIME and PEXPIRETIME. Seconds are rounded to the
+ * nearest. */
 static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       time_unit unit, bool from_now)
 {
@@ -126,8 +131,8 @@ static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         return ks_reply_integer(out, TTL_NO_KEY);
     if (entry_expires(e) == 0)
         return ks_reply_integer(out, TTL_NO_EXPIRY);
-    uint64_t since = from_now ? ttl_clock_of(k, call) : 0;
-    uint64_t ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
+    uint64_t origin_ms = from_now ? ttl_clock_of(k, call) : 0;
+    uint64_t ms = entry_expires(e) > origin_ms ? entry_expires(e) - origin_ms : 0;
     return ks_reply_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));
 }
 

@@ -44,6 +44,7 @@ static void reply_coordinate(double degrees, fc_resp_out *out)
         fc_resp_put_blob(out, text, n);
         return;
     }
+    /* In RESP3, a comma starts a double. */
     fc_resp_put_raw(out, ",", 1);
     fc_resp_put_raw(out, text, n);
     fc_resp_put_raw(out, "\r\n", 2);
@@ -80,8 +81,8 @@ static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if ((argc - at) % 3 || (nx && xx))
         return ks_reply_syntax(out);
     /* Each `longitude latitude member` becomes `score member`, after the same key and options. */
-    fc_slice *zadd = ks_malloc(argc * sizeof *zadd);
-    memcpy(zadd, args, at * sizeof *args);
+    fc_slice *zadd_args = ks_malloc(argc * sizeof *zadd_args);
+    memcpy(zadd_args, args, at * sizeof *args);
     char (*scores)[21] = ks_malloc(argc / 3 * sizeof *scores);
     uint32_t zadd_argc = at;
     for (uint32_t i = 0; at < argc; i++) {
@@ -89,14 +90,15 @@ static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         if (!geo_read_point(args + at, &p, out))
             break;
         int length = snprintf(scores[i], sizeof *scores, "%" PRIu64, geo_encode(p));
-        zadd[zadd_argc++] = (fc_slice){scores[i], (size_t)length};
-        zadd[zadd_argc++] = args[at + 2];
+        zadd_args[zadd_argc++] = (fc_slice){scores[i], (size_t)length};
+        zadd_args[zadd_argc++] = args[at + 2];
         at += 3;
     }
+    /* If the loop ended early, geo_read_point has replied with an error. */
     if (at == argc)
-        ks_cmd_zadd(k, zadd, zadd_argc, call, out);
+        ks_cmd_zadd(k, zadd_args, zadd_argc, call, out);
     free(scores);
-    free(zadd);
+    free(zadd_args);
     return 0;
 }
 
@@ -111,17 +113,17 @@ static bool find_point(const entry *e, fc_slice name, geo_point *p)
 
 static int geodist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    double unit = 1;
+    double metres_per_unit = 1;
     geo_point a, b;
     if (argc > 5)
         return ks_reply_syntax(out);
-    if (argc == 5 && !geo_read_unit(args[4], &unit, out))
+    if (argc == 5 && !geo_read_unit(args[4], &metres_per_unit, out))
         return 0;
     const entry *e = ks_find(k, args[1], call);
     if (!ks_check_type(e, KV_ZSET, out))
         return 0;
     if (find_point(e, args[2], &a) && find_point(e, args[3], &b))
-        geo_reply_distance(geo_distance(a, b) / unit, out);
+        geo_reply_distance(geo_distance(a, b) / metres_per_unit, out);
     else
         fc_resp_put_null(out);
     return 0;

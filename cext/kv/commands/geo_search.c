@@ -29,6 +29,7 @@ typedef struct search {
 
 /* --- arguments. The parsers return false after an error reply. ---------------------------------------------------- */
 
+/* Centres the search on the member `name`. If the key is missing, any centre will do, because nothing can match. */
 static bool read_member(search *query, fc_slice name, fc_resp_out *out)
 {
     double score = 0;
@@ -87,7 +88,8 @@ static bool *flag_of(search *query, fc_slice word)
     return NULL;
 }
 
-/* Parses an option of GEOSEARCH that describes the area. The result is that of read_option. */
+/* Parses an option of GEOSEARCH that describes the area. Returns how many of the `left` remaining arguments it used, or
+ * 0 after an error reply. */
 static uint32_t read_area_option(search *query, const fc_slice *args, uint32_t left, fc_resp_out *out)
 {
     if (left >= 2 && !query->from_point && fc_arg_is(args[0], "frommember")) {
@@ -124,6 +126,7 @@ static uint32_t read_option(search *query, const fc_slice *args, uint32_t left, 
             return ks_reply_error(out, "ERR COUNT must be > 0");
         return 2;
     }
+    /* For the GEORADIUS commands, only `STORE key` and `STOREDIST key` remain. */
     if (query->form != BY_OPTIONS) {
         query->stores_distance = fc_arg_is(args[0], "storedist");
         query->destination = &args[1];
@@ -159,6 +162,8 @@ static bool check_options(const search *query, fc_slice command, fc_resp_out *ou
     return true;
 }
 
+/* Parses the centre and radius that the command's form puts first, and then the options. Returns false after an error
+ * reply. */
 static bool read_search(search *query, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
     uint32_t at; /* The first option. */
@@ -180,6 +185,7 @@ static bool read_search(search *query, const fc_slice *args, uint32_t argc, fc_r
             return false;
         at += used;
     }
+    /* COUNT without ANY asks for the nearest members, so it implies ASC. */
     if (query->count > 0 && query->order == 0 && !query->any)
         query->order = 1;
     return check_options(query, args[0], out);
@@ -212,6 +218,7 @@ static match *find_matches(search *query, uint32_t *found)
     size_t capacity = 0;
     int64_t enough = query->any ? query->count : INT64_MAX;
     *found = 0;
+    /* The score ranges cover more than the area, so each member in them is checked with geo_contains. */
     uint32_t range_count = query->source != NULL ? geo_cover(&query->area, ranges) : 0;
     for (uint32_t i = 0; i < range_count; i++) {
         m.rank = zset_below(query->source, &(zset_bound){.by = BY_SCORE, .score = (double)ranges[i].from});
@@ -252,6 +259,8 @@ static void reply_matches(const search *query, const match *matches, uint32_t co
     }
 }
 
+/* Stores the matches as a sorted set at the destination, scored by distance or by geohash, and replies with their
+ * number. */
 static void store_matches(fc_keyspace *k, const search *query, const match *matches, uint32_t count,
                           const fc_call *call, fc_resp_out *out)
 {
@@ -269,6 +278,7 @@ static void store_matches(fc_keyspace *k, const search *query, const match *matc
     fc_resp_put_integer(out, (int64_t)ks_store_collection(k, *query->destination, KV_ZSET, result, event, call));
 }
 
+/* Implements GEOSEARCH, GEORADIUS and their variants. `writes` tells whether the command may store its result. */
 static int run_search(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       search_form form, bool writes)
 {

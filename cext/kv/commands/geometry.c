@@ -13,9 +13,10 @@
  * same distances. These power series use only operations that IEEE 754 defines exactly. Their extra precision makes
  * nearly all results equal to those of libm. */
 
-/* REQUIRES: |x| is at most about pi. */
+/* Sums the Taylor series of the sine until its terms no longer change the sum. REQUIRES: |x| is at most about pi. */
 static long double sine(long double x)
 {
+    /* The series converges faster near 0, and sin(x) equals sin(pi - x). */
     if (fabsl(x) > M_PI_2l)
         x = (x > 0 ? M_PIl : -M_PIl) - x;
     long double sum = 0;
@@ -29,7 +30,7 @@ static long double sine(long double x)
 
 static double cosine(double x) { return (double)sine(M_PI_2l - fabs(x)); }
 
-/* REQUIRES: 0 <= x <= 1. */
+/* Sums the Taylor series of the arcsine until its terms no longer change the sum. REQUIRES: 0 <= x <= 1. */
 static long double arcsine(long double x)
 {
     if (x > 0.5) /* The series converges slowly near 1. */
@@ -102,6 +103,7 @@ geo_point geo_decode(double score)
 
 void geo_write_text(geo_point p, char text[GEO_TEXT_BYTES])
 {
+    /* A standard geohash spans the latitudes up to 90 degrees, unlike a score. */
     uint64_t bits = interleave(cell_of(p.longitude, GEO_LONGITUDE_MAX), cell_of(p.latitude, 90));
     /* Each character encodes the next 5 of the 52 bits, starting with the highest. */
     static const char BASE32[] = "0123456789bcdefghjkmnpqrstuvwxyz";
@@ -117,14 +119,16 @@ static double north_south_distance(geo_point a, geo_point b)
     return EARTH_RADIUS * fabs(radians(b.latitude) - radians(a.latitude));
 }
 
-/* Uses the haversine formula. */
+/* Returns the great-circle distance in metres, by the haversine formula. */
 double geo_distance(geo_point a, geo_point b)
 {
-    double east = (double)sine((radians(b.longitude) - radians(a.longitude)) / 2);
-    if (east == 0)
+    double sin_half_longitude = (double)sine((radians(b.longitude) - radians(a.longitude)) / 2);
+    if (sin_half_longitude == 0)
         return north_south_distance(a, b);
-    double north = (double)sine((radians(b.latitude) - radians(a.latitude)) / 2);
-    double haversine = north * north + cosine(radians(a.latitude)) * cosine(radians(b.latitude)) * east * east;
+    double sin_half_latitude = (double)sine((radians(b.latitude) - radians(a.latitude)) / 2);
+    double haversine = sin_half_latitude * sin_half_latitude + cosine(radians(a.latitude)) *
+                                                                   cosine(radians(b.latitude)) * sin_half_longitude *
+                                                                   sin_half_longitude;
     return 2 * EARTH_RADIUS * (double)arcsine(clamp(sqrt(haversine), 1));
 }
 
@@ -175,34 +179,37 @@ static uint32_t merge_ranges(geo_score_range *ranges, uint32_t n)
     return distinct;
 }
 
+/* Stores ascending ranges of scores that cover the area's bounding box, and returns their number. The reaches are in
+ * degrees from the centre. */
 uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
 {
-    geo_point c = area->center;
-    double height = degrees(area->half_height / EARTH_RADIUS);
-    double width = GEO_LONGITUDE_MAX;
+    geo_point center = area->center;
+    double latitude_reach = degrees(area->half_height / EARTH_RADIUS);
+    double longitude_reach = GEO_LONGITUDE_MAX;
     /* The area spans the most longitude on the parallel that is nearest to a pole. */
-    double parallel = cosine(radians(clamp(fabs(c.latitude) + height, GEO_LATITUDE_MAX)));
+    double parallel_radius = cosine(radians(clamp(fabs(center.latitude) + latitude_reach, GEO_LATITUDE_MAX)));
     double half_angle = area->half_width / EARTH_RADIUS / 2;
-    if (half_angle < M_PI_2 && sine(half_angle) < parallel)
-        width = degrees(2 * (double)arcsine(sine(half_angle) / parallel));
+    if (half_angle < M_PI_2 && sine(half_angle) < parallel_radius)
+        longitude_reach = degrees(2 * (double)arcsine(sine(half_angle) / parallel_radius));
 
-    cell_span rows = span_of(c.latitude - height, c.latitude + height, GEO_LATITUDE_MAX);
+    cell_span rows = span_of(center.latitude - latitude_reach, center.latitude + latitude_reach, GEO_LATITUDE_MAX);
     /* The second span is the part beyond the antimeridian. It is used only if the area reaches that far. */
-    double wrapped = c.longitude + (c.longitude < 0 ? 360 : -360);
-    cell_span columns[2] = {span_of(c.longitude - width, c.longitude + width, GEO_LONGITUDE_MAX),
-                            span_of(wrapped - width, wrapped + width, GEO_LONGITUDE_MAX)};
-    uint32_t spans = fabs(c.longitude) + width + 1e-5 < GEO_LONGITUDE_MAX ? 1 : 2;
+    double wrapped = center.longitude + (center.longitude < 0 ? 360 : -360);
+    cell_span columns[2] = {
+        span_of(center.longitude - longitude_reach, center.longitude + longitude_reach, GEO_LONGITUDE_MAX),
+        span_of(wrapped - longitude_reach, wrapped + longitude_reach, GEO_LONGITUDE_MAX)};
+    uint32_t spans = fabs(center.longitude) + longitude_reach + 1e-5 < GEO_LONGITUDE_MAX ? 1 : 2;
 
     /* Cover the area with a few squares of 2^shift cells per side. The geohashes in a square are consecutive. */
     uint32_t shift = 0;
-    uint32_t n = 0;
+    uint32_t range_count = 0;
     while (is_too_fine(rows, shift) || is_too_fine(columns[0], shift) || is_too_fine(columns[1], shift))
         shift++;
     for (const cell_span *s = columns; s < columns + spans; s++)
         for (uint32_t column = s->first >> shift; column <= s->last >> shift; column++)
             for (uint32_t row = rows.first >> shift; row <= rows.last >> shift; row++) {
                 uint64_t square = interleave(column, row);
-                ranges[n++] = (geo_score_range){square << (2 * shift), (square + 1) << (2 * shift)};
+                ranges[range_count++] = (geo_score_range){square << (2 * shift), (square + 1) << (2 * shift)};
             }
-    return merge_ranges(ranges, n);
+    return merge_ranges(ranges, range_count);
 }

@@ -6,20 +6,21 @@
 #include "kv/keyspace/edit.h"
 #include "rows.h"
 
+/* Implements HSET, which replies with the number of new fields (`return_count`), and HMSET, which replies OK. */
 static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    const char *arity_error, bool return_count)
 {
     if (argc % 2)
         return ks_reply_error(out, arity_error);
-    edit x = edit_begin(k, args[1], KV_HASH, call, out);
-    if (x.value == NULL)
+    edit change = edit_begin(k, args[1], KV_HASH, call, out);
+    if (change.value == NULL)
         return 0;
     int64_t added = 0;
     for (uint32_t i = 2; i < argc; i += 2) {
-        added += dict_put(x.value, args[i], args[i + 1]);
-        dict_set_deadline(x.value, args[i], 0); /* As in Redis, a new value removes the field's TTL. */
+        added += dict_put(change.value, args[i], args[i + 1]);
+        dict_set_deadline(change.value, args[i], 0); /* As in Redis, a new value removes the field's TTL. */
     }
-    edit_end_with_event(&x, true, "hset");
+    edit_end_with_event(&change, true, "hset");
     if (return_count)
         fc_resp_put_integer(out, added);
     else
@@ -32,13 +33,13 @@ static KS_VARIANT(hmset, put_all, "ERR wrong number of arguments for 'hmset' com
 
 static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    edit x = edit_begin(k, args[1], KV_HASH, call, out);
-    if (x.value == NULL)
+    edit change = edit_begin(k, args[1], KV_HASH, call, out);
+    if (change.value == NULL)
         return 0;
-    bool exists = dict_find(x.value, args[2], NULL);
+    bool exists = dict_find(change.value, args[2], NULL);
     if (!exists)
-        dict_put(x.value, args[2], args[3]);
-    edit_end_with_event(&x, !exists, "hset");
+        dict_put(change.value, args[2], args[3]);
+    edit_end_with_event(&change, !exists, "hset");
     return ks_reply_integer(out, !exists);
 }
 
@@ -46,56 +47,56 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t by;
+    int64_t increment;
     int64_t value = 0;
-    if (!ks_read_integer_or_reply(args[3], &by, out))
+    if (!ks_read_integer_or_reply(args[3], &increment, out))
         return 0;
-    edit x = edit_begin(k, args[1], KV_HASH, call, out);
-    if (x.value == NULL)
+    edit change = edit_begin(k, args[1], KV_HASH, call, out);
+    if (change.value == NULL)
         return 0;
     fc_slice old;
-    bool exists = dict_find(x.value, args[2], &old);
-    bool ok = false;
+    bool exists = dict_find(change.value, args[2], &old);
+    bool changed = false;
     if (exists && !ks_read_integer(old, &value)) {
         ks_reply_error(out, "ERR hash value is not an integer");
-    } else if (__builtin_add_overflow(value, by, &value)) {
+    } else if (__builtin_add_overflow(value, increment, &value)) {
         ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
-        dict_put(x.value, args[2], (fc_slice){text, fc_resp_format_integer(text, value)});
+        dict_put(change.value, args[2], (fc_slice){text, fc_resp_format_integer(text, value)});
         fc_resp_put_integer(out, value);
-        ok = true;
+        changed = true;
     }
-    edit_end_with_event(&x, ok, "hincrby");
+    edit_end_with_event(&change, changed, "hincrby");
     return 0;
 }
 
 static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    long double by;
+    long double increment;
     long double value = 0;
-    if (!ks_read_long_double(args[3], &by))
+    if (!ks_read_long_double(args[3], &increment))
         return ks_reply_not_float(out);
-    if (isinf(by))
+    if (isinf(increment))
         return ks_reply_error(out, "ERR value is NaN or Infinity");
-    edit x = edit_begin(k, args[1], KV_HASH, call, out);
-    if (x.value == NULL)
+    edit change = edit_begin(k, args[1], KV_HASH, call, out);
+    if (change.value == NULL)
         return 0;
     fc_slice old;
-    bool exists = dict_find(x.value, args[2], &old);
-    bool ok = false;
+    bool exists = dict_find(change.value, args[2], &old);
+    bool changed = false;
     if (exists && !ks_read_long_double(old, &value)) {
         ks_reply_error(out, "ERR hash value is not a float");
-    } else if (!isfinite(value + by)) {
+    } else if (!isfinite(value + increment)) {
         ks_reply_error(out, "ERR increment would produce NaN or Infinity");
     } else {
         char text[LONG_DOUBLE_MAX];
-        size_t n = ks_write_long_double(text, value + by);
-        dict_put(x.value, args[2], (fc_slice){text, n});
+        size_t n = ks_write_long_double(text, value + increment);
+        dict_put(change.value, args[2], (fc_slice){text, n});
         fc_resp_put_blob(out, text, n);
-        ok = true;
+        changed = true;
     }
-    edit_end_with_event(&x, ok, "hincrbyfloat");
+    edit_end_with_event(&change, changed, "hincrbyfloat");
     return 0;
 }
 
@@ -158,16 +159,17 @@ static int hexists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static void reply_empty_map(fc_resp_out *out) { fc_resp_put_aggregate(out, FC_RESP_MAP, 0); }
 
-static int reply_all(const dict *d, char type, bool names, bool values, fc_resp_out *out)
+/* Replies with the names, the values or both of a hash. If `d` is NULL, read_hash has already replied. */
+static int reply_all(const dict *d, char resp_type, bool with_names, bool with_values, fc_resp_out *out)
 {
     if (d == NULL)
         return 0;
-    fc_resp_put_aggregate(out, type, dict_count(d));
+    fc_resp_put_aggregate(out, resp_type, dict_count(d));
     dict_item item;
     for (dict_iter iter = {0}; dict_next(d, &iter, &item);) {
-        if (names)
+        if (with_names)
             ks_reply_text(out, item.name);
-        if (values)
+        if (with_values)
             ks_reply_text(out, item.value);
     }
     return 0;

@@ -23,6 +23,7 @@ typedef struct request {
 
 /* --- arguments. These functions return false after an error reply. ------------------------------------------------ */
 
+/* Parses the argument of `option` (EX, PX, EXAT or PXAT) into r->at_ms. Returns false after an error reply. */
 static bool read_time(request *r, fc_slice text, unsigned option, const fc_call *call, fc_resp_out *out)
 {
     if (ks_read_integer(text, &r->at_ms) && r->at_ms < 0)
@@ -75,6 +76,7 @@ static bool read_field_list(request *r, const fc_slice *args, uint32_t argc, uin
         return ks_reply_error(out, "ERR FIELDS keyword specified multiple times");
     if (argc == 0)
         return ks_reply_error(out, "ERR wrong number of arguments");
+    /* Redis words this error differently for the HEXPIRE family, which alone allows NX. */
     const char *bad_count =
         r->allowed & NX ? "ERR Parameter `numFields` should be greater than 0" : "ERR invalid number of fields";
     int64_t count;
@@ -131,7 +133,8 @@ static bool read_fields(request *r, const fc_slice *args, uint32_t argc, fc_resp
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-/* Removes a field's TTL if the request has PERSIST, and otherwise sets it. A time in the past deletes the field. */
+/* Removes a field's TTL if the request has PERSIST, and otherwise sets it. A time in the past deletes the field.
+ * Returns the reply code for the field. */
 static int change_field(dict *d, fc_slice field, const request *r, uint64_t now_ms)
 {
     int64_t current = (int64_t)dict_deadline(d, field);
@@ -148,42 +151,44 @@ static int change_field(dict *d, fc_slice field, const request *r, uint64_t now_
 }
 
 /* Changes the fields of the hash `e`, which may be NULL. Replies with their old values, or with what has happened. */
-static int change_fields(fc_keyspace *k, entry *e, const request *r, bool values, const fc_call *call, fc_resp_out *out)
+static int change_fields(fc_keyspace *k, entry *e, const request *r, bool replies_values, const fc_call *call,
+                         fc_resp_out *out)
 {
-    edit x = e != NULL ? edit_entry(k, e, KV_HASH, call, out) : (edit){0};
+    edit change = e != NULL ? edit_entry(k, e, KV_HASH, call, out) : (edit){0};
     const char *event = NULL;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->count);
     for (uint32_t i = 0; i < r->count; i++) {
         fc_slice value;
-        bool exists = e != NULL && dict_find(x.value, r->fields[i], &value);
-        if (values && exists)
+        bool exists = e != NULL && dict_find(change.value, r->fields[i], &value);
+        if (replies_values && exists)
             ks_reply_text(out, value);
-        else if (values)
+        else if (replies_values)
             fc_resp_put_null(out);
-        int result = exists ? REFUSED : NO_FIELD;
+        int outcome = exists ? REFUSED : NO_FIELD;
         if (exists && r->options)
-            result = change_field(x.value, r->fields[i], r, time_of(k, call->now_ms));
-        if (!values)
-            fc_resp_put_integer(out, result);
-        if (result == DELETED)
+            outcome = change_field(change.value, r->fields[i], r, time_of(k, call->now_ms));
+        if (!replies_values)
+            fc_resp_put_integer(out, outcome);
+        if (outcome == DELETED)
             event = "hdel";
-        else if (result == CHANGED)
+        else if (outcome == CHANGED)
             event = r->options & PERSIST ? "hpersist" : "hexpire";
     }
     if (e != NULL)
-        edit_end_with_event(&x, event != NULL, event);
+        edit_end_with_event(&change, event != NULL, event);
     return 0;
 }
 
+/* Implements the HEXPIRE family. `time_option` (EX, PX, EXAT or PXAT) tells how to read the time in args[2]. */
 static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                     const char *name, unsigned time)
+                     const char *name, unsigned time_option)
 {
     request r = {.command = name, .allowed = CONDITIONS};
     entry *e = ks_find(k, args[1], call);
-    if (!ks_check_type(e, KV_HASH, out) || !read_time(&r, args[2], time, call, out) ||
+    if (!ks_check_type(e, KV_HASH, out) || !read_time(&r, args[2], time_option, call, out) ||
         !read_request(&r, args + 3, argc - 3, 1, call, out))
         return 0;
-    r.options |= time;
+    r.options |= time_option;
     return change_fields(k, e, &r, false, call, out);
 }
 
@@ -194,7 +199,7 @@ static KS_VARIANT(hpexpireat, expire_by, "hpexpireat", PXAT);
 
 /* Implements the commands that apply a fixed `option` to their fields, and HGETEX, for which it is 0. */
 static int change_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                     unsigned option, bool values)
+                     unsigned option, bool replies_values)
 {
     request r = {.command = "hgetex", .allowed = TIMES | PERSIST, .options = option};
     entry *e = ks_find(k, args[1], call);
@@ -202,7 +207,7 @@ static int change_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         return 0;
     bool is_valid = option ? read_fields(&r, args, argc, out) : read_request(&r, args + 2, argc - 2, 1, call, out);
     if (is_valid)
-        change_fields(k, e, &r, values, call, out);
+        change_fields(k, e, &r, replies_values, call, out);
     return 0;
 }
 
@@ -222,31 +227,34 @@ static bool may_set_fields(const dict *d, const request *r)
     return true;
 }
 
+/* Implements HSETEX, which sets all of its fields or none, and then their expiry. r.fields alternates names and
+ * values. */
 static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     request r = {.command = "hsetex", .allowed = FNX | FXX | TIMES | KEEPTTL};
     if (!read_request(&r, args + 2, argc - 2, 2, call, out))
         return 0;
-    edit x = edit_begin(k, args[1], KV_HASH, call, out);
-    if (x.value == NULL)
+    edit change = edit_begin(k, args[1], KV_HASH, call, out);
+    if (change.value == NULL)
         return 0;
-    bool sets = may_set_fields(x.value, &r);
-    for (uint32_t i = 0; sets && i < r.count; i++) {
-        dict_put(x.value, r.fields[2 * i], r.fields[2 * i + 1]);
+    bool may_set = may_set_fields(change.value, &r);
+    for (uint32_t i = 0; may_set && i < r.count; i++) {
+        dict_put(change.value, r.fields[2 * i], r.fields[2 * i + 1]);
         if (!(r.options & (TIMES | KEEPTTL)))
-            dict_set_deadline(x.value, r.fields[2 * i], 0);
+            dict_set_deadline(change.value, r.fields[2 * i], 0);
     }
-    edit_end_with_event(&x, sets, "hset");
-    if (sets && (r.options & TIMES)) { /* This is a second change, with a keyspace event of its own. */
-        x = edit_begin(k, args[1], KV_HASH, call, out);
+    edit_end_with_event(&change, may_set, "hset");
+    if (may_set && (r.options & TIMES)) { /* This is a second change, with a keyspace event of its own. */
+        change = edit_begin(k, args[1], KV_HASH, call, out);
         for (uint32_t i = 0; i < r.count; i++)
-            change_field(x.value, r.fields[2 * i], &r, time_of(k, call->now_ms));
+            change_field(change.value, r.fields[2 * i], &r, time_of(k, call->now_ms));
         bool is_past = r.at_ms <= (int64_t)time_of(k, call->now_ms);
-        edit_end_with_event(&x, true, is_past ? "hdel" : "hexpire");
+        edit_end_with_event(&change, true, is_past ? "hdel" : "hexpire");
     }
-    return ks_reply_integer(out, sets);
+    return ks_reply_integer(out, may_set);
 }
 
+/* Implements HTTL and HPTTL if `from_now` is set, and otherwise HEXPIRETIME and HPEXPIRETIME. */
 static int reply_times(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                        time_unit unit, bool from_now)
 {
@@ -261,10 +269,10 @@ static int reply_times(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
             fc_resp_put_integer(out, NO_FIELD);
             continue;
         }
-        uint64_t at = dict_deadline(e->value, r.fields[i]);
-        uint64_t since = from_now ? ttl_clock_of(k, call) : 0;
-        uint64_t rounded_up = at > since ? (at - since + unit - 1) / unit : 0;
-        fc_resp_put_integer(out, at == 0 ? NO_TTL : (int64_t)rounded_up);
+        uint64_t deadline_ms = dict_deadline(e->value, r.fields[i]);
+        uint64_t origin_ms = from_now ? ttl_clock_of(k, call) : 0;
+        uint64_t rounded_up = deadline_ms > origin_ms ? (deadline_ms - origin_ms + unit - 1) / unit : 0;
+        fc_resp_put_integer(out, deadline_ms == 0 ? NO_TTL : (int64_t)rounded_up);
     }
     return 0;
 }

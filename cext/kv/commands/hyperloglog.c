@@ -58,6 +58,7 @@ static uint64_t hash_element(fc_slice element)
 
 /* --- encodings ---------------------------------------------------------------------------------------------------- */
 
+/* Returns register `index` of a dense sketch, which packs 6 bits per register, least significant bit first. */
 static uint8_t dense_get(const char *encoded, uint32_t index)
 {
     const uint8_t *p = (const uint8_t *)encoded + HEADER_BYTES + index * 6 / 8;
@@ -68,6 +69,7 @@ static uint8_t dense_get(const char *encoded, uint32_t index)
     return (uint8_t)((bits >> shift) & 63);
 }
 
+/* Sets a 6-bit register of a dense sketch. Flipping only the bits that differ leaves its neighbours intact. */
 static void dense_set(char *encoded, uint32_t index, uint8_t value)
 {
     uint8_t *p = (uint8_t *)encoded + HEADER_BYTES + index * 6 / 8;
@@ -97,6 +99,8 @@ static bool merge(sketch *s, fc_slice encoded)
     uint32_t index = 0;
     while (p < end && index < REGISTERS) {
         uint32_t code = *p++;
+        /* The codes are 00nnnnnn and 01nnnnnn nnnnnnnn for n + 1 zeros, and 1vvvvvnn for n + 1 registers of value v +
+         * 1. */
         if (code < CODE_LONG_ZEROS) {
             index += code + 1;
         } else if (code < CODE_VALUES) {
@@ -120,6 +124,7 @@ static uint32_t run_length(const sketch *s, uint32_t index)
 {
     uint8_t value = s->registers[index];
     uint32_t end = index + 1;
+    /* Long runs of zeros are common, so skip them eight at a time. */
     while (value == 0 && end + 8 <= REGISTERS && fc_get64((const char *)s->registers + end) == 0)
         end += 8;
     while (end < REGISTERS && s->registers[end] == value && (value == 0 || end - index < 4))
@@ -136,6 +141,8 @@ static size_t encode_sparse(const sketch *s, char *encoded)
         uint32_t value = s->registers[index];
         uint32_t run = run_length(s, index);
         index += run;
+        /* The codes are 1vvvvvnn for n + 1 registers of value v + 1, and 01nnnnnn nnnnnnnn or 00nnnnnn for n + 1
+         * zeros. */
         if (value != 0) {
             encoded[length++] = (char)(CODE_VALUES | (value - 1) << 2 | (run - 1));
         } else if (run > 64) {
@@ -159,6 +166,7 @@ static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded,
     ks_notify(k, FC_NOTIFY_STRING, "pfadd", key);
 }
 
+/* Stores the sketch in the sparse encoding, unless that cannot hold it or a dense sketch was merged into it. */
 static void store(fc_keyspace *k, fc_slice key, entry *e, const sketch *s, const fc_call *call)
 {
     char encoded[DENSE_BYTES] = "HYLL";
@@ -209,36 +217,40 @@ static bool merge_keys(sketch *s, fc_keyspace *k, const fc_slice *keys, uint32_t
 
 /* --- the estimator (Ertl's algorithm 6) --------------------------------------------------------------------------- */
 
-/* The correction for the fraction `x` of registers that are zero. */
+/* Returns Ertl's correction for the fraction `x` of registers that are zero. The series is summed until it stops
+ * changing. */
 static double sigma(double x)
 {
     if (x == 1)
         return INFINITY;
     double sum = x;
-    double before = -1;
-    for (double weight = 1; sum != before; weight *= 2) {
-        before = sum;
+    double previous_sum = -1;
+    for (double weight = 1; sum != previous_sum; weight *= 2) {
+        previous_sum = sum;
         x *= x;
         sum += x * weight;
     }
     return sum;
 }
 
-/* The correction for the fraction `x` of registers that are below their maximum. */
+/* Returns Ertl's correction for the fraction `x` of registers that are below their maximum. The series is summed until
+ * it stops changing. */
 static double tau(double x)
 {
     if (x == 0 || x == 1)
         return 0;
     double sum = 1 - x;
-    double before = -1;
-    for (double weight = 0.5; sum != before; weight /= 2) {
-        before = sum;
+    double previous_sum = -1;
+    for (double weight = 0.5; sum != previous_sum; weight /= 2) {
+        previous_sum = sum;
         x = sqrt(x);
         sum -= (1 - x) * (1 - x) * weight;
     }
     return sum / 3;
 }
 
+/* Estimates the cardinality from the histogram of the register values, by algorithm 6 of Ertl (2017), whose names `m`
+ * (the number of registers) and `z` it keeps. */
 static int64_t estimate(const sketch *s)
 {
     const double m = REGISTERS;
@@ -285,6 +297,8 @@ static bool add_to_dense(fc_keyspace *k, entry *e, const fc_slice *args, uint32_
     return encoded == copy;
 }
 
+/* Implements PFADD, which replies 1 if it created the key or raised a register. A sparse sketch is decoded and encoded
+ * again. */
 static int pfadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find(k, args[1], call);

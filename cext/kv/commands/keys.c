@@ -58,6 +58,7 @@ static void signal_if_awaited(fc_keyspace *k, const entry *e)
         ks_signal_ready(k, entry_key(e));
 }
 
+/* Implements RENAME, or RENAMENX if `only_new` is set. Renaming a key to itself changes nothing. */
 static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                      bool only_new)
 {
@@ -83,6 +84,7 @@ static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 static KS_VARIANT(rename_, rename_by, false);
 static KS_VARIANT(renamenx, rename_by, true);
 
+/* Implements `MOVE key db`. Lookups and events apply to the selected database, so it switches between the two. */
 static int move(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     uint8_t db;
@@ -210,11 +212,13 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
+/* Implements `MEMORY USAGE key [SAMPLES count]`. SAMPLES is only validated, because nothing is sampled. The key is
+ * compacted first, as it would be when idle. */
 static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t samples;
     bool usage = fc_arg_is(args[1], "usage");
-    k->count_lookups = false;
+    k->count_lookups = false; /* Inspecting a key is not a hit or a miss. */
     if (!usage || argc < 3) {
         reply_no_subcommand(out, "memory", args[1], usage ? "usage" : NULL);
         return 0;

@@ -38,17 +38,17 @@ static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_res
  * bytes of `b`. Returns NULL if memory is exhausted. */
 static uint32_t *compare(fc_slice a, fc_slice b)
 {
-    size_t row = b.n + 1;
-    uint32_t *table = calloc((a.n + 1) * row, sizeof *table);
+    size_t row_length = b.n + 1;
+    uint32_t *table = calloc((a.n + 1) * row_length, sizeof *table);
     if (table == NULL)
         return NULL;
     for (size_t i = 1; i <= a.n; i++)
         for (size_t j = 1; j <= b.n; j++) {
-            uint32_t *cell = &table[i * row + j];
+            uint32_t *cell = &table[i * row_length + j];
             uint32_t left = *(cell - 1);
-            uint32_t up = *(cell - row);
+            uint32_t up = *(cell - row_length);
             if (a.p[i - 1] == b.p[j - 1])
-                *cell = *(cell - row - 1) + 1;
+                *cell = *(cell - row_length - 1) + 1;
             else
                 *cell = left > up ? left : up;
         }
@@ -91,17 +91,17 @@ static void reply_matches(const match *matches, size_t count, uint32_t length, c
 /* Backtracks through the table and replies. The order of matches (last first) and tie-breaking follow Redis. */
 static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const options *o, fc_resp_out *out)
 {
-    size_t row = b.n + 1;
+    size_t row_length = b.n + 1;
     size_t i = a.n;
     size_t j = b.n;
-    size_t count = 0;
-    uint32_t length = table[i * row + j];
-    uint32_t left = length;
+    size_t match_count = 0;
+    uint32_t length = table[i * row_length + j];
+    uint32_t unmatched = length;
     char *common = ks_malloc(length + 1);
     match *matches = ks_malloc((length + 1) * sizeof *matches);
-    while (left > 0) {
+    while (unmatched > 0) {
         if (a.p[i - 1] != b.p[j - 1]) {
-            if (table[(i - 1) * row + j] > table[i * row + j - 1])
+            if (table[(i - 1) * row_length + j] > table[i * row_length + j - 1])
                 i--;
             else
                 j--;
@@ -109,22 +109,24 @@ static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const optio
         }
         i--;
         j--;
-        left--;
-        common[left] = a.p[i];
-        bool extends_match = count > 0 && matches[count - 1].a == i + 1 && matches[count - 1].b == j + 1;
+        unmatched--;
+        common[unmatched] = a.p[i];
+        bool extends_match =
+            match_count > 0 && matches[match_count - 1].a == i + 1 && matches[match_count - 1].b == j + 1;
         if (extends_match)
-            matches[count - 1] = (match){i, j, matches[count - 1].n + 1};
+            matches[match_count - 1] = (match){i, j, matches[match_count - 1].n + 1};
         else
-            matches[count++] = (match){i, j, 1};
+            matches[match_count++] = (match){i, j, 1};
     }
     if (o->indexes)
-        reply_matches(matches, count, length, o, out);
+        reply_matches(matches, match_count, length, o, out);
     else
         fc_resp_put_blob(out, common, length);
     free(common);
     free(matches);
 }
 
+/* Implements LCS. A missing key counts as an empty string, and the table's last cell holds the length of the result. */
 static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     options o = {0};
@@ -135,17 +137,17 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     if (!read_options(args, argc, &o, out))
         return 0;
     const fc_slice nothing = {"", 0};
-    const fc_slice one = a != NULL ? string_of(a) : nothing;
-    const fc_slice two = b != NULL ? string_of(b) : nothing;
+    const fc_slice first = a != NULL ? string_of(a) : nothing;
+    const fc_slice second = b != NULL ? string_of(b) : nothing;
     uint32_t *table = NULL;
-    if ((one.n + 1) * (two.n + 1) * sizeof *table <= FC_STRING_MAX)
-        table = compare(one, two);
+    if ((first.n + 1) * (second.n + 1) * sizeof *table <= FC_STRING_MAX)
+        table = compare(first, second);
     if (table == NULL)
         ks_reply_error(out, "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
     else if (o.length)
-        fc_resp_put_integer(out, table[one.n * (two.n + 1) + two.n]);
+        fc_resp_put_integer(out, table[first.n * (second.n + 1) + second.n]);
     else
-        backtrack(table, one, two, &o, out);
+        backtrack(table, first, second, &o, out);
     free(table);
     return 0;
 }

@@ -16,6 +16,8 @@ bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
     return total_bytes(k) + extra > limit;
 }
 
+/* Returns whether this request may add data, so that the memory limit can refuse it. For some commands that depends on
+ * the arguments. */
 bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     if (!(c->flags & FC_COMMAND_GROWS))
@@ -57,6 +59,7 @@ source_sizes ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n
     for (uint32_t i = 0; i < n; i++)
         sources[i] = ks_peek(k, keys[i], call->now_ms);
     source_sizes sizes = {.first = size_of(sources[0]), .smallest = UINT64_MAX};
+    /* Sorting by address makes the repeats of a key adjacent. */
     qsort(sources, n, sizeof *sources, by_address);
     for (uint32_t i = 0; i < n; i++) {
         uint64_t size = size_of(sources[i]);

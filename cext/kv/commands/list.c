@@ -7,17 +7,18 @@
 
 /* --- adding ------------------------------------------------------------------------------------------------------- */
 
+/* Implements LPUSH, or RPUSH if `back` is set. `must_exist` selects LPUSHX and RPUSHX. */
 static int push(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool back,
                 bool must_exist)
 {
-    edit x = must_exist ? edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero)
-                        : edit_begin(k, args[1], KV_LIST, call, out);
-    if (x.value == NULL)
+    edit change = must_exist ? edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero)
+                             : edit_begin(k, args[1], KV_LIST, call, out);
+    if (change.value == NULL)
         return 0;
     for (uint32_t i = 2; i < argc; i++)
-        list_push(x.value, back, args[i]);
-    fc_resp_put_integer(out, (int64_t)((list *)x.value)->count);
-    edit_end_with_event(&x, true, back ? "rpush" : "lpush");
+        list_push(change.value, back, args[i]);
+    fc_resp_put_integer(out, (int64_t)((list *)change.value)->count);
+    edit_end_with_event(&change, true, back ? "rpush" : "lpush");
     return 0;
 }
 
@@ -26,15 +27,17 @@ static KS_VARIANT(rpush, push, true, false);
 static KS_VARIANT(lpushx, push, false, true);
 static KS_VARIANT(rpushx, push, true, true);
 
+/* Implements `LINSERT key BEFORE|AFTER pivot element`. It replies with the new length, or -1 if the pivot is
+ * missing. */
 static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bool after = fc_arg_is(args[2], "after");
     if (!after && !fc_arg_is(args[2], "before"))
         return ks_reply_syntax(out);
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero);
+    if (change.value == NULL)
         return 0;
-    list *l = x.value;
+    list *l = change.value;
     list_pos at = list_seek(l, 0);
     uint64_t i = 0;
     for (; i < l->count && !fc_slice_equal(list_get(l, at), args[3]); i++)
@@ -43,7 +46,7 @@ static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     if (found)
         list_insert(l, after ? list_after(l, at) : at, args[4]);
     fc_resp_put_integer(out, found ? (int64_t)l->count : -1);
-    edit_end_with_event(&x, found, "linsert");
+    edit_end_with_event(&change, found, "linsert");
     return 0;
 }
 
@@ -95,17 +98,17 @@ static void reply_no_key(fc_resp_out *out) { ks_reply_error(out, "ERR no such ke
 static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t index;
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, reply_no_key);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_LIST, call, out, reply_no_key);
+    if (change.value == NULL)
         return 0;
-    list *l = x.value;
+    list *l = change.value;
     if (!ks_read_integer_or_reply(args[2], &index, out))
         return 0;
     index = index_in(index, l->count);
     if (index < 0 || (uint64_t)index >= l->count)
         return ks_reply_error(out, "ERR index out of range");
     list_set(l, list_seek(l, (uint64_t)index), args[3]);
-    edit_end_with_event(&x, true, "lset");
+    edit_end_with_event(&change, true, "lset");
     return ks_reply_ok(out);
 }
 
@@ -136,13 +139,13 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     int64_t start, stop;
     if (!read_two(args + 2, &start, &stop, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, reply_ok);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_LIST, call, out, reply_ok);
+    if (change.value == NULL)
         return 0;
     uint64_t from, to;
-    range_in(start, stop, ((list *)x.value)->count, &from, &to);
-    list_trim(x.value, from, to);
-    edit_end_with_event(&x, true, "ltrim");
+    range_in(start, stop, ((list *)change.value)->count, &from, &to);
+    list_trim(change.value, from, to);
+    edit_end_with_event(&change, true, "ltrim");
     return ks_reply_ok(out);
 }
 
@@ -151,32 +154,33 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 /* Returns the absolute value, which is also defined for INT64_MIN. */
 static uint64_t magnitude(int64_t v) { return v < 0 ? 0 - (uint64_t)v : (uint64_t)v; }
 
+/* Implements `LREM key count element`. A negative count removes from the tail, and 0 removes all matches. */
 static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t count;
     if (!ks_read_integer_or_reply(args[2], &count, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_zero);
+    if (change.value == NULL)
         return 0;
-    list *l = x.value;
+    list *l = change.value;
     bool backwards = count < 0;
-    uint64_t left = count == 0 ? UINT64_MAX : magnitude(count);
-    uint64_t before = l->count;
+    uint64_t removals_left = count == 0 ? UINT64_MAX : magnitude(count);
+    uint64_t old_length = l->count;
     list_pos at = list_seek(l, backwards ? l->count : 0);
-    for (uint64_t i = l->count; i > 0 && left > 0; i--) {
+    for (uint64_t i = l->count; i > 0 && removals_left > 0; i--) {
         if (backwards)
             at = list_before(l, at);
         bool matches = fc_slice_equal(list_get(l, at), args[3]);
         if (matches) {
             at = list_remove(l, at);
-            left--;
+            removals_left--;
         } else if (!backwards) {
             at = list_after(l, at);
         }
     }
-    fc_resp_put_integer(out, (int64_t)(before - l->count));
-    edit_end_with_event(&x, before > l->count, "lrem");
+    fc_resp_put_integer(out, (int64_t)(old_length - l->count));
+    edit_end_with_event(&change, old_length > l->count, "lrem");
     return 0;
 }
 
@@ -185,6 +189,7 @@ typedef struct search {
     bool has_count;
 } search;
 
+/* Parses the options of LPOS. Returns false after an error reply. */
 static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_out *out)
 {
     *s = (search){.rank = 1, .count = 1};
@@ -216,7 +221,7 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
 static uint64_t find_positions(const list *l, fc_slice value, const search *s, fc_resp_out *indexes)
 {
     bool forwards = s->rank > 0;
-    uint64_t skip = magnitude(s->rank) - 1;
+    uint64_t matches_to_skip = magnitude(s->rank) - 1;
     uint64_t wanted = s->count == 0 ? UINT64_MAX : (uint64_t)s->count;
     uint64_t maxlen = s->maxlen && (uint64_t)s->maxlen < l->count ? (uint64_t)s->maxlen : l->count;
     uint64_t found = 0;
@@ -225,8 +230,8 @@ static uint64_t find_positions(const list *l, fc_slice value, const search *s, f
         if (!forwards)
             at = list_before(l, at);
         if (fc_slice_equal(list_get(l, at), value)) {
-            if (skip > 0) {
-                skip--;
+            if (matches_to_skip > 0) {
+                matches_to_skip--;
             } else {
                 fc_resp_put_integer(indexes, (int64_t)(forwards ? i : l->count - 1 - i));
                 found++;

@@ -5,7 +5,8 @@
 #include "kv/keyspace/entry.h"
 #include "rows.h"
 
-static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_call *call, fc_resp_out *out)
+/* Adds `amount` to the integer at the key args[1], which counts as 0 if it is missing. The key keeps its TTL. */
+static int add_to(fc_keyspace *k, const fc_slice *args, int64_t amount, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find(k, args[1], call);
     int64_t value = 0;
@@ -13,7 +14,7 @@ static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_cal
         ks_reply_wrong_type(out);
     } else if (e != NULL && !ks_read_integer(string_of(e), &value)) {
         ks_reply_not_integer(out);
-    } else if (__builtin_add_overflow(value, by, &value)) {
+    } else if (__builtin_add_overflow(value, amount, &value)) {
         ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
@@ -36,20 +37,20 @@ static int decr(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int incrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t by;
-    if (!ks_read_integer_or_reply(args[2], &by, out))
+    int64_t amount;
+    if (!ks_read_integer_or_reply(args[2], &amount, out))
         return 0;
-    return add_to(k, args, by, call, out);
+    return add_to(k, args, amount, call, out);
 }
 
 static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t by;
-    if (!ks_read_integer(args[2], &by))
+    int64_t amount;
+    if (!ks_read_integer(args[2], &amount))
         return ks_reply_not_integer(out);
-    if (by == INT64_MIN)
+    if (amount == INT64_MIN)
         return ks_reply_error(out, "ERR decrement would overflow");
-    return add_to(k, args, -by, call, out);
+    return add_to(k, args, -amount, call, out);
 }
 
 static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -60,10 +61,10 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     long double value = 0;
     if (e != NULL && !ks_read_long_double(string_of(e), &value))
         return ks_reply_not_float(out);
-    long double by;
-    if (!ks_read_long_double(args[2], &by))
+    long double amount;
+    if (!ks_read_long_double(args[2], &amount))
         return ks_reply_not_float(out);
-    value += by;
+    value += amount;
     if (!isfinite(value))
         return ks_reply_error(out, "ERR increment would produce NaN or Infinity");
 

@@ -6,21 +6,21 @@
 #include "kv/keyspace/list.h"
 #include "kv/keyspace/zset.h"
 
-static void pop_items(edit *x, bool back, uint64_t count, fc_resp_out *out)
+static void pop_items(edit *change, bool back, uint64_t count, fc_resp_out *out)
 {
     for (; count > 0; count--) {
-        ks_reply_text(out, list_end(x->value, back));
-        list_drop_end(x->value, back);
+        ks_reply_text(out, list_end(change->value, back));
+        list_drop_end(change->value, back);
     }
-    edit_end_with_event(x, true, back ? "rpop" : "lpop");
+    edit_end_with_event(change, true, back ? "rpop" : "lpop");
 }
 
 typedef enum shape { FLAT, PAIRS } shape; /* Reply layout: a flat array, or [member, score] pairs. */
 
 /* Pops `count` members with the lowest scores, or with the highest if `last` is set, and ends the edit. */
-static void pop_members(edit *x, bool last, uint32_t count, shape layout, fc_resp_out *out)
+static void pop_members(edit *change, bool last, uint32_t count, shape layout, fc_resp_out *out)
 {
-    zset *z = x->value;
+    zset *z = change->value;
     uint32_t size = zset_count(z);
     zset_item item;
     zset_iter iter = zset_from(z, last ? size - 1 : 0, last);
@@ -32,13 +32,13 @@ static void pop_members(edit *x, bool last, uint32_t count, shape layout, fc_res
     }
     uint32_t first_rank = last ? size - count : 0;
     zset_remove_ranks(z, first_rank, first_rank + count);
-    edit_end_with_event(x, count > 0, last ? "zpopmax" : "zpopmin");
+    edit_end_with_event(change, count > 0, last ? "zpopmax" : "zpopmin");
 }
 
 /* Limits `count` to the size of the collection. */
-static uint64_t at_most(const edit *x, int64_t count)
+static uint64_t at_most(const edit *change, int64_t count)
 {
-    uint64_t length = ks_collection_count(x->type, x->value);
+    uint64_t length = ks_collection_count(change->type, change->value);
     return (uint64_t)count < length ? (uint64_t)count : length;
 }
 
@@ -51,13 +51,13 @@ static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
                                         : "ERR wrong number of arguments for 'lpop' command");
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, argc == 3 ? fc_resp_put_null_array : fc_resp_put_null);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_LIST, call, out, argc == 3 ? fc_resp_put_null_array : fc_resp_put_null);
+    if (change.value == NULL)
         return 0;
     if (argc == 3)
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, at_most(&x, count));
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, at_most(&change, count));
     if (count > 0)
-        pop_items(&x, back, at_most(&x, count), out);
+        pop_items(&change, back, at_most(&change, count), out);
     return 0;
 }
 
@@ -72,13 +72,13 @@ static int zpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return ks_reply_syntax(out);
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
+    if (change.value == NULL)
         return 0;
-    uint32_t popped = (uint32_t)at_most(&x, count);
+    uint32_t popped = (uint32_t)at_most(&change, count);
     shape layout = argc == 3 && out->protocol > 2 ? PAIRS : FLAT;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, layout == PAIRS ? popped : 2ull * popped);
-    pop_members(&x, last, popped, layout, out);
+    pop_members(&change, last, popped, layout, out);
     return 0;
 }
 
@@ -101,25 +101,27 @@ static int pop_first(fc_keyspace *k, kv_type type, pop_request r, const fc_call 
 {
     for (uint32_t i = 0; i < r.key_n; i++) {
         entry *e = ks_find(k, r.keys[i], call);
+        /* A client that is already blocked keeps waiting if a key now has another type. */
         if (e == NULL || (call->waited && entry_type(e) != type))
             continue;
-        edit x = edit_entry(k, e, type, call, out);
-        if (x.value == NULL)
+        edit change = edit_entry(k, e, type, call, out);
+        if (change.value == NULL)
             return 0;
-        uint64_t popped = r.count > 0 ? at_most(&x, r.count) : 1;
+        uint64_t popped = r.count > 0 ? at_most(&change, r.count) : 1;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, type == KV_ZSET && r.count == 0 ? 3 : 2);
         ks_reply_text(out, r.keys[i]);
         if (r.count > 0)
             fc_resp_put_aggregate(out, FC_RESP_ARRAY, popped);
         if (type == KV_LIST)
-            pop_items(&x, r.last, popped, out);
+            pop_items(&change, r.last, popped, out);
         else
-            pop_members(&x, r.last, (uint32_t)popped, r.count > 0 ? PAIRS : FLAT, out);
+            pop_members(&change, r.last, (uint32_t)popped, r.count > 0 ? PAIRS : FLAT, out);
         return 0;
     }
     return 1;
 }
 
+/* Implements BLPOP, BRPOP, BZPOPMIN and BZPOPMAX. Returns 1 without a reply if the client must block. */
 static int pop_one(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    kv_type type, bool last)
 {
@@ -134,7 +136,8 @@ KS_VARIANT(ks_cmd_brpop, pop_one, KV_LIST, true);
 KS_VARIANT(ks_cmd_bzpopmin, pop_one, KV_ZSET, false);
 KS_VARIANT(ks_cmd_bzpopmax, pop_one, KV_ZSET, true);
 
-/* Implements `[timeout] numkeys key [key ...] direction [COUNT n]`. */
+/* Implements LMPOP and ZMPOP, and their blocking versions: `[timeout] numkeys key [key ...] direction [COUNT n]`.
+ * Returns 1 without a reply if the client must block. */
 static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                     kv_type type, bool blocks)
 {
@@ -160,7 +163,8 @@ static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         return ks_reply_syntax(out);
     if (blocks)
         return ks_check_timeout(args[1], out) ? pop_first(k, type, r, call, out) : 0;
-    if (pop_first(k, type, r, call, out) == 1)
+    bool all_missing = pop_first(k, type, r, call, out) == 1;
+    if (all_missing)
         fc_resp_put_null_array(out);
     return 0;
 }
@@ -182,10 +186,11 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     edit source = edit_entry(k, e, KV_LIST, call, out);
     if (source.value == NULL)
         return 0;
-    const entry *existing = ks_find(k, to, call);
-    if (!ks_check_type(existing, KV_LIST, out))
+    const entry *destination = ks_find(k, to, call);
+    if (!ks_check_type(destination, KV_LIST, out))
         return 0;
     fc_slice item = list_end(source.value, from_back);
+    /* The item must be copied, because dropping it invalidates the slice. */
     char *copy = ks_malloc(item.n + 1);
     memcpy(copy, item.p, item.n);
     item.p = copy;
@@ -193,14 +198,14 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     list_drop_end(source.value, from_back);
     /* Push the item before the source's edit ends. That is the order of Redis's events, and a one-item list that is
      * also the destination would otherwise be deleted and lose its TTL. */
-    const char *push = to_back ? "rpush" : "lpush";
-    if (existing == e) {
+    const char *push_event = to_back ? "rpush" : "lpush";
+    if (destination == e) {
         list_push(source.value, to_back, item);
-        ks_notify(k, FC_NOTIFY_LIST, push, to);
+        ks_notify(k, FC_NOTIFY_LIST, push_event, to);
     } else {
         edit target = edit_begin(k, to, KV_LIST, call, out);
         list_push(target.value, to_back, item);
-        edit_end_with_event(&target, true, push);
+        edit_end_with_event(&target, true, push_event);
     }
     edit_end_with_event(&source, true, from_back ? "rpop" : "lpop");
     free(copy);
@@ -238,14 +243,16 @@ int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     bool from_back, to_back;
     if (!read_sides(args + 3, &from_back, &to_back, out))
         return 0;
-    if (move(k, args[1], args[2], from_back, to_back, call, out) == 1)
+    bool source_is_missing = move(k, args[1], args[2], from_back, to_back, call, out) == 1;
+    if (source_is_missing)
         fc_resp_put_null(out);
     return 0;
 }
 
 int ks_cmd_rpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    if (move(k, args[1], args[2], true, false, call, out) == 1)
+    bool source_is_missing = move(k, args[1], args[2], true, false, call, out) == 1;
+    if (source_is_missing)
         fc_resp_put_null(out);
     return 0;
 }

@@ -98,6 +98,7 @@ static void reply_with_repeats(const sampler *sample, uint32_t n, uint64_t count
     free(first);
 }
 
+/* Replies with up to `count` distinct members, or with -count members that may repeat if it is negative. */
 static void reply_sample(const sampler *sample, int64_t count, uint64_t rng)
 {
     uint32_t size = (uint32_t)ks_collection_count(sample->type, sample->value);
@@ -111,27 +112,27 @@ static void reply_sample(const sampler *sample, int64_t count, uint64_t rng)
         return;
     }
     /* Large samples use selection sampling (Knuth 3.4.2, Algorithm S). */
-    uint32_t left = count < size ? (uint32_t)count : size;
-    for (uint32_t i = 0; left > 0; i++)
-        if (fc_hash_next(&rng) % (size - i) < left) {
+    uint32_t still_needed = count < size ? (uint32_t)count : size;
+    for (uint32_t i = 0; still_needed > 0; i++)
+        if (fc_hash_next(&rng) % (size - i) < still_needed) {
             reply_member(sample, i);
-            left--;
+            still_needed--;
         }
 }
 
-/* Implements HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. `with` is the keyword that may follow the count ("withvalues" or
- * "withscores"), or NULL if the command has none. */
+/* Implements HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. `values_keyword` is the keyword that may follow the count
+ * ("withvalues" or "withscores"), or NULL if the command has none. */
 static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                          kv_type type, const char *with)
+                          kv_type type, const char *values_keyword)
 {
     int64_t count = 0;
     sampler sample = {.type = type, .with_values = argc > 3, .out = out};
     bool has_count = argc > 2;
-    bool parses_count = with ? has_count : argc == 3;
+    bool parses_count = values_keyword ? has_count : argc == 3;
     if (parses_count && !ks_read_signed_count(args[2], &count, out))
         return 0;
-    uint32_t argc_max = with ? 4 : 3;
-    if (argc > argc_max || (sample.with_values && !fc_arg_is(args[3], with)))
+    uint32_t argc_max = values_keyword ? 4 : 3;
+    if (argc > argc_max || (sample.with_values && !fc_arg_is(args[3], values_keyword)))
         return ks_reply_syntax(out);
     if (sample.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2))
         return ks_reply_error(out, "ERR value is out of range");

@@ -34,7 +34,7 @@ bool ks_read_integer(fc_slice text, int64_t *v)
 
 /* Copies a number into a NUL-terminated buffer. Rejects empty input, leading whitespace and input beyond Redis' length
  * limit. */
-static bool terminated(fc_slice text, char out[LONG_DOUBLE_MAX])
+static bool copy_terminated(fc_slice text, char out[LONG_DOUBLE_MAX])
 {
     if (text.n == 0 || text.n >= LONG_DOUBLE_MAX || strchr(" \t\n\v\f\r", text.p[0]))
         return false;
@@ -44,7 +44,7 @@ static bool terminated(fc_slice text, char out[LONG_DOUBLE_MAX])
 }
 
 /* Returns the "C" locale, or NULL if the current locale already uses '.' as its decimal point. */
-static locale_t other_locale(void)
+static locale_t c_locale_if_needed(void)
 {
     const char *point = nl_langinfo(RADIXCHAR);
     return point[0] == '.' && point[1] == '\0' ? NULL : newlocale(LC_ALL_MASK, "C", NULL);
@@ -55,13 +55,14 @@ bool ks_read_double(fc_slice text, double *v)
     int64_t whole;
     char copy[LONG_DOUBLE_MAX];
     char *end;
+    /* A double represents every integer of up to 15 digits exactly, so these need no strtod. */
     if (text.n <= 15 && ks_read_integer(text, &whole)) {
         *v = (double)whole;
         return true;
     }
-    if (!terminated(text, copy))
+    if (!copy_terminated(text, copy))
         return false;
-    locale_t c_locale = other_locale();
+    locale_t c_locale = c_locale_if_needed();
     errno = 0;
     *v = c_locale != NULL ? strtod_l(copy, &end, c_locale) : strtod(copy, &end);
     bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
@@ -78,7 +79,7 @@ bool ks_read_lenient_double(fc_slice text, double *v)
         return false;
     memcpy(copy, text.p, text.n);
     copy[text.n] = '\0';
-    locale_t c_locale = other_locale();
+    locale_t c_locale = c_locale_if_needed();
     *v = c_locale != NULL ? strtod_l(copy, &end, c_locale) : strtod(copy, &end);
     return end == copy + text.n && !isnan(*v);
 }
@@ -87,9 +88,9 @@ bool ks_read_long_double(fc_slice text, long double *v)
 {
     char copy[LONG_DOUBLE_MAX];
     char *end;
-    if (!terminated(text, copy))
+    if (!copy_terminated(text, copy))
         return false;
-    locale_t c_locale = other_locale();
+    locale_t c_locale = c_locale_if_needed();
     errno = 0;
     *v = c_locale != NULL ? strtold_l(copy, &end, c_locale) : strtold(copy, &end);
     bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
@@ -99,11 +100,11 @@ bool ks_read_long_double(fc_slice text, long double *v)
 /* Writes `v` to `out` with 17 decimal places, strips trailing zeros, and returns the length. */
 size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
 {
-    locale_t c_locale = other_locale();
-    locale_t before = c_locale != NULL ? uselocale(c_locale) : NULL;
+    locale_t c_locale = c_locale_if_needed();
+    locale_t previous_locale = c_locale != NULL ? uselocale(c_locale) : NULL;
     size_t n = (size_t)snprintf(out, LONG_DOUBLE_MAX, "%.17Lf", v);
-    if (before != NULL)
-        uselocale(before);
+    if (previous_locale != NULL)
+        uselocale(previous_locale);
     while (out[n - 1] == '0')
         n--;
     if (out[n - 1] == '.')

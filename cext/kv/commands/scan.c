@@ -96,6 +96,8 @@ static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now
     return seen;
 }
 
+/* Implements SCAN. It visits whole buckets until it has examined COUNT keys. The client's cursor is the bit-reversed
+ * scan position (table.h). */
 static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     uint64_t cursor;
@@ -104,29 +106,30 @@ static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (!ks_read_cursor(args[1], &cursor, out) || !ks_read_scan_options(args, argc, 2, true, &o, out))
         return 0;
     entry_array found = {0};
-    uint64_t at = reversed(cursor);
+    uint64_t position = reversed(cursor);
     uint64_t seen = 0;
     do {
-        const bucket *b = table_bucket_at(k->t, at, &at);
+        const bucket *b = table_bucket_at(k->t, position, &position);
         uint64_t examined = scan_bucket(b, &o, now_ms, &found);
         seen += examined > 0 ? examined : 1; /* An empty bucket also counts towards COUNT. */
-    } while (at != 0 && seen < o.count);
-    ks_reply_scanned(out, reversed(at), found.n);
+    } while (position != 0 && seen < o.count);
+    ks_reply_scanned(out, reversed(position), found.n);
     reply_keys(&found, out);
     free(found.at);
     return 0;
 }
 
+/* Implements KEYS by scanning all buckets. The position returns to 0 after the last one. */
 static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     scan_options o = {.all = args[1].n == 1 && args[1].p[0] == '*', .pattern = args[1]};
     entry_array found = {0};
-    uint64_t at = 0;
+    uint64_t position = 0;
     uint64_t now_ms = clock_of(k, call);
     do {
-        const bucket *b = table_bucket_at(k->t, at, &at);
+        const bucket *b = table_bucket_at(k->t, position, &position);
         scan_bucket(b, &o, now_ms, &found);
-    } while (at != 0);
+    } while (position != 0);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, found.n);
     reply_keys(&found, out);
     free(found.at);
@@ -138,10 +141,10 @@ static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 {
     const scan_options any = {.all = true};
     entry_array found = {0};
-    uint64_t at = fc_hash_mix(call->seed);
+    uint64_t position = fc_hash_mix(call->seed);
     uint64_t now_ms = clock_of(k, call);
     for (uint64_t visited = 0; found.n == 0 && visited <= k->t->buckets; visited++) {
-        const bucket *b = table_bucket_at(k->t, at, &at);
+        const bucket *b = table_bucket_at(k->t, position, &position);
         scan_bucket(b, &any, now_ms, &found);
     }
     if (found.n > 0)

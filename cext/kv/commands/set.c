@@ -6,13 +6,13 @@
 
 static int sadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    edit x = edit_begin(k, args[1], KV_SET, call, out);
-    if (x.value == NULL)
+    edit change = edit_begin(k, args[1], KV_SET, call, out);
+    if (change.value == NULL)
         return 0;
     int64_t added = 0;
     for (uint32_t i = 2; i < argc; i++)
-        added += dict_put(x.value, args[i], (fc_slice){0});
-    edit_end_with_event(&x, added > 0, "sadd");
+        added += dict_put(change.value, args[i], (fc_slice){0});
+    edit_end_with_event(&change, added > 0, "sadd");
     return ks_reply_integer(out, added);
 }
 
@@ -48,21 +48,21 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return ks_reply_syntax(out);
     if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
+    if (change.value == NULL)
         return 0;
-    uint32_t size = dict_count(x.value);
-    uint32_t left = count < size ? size - (uint32_t)count : 0;
+    uint32_t size = dict_count(change.value);
+    uint32_t final_size = count < size ? size - (uint32_t)count : 0;
     uint64_t rng = call->seed;
     if (argc == 3)
-        fc_resp_put_aggregate(out, FC_RESP_SET, size - left);
-    for (; size > left; size--) {
+        fc_resp_put_aggregate(out, FC_RESP_SET, size - final_size);
+    for (; size > final_size; size--) {
         uint32_t index = (uint32_t)(fc_hash_next(&rng) % size);
-        fc_slice name = dict_at(x.value, index).name;
+        fc_slice name = dict_at(change.value, index).name;
         ks_reply_text(out, name);
-        dict_remove(x.value, name);
+        dict_remove(change.value, name);
     }
-    edit_end_with_event(&x, count > 0, "spop");
+    edit_end_with_event(&change, count > 0, "spop");
     return 0;
 }
 

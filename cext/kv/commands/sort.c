@@ -68,8 +68,9 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
 /* Resolves a BY or GET pattern for the item `text`, which replaces the '*'. Returns the value of the resulting string
  * key ("weight_*") or hash field ("user:*->age"), or a NULL slice if it is missing. The result is valid until the next
  * write. */
-static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const fc_call *call, bool counts)
+static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const fc_call *call, bool counts_as_access)
 {
+    /* The pattern "#" stands for the item itself. */
     if (pattern.n == 1 && pattern.p[0] == '#')
         return text;
     const char *star = memchr(pattern.p, '*', pattern.n);
@@ -83,14 +84,14 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
         field = (fc_slice){arrow + 2, (size_t)(end - arrow - 2)};
         end = arrow;
     }
-    size_t before = (size_t)(star - pattern.p);
-    size_t after = (size_t)(end - star - 1);
-    char *name = ks_malloc(before + text.n + after + 1);
-    memcpy(name, pattern.p, before);
-    memcpy(name + before, text.p, text.n);
-    memcpy(name + before + text.n, star + 1, after);
-    fc_slice key = {name, before + text.n + after};
-    entry *e = counts ? ks_find_source(k, key, call) : ks_find_at(k, key, call->now_ms);
+    size_t prefix_n = (size_t)(star - pattern.p);
+    size_t suffix_n = (size_t)(end - star - 1);
+    char *name = ks_malloc(prefix_n + text.n + suffix_n + 1);
+    memcpy(name, pattern.p, prefix_n);
+    memcpy(name + prefix_n, text.p, text.n);
+    memcpy(name + prefix_n + text.n, star + 1, suffix_n);
+    fc_slice key = {name, prefix_n + text.n + suffix_n};
+    entry *e = counts_as_access ? ks_find_source(k, key, call) : ks_find_at(k, key, call->now_ms);
     free(name);
     if (e != NULL && field.p == NULL && e->type == KV_STRING)
         return string_of(e);
@@ -107,6 +108,7 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
 
 static int in_order(const item *a, const item *b) { return (a->at > b->at) - (a->at < b->at); }
 
+/* Compares items by their numeric weight, then by their text, and finally by their original order. */
 static int by_number(const void *x, const void *y)
 {
     const item *a = x;
@@ -196,9 +198,9 @@ static void emit_item(fc_keyspace *k, const request *r, const item *element, con
 {
     if (r->gets == 0)
         emit(ctx, element->text);
-    bool counts = emit != add_size; /* The pass that only measures the result is not an access to the keys. */
+    bool counts_as_access = emit != add_size; /* The pass that only measures the result is not an access to the keys. */
     for (uint32_t i = 0; i < r->gets; i++)
-        emit(ctx, look_up(k, r->patterns[i], element->text, call, counts));
+        emit(ctx, look_up(k, r->patterns[i], element->text, call, counts_as_access));
 }
 
 static void emit_to_client(void *out, fc_slice text)
@@ -211,6 +213,8 @@ static void emit_to_client(void *out, fc_slice text)
 
 static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
 
+/* Stores the result of SORT as a list. GET patterns can make it far larger than the input, so a first pass measures it
+ * against the memory limit. */
 static void store_items(fc_keyspace *k, const request *r, const item *items, size_t count, const fc_call *call,
                         fc_resp_out *out)
 {
@@ -225,6 +229,7 @@ static void store_items(fc_keyspace *k, const request *r, const item *items, siz
     fc_resp_put_integer(out, (int64_t)ks_store_collection(k, r->store, KV_LIST, l, "sortstore", call));
 }
 
+/* Sorts the collection at `key` as the request says, and stores the result or replies with it. */
 static int sort_key(fc_keyspace *k, fc_slice key, request r, const fc_call *call, fc_resp_out *out)
 {
     const entry *e = ks_find_source(k, key, call);

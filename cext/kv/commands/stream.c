@@ -53,17 +53,18 @@ bool ks_read_stream_id(fc_slice text, stream_id *id, fc_resp_out *out) { return 
 
 bool ks_read_stream_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *out)
 {
-    bool open = text.n > 0 && text.p[0] == '(';
+    bool is_exclusive = text.n > 0 && text.p[0] == '(';
     if (text.n == 1 && (text.p[0] == '-' || text.p[0] == '+')) {
         *id = text.p[0] == '-' ? STREAM_ID_MIN : STREAM_ID_MAX;
         return true;
     }
+    /* This supplies the sequence number if the text has none. */
     *id = upper ? STREAM_ID_MAX : STREAM_ID_MIN;
-    if (open)
+    if (is_exclusive)
         text = (fc_slice){text.p + 1, text.n - 1};
     if (!read_id(text, id, NULL))
         return ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
-    if (!open)
+    if (!is_exclusive)
         return true;
     /* An exclusive bound becomes the adjacent ID, if there is one. */
     bool has_neighbour = upper ? stream_id_decrement(id) : stream_id_increment(id);
@@ -143,14 +144,14 @@ static bool exceeds_threshold(const stream *s, const trim *t, list_pos first)
 /* Trims the stream and returns the number of entries removed. */
 static uint64_t apply_trim(stream *s, const trim *t)
 {
-    uint64_t before = stream_count(s);
+    uint64_t old_count = stream_count(s);
     uint64_t kept = 0; /* LIMIT protects this many entries. */
-    if (t->limit > 0 && (uint64_t)t->limit < before)
-        kept = before - (uint64_t)t->limit;
+    if (t->limit > 0 && (uint64_t)t->limit < old_count)
+        kept = old_count - (uint64_t)t->limit;
     list_pos first = list_seek(s->entries, 1); /* Item 0 is the stream's header. */
     while (stream_count(s) > kept && exceeds_threshold(s, t, first))
         first = list_remove(s->entries, first);
-    return before - stream_count(s);
+    return old_count - stream_count(s);
 }
 
 static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -164,26 +165,26 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     }
     if (!check_trim(&t, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
+    if (change.value == NULL)
         return 0;
-    uint64_t removed = apply_trim(x.value, &t);
+    uint64_t removed = apply_trim(change.value, &t);
     fc_resp_put_integer(out, (int64_t)removed);
-    edit_end_with_event(&x, removed > 0, "xtrim");
+    edit_end_with_event(&change, removed > 0, "xtrim");
     return 0;
 }
 
 /* --- adding and removing ------------------------------------------------------------------------------------------ */
 
 /* Resolves XADD's ID argument ("*", "5-*" or "5-1"). Returns an error message, or NULL on success. */
-static const char *choose_id(const stream *s, bool any, bool any_seq, uint64_t now_ms, stream_id *id)
+static const char *choose_id(const stream *s, bool auto_id, bool auto_seq, uint64_t now_ms, stream_id *id)
 {
     stream_id last = stream_last(s);
     if (stream_compare(last, STREAM_ID_MAX) == 0)
         return "ERR The stream has exhausted the last possible ID, unable to add more items";
-    if (any && now_ms > last.ms) {
+    if (auto_id && now_ms > last.ms) {
         *id = (stream_id){now_ms, 0};
-    } else if (any || (any_seq && id->ms == last.ms && last.seq < UINT64_MAX)) {
+    } else if (auto_id || (auto_seq && id->ms == last.ms && last.seq < UINT64_MAX)) {
         *id = last;
         stream_id_increment(id);
     }
@@ -196,7 +197,7 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     trim t = {0};
     bool must_exist = false;
-    bool any_seq = false;
+    bool auto_seq = false;
     stream_id id = STREAM_ID_MIN;
     uint32_t i = 2;
     for (; i < argc; i++) {
@@ -207,31 +208,31 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         else if (!read_trim(args, argc, &i, &t, out))
             return 0;
     }
-    bool any = i < argc && is_symbol(args[i], '*');
-    if (i < argc && !any && !read_exact_id(args[i], &id, &any_seq, out))
+    bool auto_id = i < argc && is_symbol(args[i], '*');
+    if (i < argc && !auto_id && !read_exact_id(args[i], &id, &auto_seq, out))
         return 0;
     if (!check_trim(&t, out))
         return 0;
     /* The ID must be followed by one or more pairs of a field and a value. */
     if (argc < i + 3 || (argc - i) % 2 == 0)
         return ks_reply_error(out, "ERR wrong number of arguments for 'xadd' command");
-    if (!any && !any_seq && stream_compare(id, STREAM_ID_MIN) == 0)
+    if (!auto_id && !auto_seq && stream_compare(id, STREAM_ID_MIN) == 0)
         return ks_reply_error(out, "ERR The ID specified in XADD must be greater than 0-0");
-    edit x = must_exist ? edit_existing(k, args[1], KV_STREAM, call, out, fc_resp_put_null)
-                        : edit_begin(k, args[1], KV_STREAM, call, out);
-    if (x.value == NULL)
+    edit change = must_exist ? edit_existing(k, args[1], KV_STREAM, call, out, fc_resp_put_null)
+                             : edit_begin(k, args[1], KV_STREAM, call, out);
+    if (change.value == NULL)
         return 0;
     /* choose_id cannot fail for a new stream, so an error never leaves an empty stream behind. */
-    const char *error = choose_id(x.value, any, any_seq, call->now_ms, &id);
+    const char *error = choose_id(change.value, auto_id, auto_seq, call->now_ms, &id);
     if (error) {
         ks_reply_error(out, error);
-        edit_end_with_event(&x, false, "xadd");
+        edit_end_with_event(&change, false, "xadd");
         return 0;
     }
-    stream_add(x.value, id, args + i + 1, argc - i - 1);
-    bool trimmed = apply_trim(x.value, &t) > 0;
+    stream_add(change.value, id, args + i + 1, argc - i - 1);
+    bool trimmed = apply_trim(change.value, &t) > 0;
     stream_reply_id(id, out);
-    edit_end_with_event(&x, true, "xadd");
+    edit_end_with_event(&change, true, "xadd");
     if (trimmed)
         ks_notify(k, FC_NOTIFY_STREAM, "xtrim", args[1]);
     ks_signal_ready(k, args[1]);
@@ -246,10 +247,11 @@ static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (e == NULL)
         return 0;
     for (uint32_t i = 2; i < argc; i++)
+        /* All IDs are validated first, so that an error deletes nothing. */
         if (!read_exact_id(args[i], &id, NULL, out))
             return 0;
-    edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
-    stream *s = x.value;
+    edit change = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
+    stream *s = change.value;
     for (uint32_t i = 2; i < argc; i++) {
         list_pos at;
         if (!ks_parse_stream_id(args[i], &id) || !stream_find(s, id, &at))
@@ -260,7 +262,7 @@ static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         removed++;
     }
     fc_resp_put_integer(out, removed);
-    edit_end_with_event(&x, removed > 0, "xdel");
+    edit_end_with_event(&change, removed > 0, "xdel");
     return 0;
 }
 
@@ -268,12 +270,12 @@ static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     stream_id id;
     stream_id max_deleted = STREAM_ID_MIN;
-    int64_t added = -1;
+    int64_t entries_added = -1; /* Stays negative without the ENTRIESADDED option. */
     if (!ks_read_stream_id(args[2], &id, out))
         return 0;
     for (uint32_t i = 3; i < argc; i += 2) {
         if (i + 1 < argc && fc_arg_is(args[i], "entriesadded")) {
-            if (!read_count(args[i + 1], "ERR entries_added must be positive", &added, out))
+            if (!read_count(args[i + 1], "ERR entries_added must be positive", &entries_added, out))
                 return 0;
         } else if (i + 1 < argc && fc_arg_is(args[i], "maxdeletedid")) {
             if (!ks_read_stream_id(args[i + 1], &max_deleted, out))
@@ -291,16 +293,16 @@ static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     stream *s = entry_value(e);
     if (stream_compare(id, stream_top(s)) < 0)
         return ks_reply_error(out, "ERR The ID specified in XSETID is smaller than the target stream top item");
-    if (added >= 0 && (uint64_t)added < stream_count(s))
+    if (entries_added >= 0 && (uint64_t)entries_added < stream_count(s))
         return ks_reply_error(out,
                               "ERR The entries_added specified in XSETID is smaller than the target stream length");
-    edit x = edit_entry(k, e, KV_STREAM, call, out);
+    edit change = edit_entry(k, e, KV_STREAM, call, out);
     stream_set_last(s, id);
-    if (added >= 0)
-        s->counters.added = (uint64_t)added;
+    if (entries_added >= 0)
+        s->counters.added = (uint64_t)entries_added;
     if (!stream_id_is_zero(max_deleted))
         s->counters.max_deleted = max_deleted;
-    edit_end(&x, true);
+    edit_end(&change, true);
     ks_notify(k, FC_NOTIFY_STREAM, "xsetid", args[1]);
     return ks_reply_ok(out);
 }
@@ -326,6 +328,7 @@ static uint64_t write_backwards(const stream *s, stream_id from, stream_id to, u
     if (stream_compare(from, to) > 0)
         return 0;
     list_pos first = stream_seek(s, from);
+    /* Start just past the range, which is the end of the list if `to` is the highest possible ID. */
     stream_id after = to;
     list_pos at = stream_id_increment(&after) ? stream_seek(s, after) : list_seek(s->entries, s->entries->count);
     uint64_t found = 0;
@@ -346,6 +349,7 @@ void ks_reply_stream_range(const stream *s, stream_id from, stream_id to, bool b
     ks_reply_buffered(out, &entries);
 }
 
+/* Implements XRANGE, or XREVRANGE if `back` is set, which takes its bounds in the opposite order. */
 static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool back)
 {
     stream_id from, to;

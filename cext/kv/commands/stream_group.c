@@ -49,6 +49,7 @@ int ks_run_stream_subcommand(fc_keyspace *k, const fc_slice *args, uint32_t argc
     const stream_subcommand *row = table;
     while (row->name && !fc_arg_is(args[1], row->name))
         row++;
+    /* A negative arity is a minimum. */
     bool arity_matches = row->arity >= 0 ? argc == (uint32_t)row->arity : argc >= (uint32_t)-row->arity;
     if (row->name && arity_matches)
         return row->run(k, args, argc, call, out);
@@ -109,11 +110,12 @@ static bool read_group_options(const fc_slice *args, uint32_t argc, bool *make_s
     return true;
 }
 
+/* Implements `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD n]`. "$" is the stream's last ID. */
 static int create(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bool make_stream = false;
     int64_t entries_read;
-    stream_group g;
+    stream_group existing;
     if (!read_group_options(args, argc, &make_stream, &entries_read, out))
         return 0;
     const entry *e = ks_find(k, args[2], call);
@@ -128,15 +130,17 @@ static int create(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     stream_id id = e ? stream_last(entry_value(e)) : STREAM_ID_MIN;
     if (!is_symbol(args[4], '$') && !ks_read_stream_id(args[4], &id, out))
         return 0;
-    if (e && stream_group_find(entry_value(e), args[3], &g))
+    if (e && stream_group_find(entry_value(e), args[3], &existing))
         return ks_reply_error(out, "BUSYGROUP Consumer Group name already exists");
-    edit x = edit_begin(k, args[2], KV_STREAM, call, out);
-    stream_group_create(x.value, args[3], id, entries_read);
-    edit_end(&x, true);
+    edit change = edit_begin(k, args[2], KV_STREAM, call, out);
+    stream_group_create(change.value, args[3], id, entries_read);
+    edit_end(&change, true);
     ks_notify(k, FC_NOTIFY_STREAM, "xgroup-create", args[2]);
     return ks_reply_ok(out);
 }
 
+/* Implements `XGROUP SETID key group id|$ [ENTRIESREAD n]`. Blocked readers are woken, because the group may now have
+ * entries to deliver. */
 static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t entries_read;
@@ -155,14 +159,15 @@ static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     else if (!ks_read_stream_id(args[4], &g.last_id, out))
         return 0;
     g.entries_read = entries_read;
-    edit x = edit_entry(k, e, KV_STREAM, call, out);
-    stream_group_save(x.value, &g);
-    edit_end(&x, true);
+    edit change = edit_entry(k, e, KV_STREAM, call, out);
+    stream_group_save(change.value, &g);
+    edit_end(&change, true);
     ks_notify(k, FC_NOTIFY_STREAM, "xgroup-setid", args[2]);
     ks_signal_ready(k, args[2]);
     return ks_reply_ok(out);
 }
 
+/* Implements `XGROUP DESTROY key group`. The group's blocked readers are woken, so that they get an error. */
 static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     stream_group g;
@@ -171,9 +176,9 @@ static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
         return 0;
     bool exists = stream_group_find(entry_value(e), args[3], &g);
     if (exists) {
-        edit x = edit_entry(k, e, KV_STREAM, call, out);
-        stream_group_destroy(x.value, &g, args[3]);
-        edit_end(&x, true);
+        edit change = edit_entry(k, e, KV_STREAM, call, out);
+        stream_group_destroy(change.value, &g, args[3]);
+        edit_end(&change, true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-destroy", args[2]);
         ks_signal_ready(k, args[2]);
     }
@@ -189,14 +194,16 @@ static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
         return 0;
     bool is_new = !stream_consumer_find(entry_value(e), &g, args[4], &c);
     if (is_new) {
-        edit x = edit_entry(k, e, KV_STREAM, call, out);
-        stream_consumer_create(x.value, &g, args[4], call->now_ms);
-        edit_end(&x, true);
+        edit change = edit_entry(k, e, KV_STREAM, call, out);
+        stream_consumer_create(change.value, &g, args[4], call->now_ms);
+        edit_end(&change, true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[2]);
     }
     return ks_reply_integer(out, is_new);
 }
 
+/* Implements `XGROUP DELCONSUMER key group consumer`, which replies with the number of entries that were pending for
+ * it. */
 static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     stream_group g;
@@ -205,10 +212,10 @@ static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
     if (e == NULL)
         return 0;
     if (stream_consumer_find(entry_value(e), &g, args[4], &c)) {
-        edit x = edit_entry(k, e, KV_STREAM, call, out);
-        stream_consumer_delete(x.value, &g, &c, args[4]);
-        stream_group_save(x.value, &g);
-        edit_end(&x, true);
+        edit change = edit_entry(k, e, KV_STREAM, call, out);
+        stream_consumer_delete(change.value, &g, &c, args[4]);
+        stream_group_save(change.value, &g);
+        edit_end(&change, true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-delconsumer", args[2]);
     }
     return ks_reply_integer(out, (int64_t)c.pending);
@@ -243,15 +250,16 @@ int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     }
     for (uint32_t i = 3; i < argc; i++)
+        /* All IDs are validated first, so that an error acknowledges nothing. */
         if (!ks_read_stream_id(args[i], &id, out))
             return 0;
-    edit x = edit_entry(k, e, KV_STREAM, call, out);
+    edit change = edit_entry(k, e, KV_STREAM, call, out);
     for (uint32_t i = 3; i < argc; i++)
-        if (ks_parse_stream_id(args[i], &id) && stream_pending_remove(x.value, &g, id))
+        if (ks_parse_stream_id(args[i], &id) && stream_pending_remove(change.value, &g, id))
             removed++;
     if (removed > 0)
-        stream_group_save(x.value, &g);
-    edit_end(&x, removed > 0);
+        stream_group_save(change.value, &g);
+    edit_end(&change, removed > 0);
     return ks_reply_integer(out, removed);
 }
 
@@ -281,7 +289,8 @@ static bool is_idle_enough(const claim *c, const stream_pending *p)
     return c->min_idle_ms <= 0 || (int64_t)(c->x.call->now_ms - p->delivered_ms) >= c->min_idle_ms;
 }
 
-/* Transfers the pending entry `p`, whose stream entry is at `at`. */
+/* Gives the pending entry `p`, whose stream entry is at `at`, to the claiming consumer, and adds it to the reply. The
+ * consumer is created at its first claim. Negative options in `c` were not given. */
 static void transfer(claim *c, stream_pending p, list_pos at)
 {
     bool created = false;
@@ -306,6 +315,7 @@ static void transfer(claim *c, stream_pending p, list_pos at)
     c->changed = true;
 }
 
+/* Saves the group, ends the edit, and replies with the array of claimed entries. */
 static void finish_claim(claim *c, fc_resp_out *out)
 {
     if (c->changed)
@@ -370,6 +380,8 @@ static void claim_id(claim *c, stream_id id)
         transfer(c, p, at);
 }
 
+/* Implements `XCLAIM key group consumer min-idle-time id... [options]`. The options start at the first argument that is
+ * not an ID. */
 int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     claim c = claim_new(args, out);
@@ -385,6 +397,7 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     for (uint32_t i = options_at; i < argc; i++)
         if (!read_claim_option(args, argc, &i, call, &c, &last_id, out))
             return 0;
+    /* Only FORCE can make entries pending that were not. */
     uint32_t new_entries_max = c.force ? options_at - ids_at : 0;
     uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, new_entries_max);
     if (!ks_reserve_memory(k, growth, call, out))
@@ -403,6 +416,7 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 #define AUTOCLAIM_DEFAULT_COUNT 100
 #define AUTOCLAIM_SCAN_FACTOR 10 /* XAUTOCLAIM examines at most this many times COUNT pending entries. */
 
+/* Parses JUSTID and COUNT. The bound on COUNT keeps its product with AUTOCLAIM_SCAN_FACTOR from overflowing. */
 static bool read_autoclaim_options(const fc_slice *args, uint32_t argc, claim *c, int64_t *limit, fc_resp_out *out)
 {
     for (uint32_t i = 6; i < argc; i++) {
@@ -425,6 +439,8 @@ static bool first_pending_from(const claim *c, stream_id from, stream_pending *p
     return stream_next_pending(&it, p);
 }
 
+/* Implements XAUTOCLAIM. It replies with the ID at which to continue (0-0 at the end), the claimed entries, and the IDs
+ * that were pending but have been deleted from the stream. */
 int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     claim c = claim_new(args, out);
@@ -459,6 +475,7 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         } else if (is_idle_enough(&c, &p)) {
             transfer(&c, p, at);
         }
+        /* A change invalidates iterators, so search again from the next ID. */
         more = stream_id_increment(&p.id) && first_pending_from(&c, p.id, &p);
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 3);

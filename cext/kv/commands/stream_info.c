@@ -12,6 +12,7 @@ static int64_t elapsed_ms(uint64_t now_ms, uint64_t since_ms)
 
 /* --- XPENDING ----------------------------------------------------------------------------------------------------- */
 
+/* Writes the short reply of XPENDING: the count, the lowest and the highest pending ID, and each consumer's count. */
 static void reply_pending_summary(const stream *s, const stream_group *g, fc_resp_out *out)
 {
     fc_slice name;
@@ -69,6 +70,8 @@ static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_quer
     return ks_read_stream_bound(args[at + 1], true, &query->to, out);
 }
 
+/* Writes the extended reply of XPENDING: a row of ID, consumer, idle time and delivery count for each matching
+ * entry. */
 static void reply_pending_range(const stream *s, const stream_group *g, const pending_query *query, uint64_t now_ms,
                                 fc_resp_out *out)
 {
@@ -207,6 +210,7 @@ static void put_pending(const stream *s, const stream_group *g, const stream_con
     }
 }
 
+/* Writes a group with its consumers for XINFO STREAM FULL. `limit` bounds each list of pending entries. */
 static void put_full_group(const stream *s, const stream_group *g, fc_slice name, uint64_t limit, fc_resp_out *out)
 {
     stream_consumer c;
@@ -236,6 +240,7 @@ static void put_entry(const stream *s, stream_id id, fc_resp_out *out)
 
 #define FULL_DEFAULT_COUNT 10u
 
+/* Implements `XINFO STREAM key [FULL [COUNT count]]`. COUNT 0 means no limit. */
 static int info_stream(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     fc_slice name;

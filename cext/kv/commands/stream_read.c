@@ -7,6 +7,8 @@
 
 #define ONLY_XREADGROUP(option) "ERR The " option " option is only supported by XREADGROUP. You called XREAD instead."
 
+/* Parses the options of XREAD or XREADGROUP up to STREAMS. Returns an error message, or NULL. r->first and r->group are
+ * the positions of the first key and the group name, or 0 until they are found. */
 const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_read *r)
 {
     bool for_group = fc_arg_is(args[0], "xreadgroup");
@@ -79,7 +81,8 @@ static void begin_stream(fc_slice key, fc_resp_out *out)
     ks_reply_text(out, key);
 }
 
-/* Replies with the `found` streams in `streams`, and returns the result for fc_command.run. */
+/* Replies with the `found` streams in `streams`. Returns 1 without a reply if there are none and the client must
+ * block. */
 static int finish(const fc_stream_read *r, uint32_t found, fc_resp_out *streams, fc_resp_out *out)
 {
     if (found)
@@ -116,6 +119,7 @@ int ks_cmd_xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         stream_id from;
         const entry *e = ks_find(k, args[i], call);
         fc_slice last_seen = args[i + r.keys];
+        /* A client that is already blocked keeps waiting if a key now has another type. */
         bool type_is_allowed = call->waited || ks_check_type(e, KV_STREAM, out);
         if (!type_is_allowed || !read_last_seen(&r, last_seen, &from, out)) {
             fc_resp_out_free(&streams);
@@ -144,6 +148,7 @@ fc_group_state fc_keyspace_group_state(fc_keyspace *k, uint8_t db, fc_slice key,
     return stream_group_has_new(entry_value(e), &g) ? FC_GROUP_READY : FC_GROUP_IDLE;
 }
 
+/* Returns how many entries, up to `limit`, have not been delivered to the group yet. */
 static uint64_t count_new(const stream *s, const stream_group *g, uint64_t limit)
 {
     uint64_t count = 0;
@@ -176,6 +181,7 @@ static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_
             return ks_reply_no_key_or_group(out, args[i], args[r->group], " in XREADGROUP with GROUP option");
         if (!read_last_seen(r, args[i + r->keys], &id, out))
             return false;
+        /* The ID ">", which asks for new entries, was parsed as the maximum ID. */
         bool adds_pending = !r->no_ack && stream_compare(id, STREAM_ID_MAX) == 0;
         uint64_t new_pending = adds_pending ? count_new(entry_value(e), &g, r->count) : 0;
         growth += stream_pending_growth(entry_value(e), &g, args[r->group + 1], new_pending);
@@ -229,6 +235,7 @@ static uint64_t deliver_history(delivery *d, stream_id after)
             stream_pending_put(d->s, &d->group, &p);
             stream_reply(d->s, at, &d->entries);
         } else {
+            /* The entry has been deleted from the stream, so only its ID is left to report. */
             fc_resp_put_aggregate(&d->entries, FC_RESP_ARRAY, 2);
             stream_reply_id(p.id, &d->entries);
             fc_resp_put_null_array(&d->entries);
@@ -246,19 +253,20 @@ static bool serve_stream(fc_keyspace *k, const fc_slice *args, const fc_stream_r
     bool created;
     entry *e = ks_find(k, args[i], call);
     delivery d = {.request = r, .s = entry_value(e), .now_ms = call->now_ms, .entries = reply_buffer_for(out)};
+    /* check_streams has verified the key, the group and the ID, so these calls cannot fail. */
     stream_group_find(d.s, args[r->group], &d.group);
     read_last_seen(r, args[i + r->keys], &after, out);
     bool wants_new = stream_compare(after, STREAM_ID_MAX) == 0;
     if (wants_new && !stream_group_has_new(d.s, &d.group))
         return false;
-    edit x = edit_entry(k, e, KV_STREAM, call, out);
+    edit change = edit_entry(k, e, KV_STREAM, call, out);
     d.consumer = stream_consumer_touch(d.s, &d.group, args[r->group + 1], call->now_ms, &created);
     begin_stream(args[i], out);
     uint64_t delivered = wants_new ? deliver_new(&d) : deliver_history(&d, after);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, delivered);
     ks_reply_buffered(out, &d.entries);
     stream_group_save(d.s, &d.group);
-    edit_end(&x, true);
+    edit_end(&change, true);
     if (created)
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[i]);
     return true;

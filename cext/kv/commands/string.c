@@ -38,9 +38,9 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
             continue;
         if (*at + 1 == argc || (o->given & (KEEPTTL | PERSIST)))
             return false;
-        bool again = o->given & TIMES;
-        bool same = o->unit == TIME_OPTIONS[i].unit && o->from_now == TIME_OPTIONS[i].from_now;
-        if (again && !same)
+        bool is_repeated = o->given & TIMES;
+        bool is_same_option = o->unit == TIME_OPTIONS[i].unit && o->from_now == TIME_OPTIONS[i].from_now;
+        if (is_repeated && !is_same_option)
             return false;
         o->given |= TIMES;
         *at += 1;
@@ -98,6 +98,7 @@ static bool read_time(const options *o, const char *command, const fc_call *call
         return true;
     if (!ks_read_expiry(o->time, o->unit, o->from_now, command, call, at_ms, out))
         return false;
+    /* The argument itself must be positive, whether it is a TTL or a Unix time. */
     int64_t base_ms = o->from_now ? (int64_t)call->now_ms : 0;
     if (*at_ms <= base_ms)
         return ks_reply_bad_expiry(out, command);
@@ -220,6 +221,8 @@ static int getdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
+/* Implements GETEX. A time in the past deletes the key. `at_ms` is 0 without a time option, which for PERSIST removes
+ * the TTL. */
 static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     options o;
@@ -286,12 +289,12 @@ static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     if (argc % 2 == 0)
         return ks_reply_error(out, "ERR wrong number of arguments for 'msetnx' command");
-    bool absent = true;
-    for (uint32_t i = 1; i < argc && absent; i += 2)
-        absent = ks_find(k, args[i], call) == NULL;
-    if (absent)
+    bool all_absent = true;
+    for (uint32_t i = 1; i < argc && all_absent; i += 2)
+        all_absent = ks_find(k, args[i], call) == NULL;
+    if (all_absent)
         set_pairs(k, args, argc, call);
-    return ks_reply_integer(out, absent);
+    return ks_reply_integer(out, all_absent);
 }
 
 const fc_command ks_string_commands[] = {

@@ -59,6 +59,8 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 
 static void reply_empty(fc_resp_out *out) { fc_resp_put_blob(out, "", 0); }
 
+/* Implements `GETRANGE key start end`. The range is inclusive, negative indexes count from the end, and it is clamped
+ * to the string. */
 static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t from, to;

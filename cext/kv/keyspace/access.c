@@ -62,8 +62,8 @@ void ks_set_frequency(const fc_keyspace *k, entry *e, uint8_t frequency)
 static void count_access(fc_keyspace *k, entry *e)
 {
     uint32_t count = ks_frequency(k, e);
-    uint32_t above = count > INITIAL_FREQUENCY ? count - INITIAL_FREQUENCY : 0;
-    uint64_t odds = (uint64_t)above * k->access.options.lfu_log_factor + 1;
+    uint32_t above_initial = count > INITIAL_FREQUENCY ? count - INITIAL_FREQUENCY : 0;
+    uint64_t odds = (uint64_t)above_initial * k->access.options.lfu_log_factor + 1;
     if (count < UINT8_MAX && fc_hash_next(&k->access.rng) % odds == 0)
         count++;
     ks_set_frequency(k, e, (uint8_t)count);
@@ -83,15 +83,16 @@ static void report_read(fc_keyspace *k, const entry *e)
 
 void ks_track_access(fc_keyspace *k, entry *e)
 {
-    uint32_t before = e->accessed;
+    uint32_t previous_access = e->accessed;
     if (counts_accesses(k))
         count_access(k, e);
     else
         ks_set_idle_seconds(k, e, 0);
     if (!k->access.options.reports_reads || !k->count_lookups)
         return;
+    /* Limit the reports of a hot key: report a read only if the coarse time or the access counter has changed. */
     uint32_t ignored_bits = e->counted ? 0 : REPORT_SHIFT;
-    if ((before >> ignored_bits) != (e->accessed >> ignored_bits))
+    if ((previous_access >> ignored_bits) != (e->accessed >> ignored_bits))
         report_read(k, e);
 }
 
@@ -102,6 +103,7 @@ fc_slice fc_keyspace_take_reads(fc_keyspace *k)
     return report;
 }
 
+/* Applies another replica's report of reads (see report_read), so that eviction spares the keys that are read there. */
 void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
 {
     uint8_t selected = k->db;
@@ -110,7 +112,7 @@ void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
     const char *end = p + report.n;
     while (end - p > 2) {
         uint8_t db = (uint8_t)p[0];
-        uint8_t theirs = (uint8_t)p[1];
+        uint8_t reported_frequency = (uint8_t)p[1];
         if (db >= FC_DATABASES)
             break;
         p = fc_get_slice(p + 2, end, &key);
@@ -120,9 +122,9 @@ void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
         entry *e = ks_peek(k, key, 0);
         if (e == NULL)
             continue;
-        uint8_t ours = ks_frequency(k, e);
+        uint8_t local_frequency = ks_frequency(k, e);
         if (counts_accesses(k))
-            ks_set_frequency(k, e, ours > theirs ? ours : theirs);
+            ks_set_frequency(k, e, local_frequency > reported_frequency ? local_frequency : reported_frequency);
         else
             ks_set_idle_seconds(k, e, 0);
     }

@@ -47,6 +47,7 @@ static void add_item(value_checksum *v, kv_type type, fc_slice text)
     }
 }
 
+/* Adds the items of the serialized pack at `p` to the checksum, and returns the end of the pack. */
 static const char *add_pack(value_checksum *v, kv_type type, const char *p, const char *end)
 {
     pack *items = pack_read(&p, end);
@@ -54,6 +55,7 @@ static const char *add_pack(value_checksum *v, kv_type type, const char *p, cons
         fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     for (uint32_t at = items->begin; at < items->end;) {
         fc_slice text = pack_get(items, at, &at);
+        /* A sorted set's item is a score followed by a name. Hash them apart, as for a large set. */
         if (type == KV_ZSET) {
             add_item(v, type, (fc_slice){text.p, sizeof(double)});
             text = (fc_slice){text.p + sizeof(double), text.n - sizeof(double)};
@@ -64,6 +66,7 @@ static const char *add_pack(value_checksum *v, kv_type type, const char *p, cons
     return p;
 }
 
+/* Adds the next string of a serialized hash table, after its score in a sorted set. Returns the end of the string. */
 static const char *add_member(value_checksum *v, kv_type type, const char *p, const char *end)
 {
     fc_slice text;
@@ -84,12 +87,13 @@ static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes
     const char *p = bytes->p;
     const char *end = p + bytes->len;
     bool packed = type == KV_LIST || type == KV_STREAM;
+    /* A hash, set or sorted set starts with its member count, which is 0 if a pack follows instead. */
     if (!packed && !v->started) {
-        uint32_t members = 0;
+        uint32_t member_count = 0;
         if (type != KV_ZSET && dict_has_mark(p, bytes->len))
             p += DICT_MARK_BYTES;
-        p = fc_get_varint32(p, end, &members);
-        packed = members == 0;
+        p = fc_get_varint32(p, end, &member_count);
+        packed = member_count == 0;
     }
     v->started = true;
     while (p < end)
@@ -143,6 +147,7 @@ void ks_checksum_before_change(fc_keyspace *k, const entry *e)
         add_key(k, k->t->snapshot_db, e);
 }
 
+/* Adds the keys of the scan's next bucket, except those that were added early because a command changed them. */
 static void add_bucket(fc_keyspace *k)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
@@ -156,6 +161,7 @@ static void add_bucket(fc_keyspace *k)
     ks_advance_scan(k, next);
 }
 
+/* Hashes about `bytes` more bytes of the first queued large collection. After its last part, adds it to the total. */
 static void add_part(fc_keyspace *k, size_t bytes)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
@@ -189,6 +195,7 @@ int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
     return 0;
 }
 
+/* Hashes about `bytes` more bytes. Returns true if more remain, and otherwise stores the result in *checksum. */
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
 {
     keyspace_checksum *c = &k->snapshot.checksum;

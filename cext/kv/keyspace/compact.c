@@ -47,6 +47,7 @@ enum { TAG_BITS = 2, TAG_MASK = 3, TAG_BYTES = 1, TAG_NEGATIVE = 3, TAG_HUNDREDT
 
 /* --- encoding ----------------------------------------------------------------------------------------------------- */
 
+/* Writes a string as a tagged varint if it is an integer, and otherwise as a tagged length and its bytes. */
 static char *put_text(char *p, fc_slice text)
 {
     int64_t v;
@@ -87,6 +88,8 @@ typedef struct packs {
     uint64_t items, bytes;
 } packs;
 
+/* Returns the packs that hold the collection's items, or none if it is a hash table, an intset or a list that a
+ * snapshot is reading. */
 static packs packs_of(kv_type type, const void *value)
 {
     if (type == KV_LIST) {
@@ -126,6 +129,7 @@ static bool is_small(kv_type type, const void *value)
         return false;
     if (type == KV_SET && d->width)
         return dict_count(d) <= INTSET_MEMBERS_MAX;
+    /* Of the collections without packs, only a small hash table of a hash or set qualifies. */
     if (held.n == 0) {
         if (type != KV_HASH && type != KV_SET)
             return false;
@@ -136,10 +140,12 @@ static bool is_small(kv_type type, const void *value)
     return held.bytes <= TEXT_BYTES_MAX || type == KV_ZSET || has_integers(held);
 }
 
+/* Writes the items of a pack in the compact form, and returns the end. */
 static char *put_pack(char *p, kv_type type, const pack *items)
 {
     for (uint32_t at = items->begin; at < items->end;) {
         fc_slice text = pack_get(items, at, &at);
+        /* A sorted set's item is a score followed by a name. */
         if (type == KV_ZSET) {
             double score;
             memcpy(&score, text.p, sizeof score);
@@ -151,6 +157,7 @@ static char *put_pack(char *p, kv_type type, const pack *items)
     return p;
 }
 
+/* Returns the flag that tells `decode` which kind of dict to rebuild, or 0 for a plain pack. */
 static unsigned form_of(kv_type type, const void *value)
 {
     if (type != KV_HASH && type != KV_SET)
@@ -175,6 +182,7 @@ static char *encode(char *p, kv_type type, const void *value)
     }
     if (held.n > 0)
         return p;
+    /* A hash table or a set of integers has no packs, so iterate over its items. */
     dict_item item;
     for (dict_iter iter = {0}; dict_next(value, &iter, &item);) {
         p = put_text(p, item.name);
@@ -208,31 +216,32 @@ static reader read_form(const entry *e)
 /* Returns the next text item. An integer is formatted into the bytes before `digits_end`. */
 static fc_slice get_text(reader *r, char *digits_end)
 {
-    uint64_t v = get_varint(r);
-    if ((v & TAG_MASK) == TAG_BYTES) {
-        fc_slice text = {r->p, v >> TAG_BITS};
+    uint64_t tagged = get_varint(r);
+    if ((tagged & TAG_MASK) == TAG_BYTES) {
+        fc_slice text = {r->p, tagged >> TAG_BITS};
         r->p += text.n;
         return text;
     }
-    bool negative = (v & TAG_MASK) == TAG_NEGATIVE;
-    uint64_t rest = negative ? v >> TAG_BITS : v >> 1;
+    bool negative = (tagged & TAG_MASK) == TAG_NEGATIVE;
+    uint64_t magnitude = negative ? tagged >> TAG_BITS : tagged >> 1;
     char *p = digits_end;
     do {
-        *--p = (char)('0' + rest % 10);
-        rest /= 10;
-    } while (rest > 0);
+        *--p = (char)('0' + magnitude % 10);
+        magnitude /= 10;
+    } while (magnitude > 0);
     if (negative)
         *--p = '-';
     return (fc_slice){p, (size_t)(digits_end - p)};
 }
 
+/* Reads a score that put_score wrote: an integer, a number of hundredths or a raw double. */
 static double get_score(reader *r)
 {
-    uint64_t v = get_varint(r);
-    if (v % 2 == 0)
-        return (double)unzigzag(v >> 1);
-    if ((v & TAG_MASK) == TAG_HUNDREDTHS)
-        return (double)unzigzag(v >> TAG_BITS) / 100;
+    uint64_t tagged = get_varint(r);
+    if (tagged % 2 == 0)
+        return (double)unzigzag(tagged >> 1);
+    if ((tagged & TAG_MASK) == TAG_HUNDREDTHS)
+        return (double)unzigzag(tagged >> TAG_BITS) / 100;
     double score;
     memcpy(&score, r->p, sizeof score);
     r->p += sizeof score;
@@ -266,6 +275,7 @@ static pack *get_pack(reader *r, kv_type type, uint64_t capacity)
     return items;
 }
 
+/* Decodes a list. `capacity` sizes the only node of a short list; in a longer one, each node states its own size. */
 static list *get_list(reader *r, uint64_t capacity)
 {
     list *l = list_new();
@@ -279,6 +289,7 @@ static list *get_list(reader *r, uint64_t capacity)
     return l;
 }
 
+/* Builds a new collection from the entry's compact form. The caller owns the result. */
 static void *decode(const entry *e, const fc_hash_key *key)
 {
     reader r = read_form(e);
@@ -304,6 +315,7 @@ static void free_copy(kv_type type, void *value) { ks_ops_of(type)->free(value, 
 int ks_write_collection(const entry *e, fc_grow *out)
 {
     static const fc_hash_key any_key;
+    /* A collection that exists only in compact form is decoded into a temporary copy, whose hash key is irrelevant. */
     void *value = e->value ? e->value : decode(e, &any_key);
     int result = ks_ops_of(e->type)->write(value, out);
     if (value != e->value)
@@ -351,16 +363,16 @@ entry *ks_compact(fc_keyspace *k, entry *e)
     if (!e->compact) {
         char form[FORM_BYTES_MAX];
         char length[FC_VARINT32_MAX];
-        size_t n = 0;
+        size_t form_bytes = 0;
         if (is_small(e->type, e->value))
-            n = (size_t)(encode(form, e->type, e->value) - form);
-        if (n == 0 || !is_worthwhile(e, n))
+            form_bytes = (size_t)(encode(form, e->type, e->value) - form);
+        if (form_bytes == 0 || !is_worthwhile(e, form_bytes))
             return ks_resize_entry(k, e, 0); /* Release the space of an earlier compact form. */
-        size_t head = (size_t)(fc_put_varint(length, n) - length);
+        size_t length_bytes = (size_t)(fc_put_varint(length, form_bytes) - length);
         ks_uncount_entry(k, e);
-        e = ks_resize_entry(k, e, (uint32_t)(head + n));
-        memcpy(e->bytes + e->key_n, length, head);
-        memcpy(e->bytes + e->key_n + head, form, n);
+        e = ks_resize_entry(k, e, (uint32_t)(length_bytes + form_bytes));
+        memcpy(e->bytes + e->key_n, length, length_bytes);
+        memcpy(e->bytes + e->key_n + length_bytes, form, form_bytes);
         e->compact = true;
         ks_count_entry(k, e);
     }
@@ -369,7 +381,8 @@ entry *ks_compact(fc_keyspace *k, entry *e)
     return e;
 }
 
-/* The queue holds hashes instead of pointers, because entries may move, be deleted or change their database. */
+/* Compacts the queued collections, if `all` is set or the queue is full. The queue holds hashes instead of pointers,
+ * because entries may move, be deleted or change their database. */
 void ks_compact_queued(fc_keyspace *k, bool all)
 {
     if (!all && k->expanded.len < QUEUE_LENGTH * sizeof(uint64_t))

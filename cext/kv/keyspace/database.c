@@ -1,6 +1,7 @@
 /* Numbered databases. Each has its own hash table, so FLUSHDB and SWAPDB only replace pointers. */
 #include "entry.h"
 
+/* Refreshes the cached table of the selected database, and the size of all others, after a table was replaced. */
 static void update_selection(fc_keyspace *k)
 {
     k->t = k->tables[k->db];
@@ -45,6 +46,7 @@ void ks_flush_database(fc_keyspace *k, uint8_t db)
     if (k->tables[db] == NULL || k->tables[db]->keys == 0)
         return;
     table *old = ks_replace_table(k, db, NULL);
+    /* A trial keeps the old table for its rollback. Otherwise the table is queued to be freed in steps. */
     if (k->trial.on) {
         ks_trial_table_flushed(k, db, old);
     } else {
@@ -65,6 +67,7 @@ void ks_exchange_tables(fc_keyspace *k, uint8_t a, uint8_t b)
 fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db)
 {
     const table *t = k->tables[db];
+    /* A trial will be rolled back, so report the values from before it. */
     if (k->trial.on)
         return (fc_keyspace_stats){.keys = k->trial.tables[db].keys,
                                    .expires = k->trial.tables[db].expires,

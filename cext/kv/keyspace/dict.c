@@ -57,6 +57,8 @@ bool dict_free(void *value, uint32_t items)
     return true;
 }
 
+/* Returns the logical size, which must be equal on all replicas and so does not depend on how a large dict is
+ * stored. */
 uint64_t dict_bytes(const void *value)
 {
     const dict *d = value;
@@ -101,10 +103,12 @@ static void undo_add_pair(const undo_record *r)
     free(last);
 }
 
+/* Puts the old pair back in the place of the one that replaced it. */
 static void undo_replace_pair(const undo_record *r)
 {
     member *old = r->old;
     member *current = members_at(r->target, old->at);
+    /* The bucket's chain may have changed since the replacement. */
     old->next = current->next;
     members_replace(r->target, current, old);
     free(current);
@@ -129,6 +133,7 @@ static void add_pair(dict *d, fc_slice name, fc_slice value)
         undo_add((undo_record){undo_add_pair, d->table, NULL, 0}, 0);
 }
 
+/* Moves the items from the dict's pack into a new hash table, in the same order. */
 static void convert_to_table(dict *d)
 {
     pack *p = d->pack;
@@ -177,8 +182,8 @@ dict *dict_from_pack(pack *p, bool has_values, bool large, const fc_hash_key *ke
 }
 
 /* Searches the compact encoding for `name`. Returns its offset, or d->pack->end if it is absent. If found,
- * *value receives the offset of the entry after the name. */
-static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
+ * *value_at receives the offset of the entry after the name. */
+static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value_at)
 {
     const pack *p = d->pack;
     for (uint32_t at = p->begin, next; at < p->end; at = next) {
@@ -186,7 +191,7 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
         /* Names often share a prefix, so the last byte rules out most of them without a call of memcmp. */
         bool may_match = text.n == name.n && (name.n == 0 || text.p[name.n - 1] == name.p[name.n - 1]);
         if (may_match && fc_slice_equal(text, name)) {
-            *value = next;
+            *value_at = next;
             return at;
         }
         if (d->has_values)
@@ -197,10 +202,10 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
 
 bool dict_find(const dict *d, fc_slice name, fc_slice *value)
 {
-    int64_t v;
+    int64_t integer;
     uint32_t at;
     if (d->width)
-        return ks_read_integer(name, &v) && intset_find(d->pack, d->width, v, &at);
+        return ks_read_integer(name, &integer) && intset_find(d->pack, d->width, integer, &at);
     if (d->pack) {
         if (find_packed(d, name, &at) == d->pack->end)
             return false;
@@ -275,19 +280,20 @@ static void convert_integers(dict *d, uint8_t width)
 
 bool dict_put(dict *d, fc_slice name, fc_slice value)
 {
-    int64_t v;
+    int64_t integer;
     uint32_t at;
-    if (d->width && ks_read_integer(name, &v)) {
-        if (intset_find(d->pack, d->width, v, &at))
+    if (d->width && ks_read_integer(name, &integer)) {
+        if (intset_find(d->pack, d->width, integer, &at))
             return false;
         if (d->pack->count < DICT_INTSET_COUNT) {
-            if (intset_width(v) > d->width)
-                convert_integers(d, intset_width(v));
-            intset_insert(&d->pack, d->width, at, v);
+            if (intset_width(integer) > d->width)
+                convert_integers(d, intset_width(integer));
+            intset_insert(&d->pack, d->width, at, integer);
             return true;
         }
     }
     if (d->width)
+        /* The name is not an integer, or the set of integers is full. */
         convert_integers(d, 0);
     if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
         convert_to_table(d);
@@ -317,15 +323,16 @@ static uint32_t move_last_field(pack *p, uint32_t at)
 
 static bool remove_integer(dict *d, fc_slice name)
 {
-    int64_t v;
+    int64_t integer;
     uint32_t index;
-    if (!ks_read_integer(name, &v) || !intset_find(d->pack, d->width, v, &index))
+    if (!ks_read_integer(name, &integer) || !intset_find(d->pack, d->width, integer, &index))
         return false;
     uint32_t at = d->pack->begin + index * d->width;
     pack_remove(&d->pack, at, at + d->width, 1);
     return true;
 }
 
+/* Removes `name` from a pack or hash table, and returns whether it was there. */
 static bool remove_text(dict *d, fc_slice name)
 {
     if (d->pack) {
@@ -336,6 +343,7 @@ static bool remove_text(dict *d, fc_slice name)
         if (d->has_values)
             pack_get(d->pack, next, &next);
         uint32_t size = next - at;
+        /* A large dict must keep the order of a hash table, where the last member fills the gap. */
         if (d->large && next < d->pack->end)
             at = move_last_field(d->pack, at);
         pack_remove(&d->pack, at, at + size, d->has_values ? 2 : 1);
@@ -379,11 +387,13 @@ void dict_set_deadline(dict *d, fc_slice name, uint64_t at_ms)
         if (at_ms == 0)
             return;
         d->deadlines = zset_new(d->pack ? d->key : d->table->key);
+        /* A large hash with expiry times needs a hash table, so limit_pack may convert it. */
         if (d->pack)
             limit_pack(d);
         else if (d->table->tracked)
             undo_add((undo_record){undo_add_deadlines, d, NULL, 0}, 0);
     }
+    /* A running snapshot must still write the field with its old expiry time. */
     if (!d->pack && d->table->view)
         members_save_for_view(d->table, members_find(d->table, name)->at);
     if (at_ms != 0)
@@ -445,6 +455,7 @@ dict *dict_clone(const dict *d)
     return copy;
 }
 
+/* Restores a dict from the clone that dict_track saved. The contents are swapped, so the dict keeps its address. */
 static void undo_from_clone(const undo_record *r)
 {
     dict *d = r->target;
@@ -518,6 +529,7 @@ int dict_write(const void *value, fc_grow *out)
     const dict *d = value;
     bool timed = dict_deadline_count(d) > 0;
     bool marked = timed || d->width;
+    /* A count of 0 announces a pack. See write_item for the formats. */
     if (!d->large && !marked) {
         bool written = fc_grow_add(out, "\0", 1) && pack_write(d->pack, out);
         return written ? 0 : -1;
@@ -551,6 +563,8 @@ static int dict_view_write(void *value, size_t bytes, fc_grow *out)
 
 static void dict_view_end(void *value) { members_view_end(((dict *)value)->table); }
 
+/* Loads `count` items in the format of write_item; `marked` tells whether DICT_MARK preceded them. Returns false if the
+ * data is corrupt. */
 static bool read_items(dict *d, const char *p, const char *end, uint32_t count, bool marked)
 {
     bool timed = marked && d->has_values;
@@ -571,6 +585,7 @@ static bool read_items(dict *d, const char *p, const char *end, uint32_t count, 
             if (deadline > DICT_DEADLINE_MAX)
                 return false;
         }
+        /* A marked dict may be a set of integers, which only dict_put can build. */
         if (!marked)
             append(d, name, value);
         else if (!dict_put(d, name, value))
@@ -599,11 +614,13 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
 {
     const char *end = p + n;
     bool marked = dict_has_mark(p, n);
+    /* The last byte of the mark tells whether the dict is large. */
     bool small = marked && !p[DICT_MARK_BYTES - 1];
     uint32_t count;
     p = fc_get_varint32(p + (marked ? DICT_MARK_BYTES : 0), end, &count);
     if (p == NULL)
         return NULL;
+    /* A count of 0 announces a pack. */
     if (count == 0)
         return read_packed(p, end, has_values, key);
     dict *d = small ? dict_new(has_values, key) : dict_from_pack(pack_new(), has_values, true, key);

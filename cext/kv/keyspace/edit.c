@@ -52,6 +52,7 @@ edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_
         e->flags |= TRACKED;
         ks_ops_of(type)->track(value);
     }
+    /* The edit makes the compact form stale, so account for the expanded value from now on. */
     if (e->compact) {
         ks_uncount_entry(k, e);
         e->compact = false;
@@ -94,33 +95,36 @@ static void notify(fc_keyspace *k, kv_type type, const char *event, fc_slice key
     ks_notify(k, CLASSES[type], event, key);
 }
 
-static void finish_change(const edit *x, bool has_new_version)
+/* Updates the database's sizes and its index of field expiry times after an edit of an existing key. */
+static void finish_change(const edit *change, bool has_new_version)
 {
-    x->k->t->bytes += ks_ops_of(x->type)->bytes(x->value) - x->bytes;
-    x->k->t->footprint += ks_ops_of(x->type)->footprint(x->value) - x->footprint;
-    if (FC_UNLIKELY(deadlines_of(x->e) != NULL))
-        ks_index_deadlines(x->k, x->e, first_deadline(deadlines_of(x->e)));
+    change->k->t->bytes += ks_ops_of(change->type)->bytes(change->value) - change->bytes;
+    change->k->t->footprint += ks_ops_of(change->type)->footprint(change->value) - change->footprint;
+    if (FC_UNLIKELY(deadlines_of(change->e) != NULL))
+        ks_index_deadlines(change->k, change->e, first_deadline(deadlines_of(change->e)));
     if (has_new_version)
-        ks_after_change(x->e, x->call);
-    ks_compact_later(x->k, x->e);
+        ks_after_change(change->e, change->call);
+    ks_compact_later(change->k, change->e);
 }
 
-void edit_end_with_event(edit *x, bool is_changed, const char *event)
+void edit_end_with_event(edit *change, bool is_changed, const char *event)
 {
-    bool empty = ks_collection_count(x->type, x->value) == 0;
-    if (x->e == NULL && empty)
-        discard_collection(x->type, x->value);
-    else if (x->e == NULL)
-        add(x->k, x->key, x->type, x->value, x->call);
+    bool empty = ks_collection_count(change->type, change->value) == 0;
+    /* Without an entry, the key did not exist. It is created only if the command has added an item. */
+    if (change->e == NULL && empty)
+        discard_collection(change->type, change->value);
+    else if (change->e == NULL)
+        add(change->k, change->key, change->type, change->value, change->call);
     else
-        finish_change(x, is_changed && !empty);
-    if (FC_UNLIKELY(x->k->observed) && is_changed && event != NULL)
-        notify(x->k, x->type, event, x->e != NULL ? entry_key(x->e) : x->key);
-    if (x->e != NULL && empty)
-        ks_delete_key(x->k, x->e);
+        finish_change(change, is_changed && !empty);
+    if (FC_UNLIKELY(change->k->observed) && is_changed && event != NULL)
+        notify(change->k, change->type, event, change->e != NULL ? entry_key(change->e) : change->key);
+    /* The key is deleted last, so that "del" follows the command's own event, as in Redis. */
+    if (change->e != NULL && empty)
+        ks_delete_key(change->k, change->e);
 }
 
-void edit_end(edit *x, bool is_changed) { edit_end_with_event(x, is_changed, NULL); }
+void edit_end(edit *change, bool is_changed) { edit_end_with_event(change, is_changed, NULL); }
 
 uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const char *event,
                              const fc_call *call)

@@ -1,10 +1,10 @@
 /* Key bookkeeping for commands that modify a collection: creation, deletion, versions and memory accounting.
  *
- *     edit x = edit_begin(k, key, KV_SET, call, out);
- *     if (x.value == NULL)
+ *     edit change = edit_begin(k, key, KV_SET, call, out);
+ *     if (change.value == NULL)
  *         return;                  WRONGTYPE has been written to out
- *     ... modify x.value ...
- *     edit_end_with_event(&x, modified, "sadd");      deletes the key if the collection is empty */
+ *     ... modify change.value ...
+ *     edit_end_with_event(&change, modified, "sadd");      deletes the key if the collection is empty */
 #pragma once
 
 #include "internal.h"
@@ -30,9 +30,9 @@ edit edit_existing(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *ca
 /* Prepares a collection for modification like edit_begin, given its entry `e` instead of its key. */
 edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_resp_out *out);
 /* Finishes an edit. If the collection has become empty, deletes the key and reports the event "del". */
-void edit_end(edit *x, bool is_changed);
+void edit_end(edit *change, bool is_changed);
 /* Like edit_end, but first reports `event`, in the class of the collection's type, if `is_changed` is set. */
-void edit_end_with_event(edit *x, bool is_changed, const char *event);
+void edit_end_with_event(edit *change, bool is_changed, const char *event);
 
 /* Replaces the key's value, takes ownership of `value` and reports `event`. An empty collection deletes the key
  * instead. Returns the item count. */

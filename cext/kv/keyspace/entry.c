@@ -80,6 +80,7 @@ static inline uint32_t inline_capacity(uint32_t key_n, size_t n)
     return (uint32_t)(n + usable - size);
 }
 
+/* Allocates an entry that is in no table yet, with `capacity` bytes after its key for an inline string. */
 static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capacity)
 {
     entry *e = ks_malloc(HEADER_BYTES + key.n + capacity);
@@ -103,22 +104,23 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
 {
     entry **slot = table_slot(k->t, e);
     uint64_t expires_ms = entry_expires(e);
-    size_t old_head = entry_head(e);
-    size_t head = timer ? sizeof(fc_timer) : 0;
+    size_t old_timer_bytes = entry_head(e);
+    size_t timer_bytes = timer ? sizeof(fc_timer) : 0;
     size_t size = HEADER_BYTES + e->key_n + capacity;
-    char *p = (char *)e - old_head;
+    char *allocation = (char *)e - old_timer_bytes;
+    /* The timer moves with the entry, so it must leave the wheel until it has its new address. */
     if (expires_ms)
         fc_wheel_cancel(&k->t->wheel, entry_timer(e));
-    if (old_head == head) {
-        p = ks_realloc(p, head + size);
+    if (old_timer_bytes == timer_bytes) {
+        allocation = ks_realloc(allocation, timer_bytes + size);
     } else {
         size_t used = HEADER_BYTES + e->key_n + entry_inline_size(e);
-        p = ks_malloc(head + size);
-        memset(p, 0, head);
-        memcpy(p + head, e, used < size ? used : size);
-        free((char *)e - old_head);
+        allocation = ks_malloc(timer_bytes + size);
+        memset(allocation, 0, timer_bytes);
+        memcpy(allocation + timer_bytes, e, used < size ? used : size);
+        free((char *)e - old_timer_bytes);
     }
-    e = (entry *)(void *)(p + head);
+    e = (entry *)(void *)(allocation + timer_bytes);
     *slot = e;
     e->flags = (uint8_t)(timer ? e->flags | HAS_TIMER : e->flags & ~HAS_TIMER);
     if (expires_ms)
@@ -134,6 +136,7 @@ entry *ks_resize_entry(fc_keyspace *k, entry *e, uint32_t capacity)
 /* Number of items that are freed immediately when a collection is deleted. The rest are freed incrementally later. */
 #define SYNC_FREE_ITEMS 64u
 
+/* Frees a small collection at once, and queues the rest of a large one for ks_lazy_free_step. */
 void ks_free_collection(fc_keyspace *k, kv_type type, void *value)
 {
     if (ks_ops_of(type)->free(value, SYNC_FREE_ITEMS))
@@ -145,6 +148,7 @@ void ks_free_collection(fc_keyspace *k, kv_type type, void *value)
     k->lazy_free[k->lazy_free_n++] = (lazy_free){value, type};
 }
 
+/* Frees the entry's value, unless the undo log (BORROWED) or a running snapshot still needs it. */
 void ks_free_value(fc_keyspace *k, entry *e)
 {
     if (FC_UNLIKELY(e->flags & BORROWED))
@@ -268,6 +272,7 @@ entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *
     return NULL;
 }
 
+/* Adds an entry for a key that does not exist. The caller must set its value and version, and call ks_count_entry. */
 static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t capacity)
 {
     entry *e = new_entry(key, fc_hash(&k->key, key.p, key.n), type, capacity);
@@ -307,32 +312,34 @@ void ks_after_change(entry *e, const fc_call *call) { e->version = call->index; 
 /* Maximum bytes of spare capacity for a growing string. The logical size ignores it, so it must stay small. */
 #define STRING_SLACK_MAX (1u << 20)
 
-/* Resizes a string that is allocated separately from its entry to n bytes, and sets *p to its data. If `edits` is set
- * (for APPEND and SETRANGE), keeps the old contents and reserves capacity for growth. */
-static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool edits, char **p)
+/* Resizes a string that is allocated separately from its entry to n bytes, and sets *data to its data. If
+ * `keeps_contents` is set (for APPEND and SETRANGE), keeps the old contents and reserves capacity for growth. */
+static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool keeps_contents, char **data)
 {
     bool was_inline = !(e->flags & EXTERNAL);
     external_string *external = was_inline ? NULL : e->external;
-    bool is_oversized = !was_inline && !edits && n < external->capacity / 2;
+    bool is_oversized = !was_inline && !keeps_contents && n < external->capacity / 2;
     if (was_inline || n > external->capacity || is_oversized) {
         size_t slack = n / 2 < STRING_SLACK_MAX ? n / 2 : STRING_SLACK_MAX;
-        size_t capacity = edits ? n + slack : n;
+        size_t capacity = keeps_contents ? n + slack : n;
         external = ks_realloc(external, sizeof *external + capacity);
         external->capacity = capacity;
     }
     if (was_inline) {
-        if (edits)
+        if (keeps_contents)
             memcpy(external->p, e->bytes + e->key_n, e->inlined.n);
         e->flags |= EXTERNAL;
         e = ks_resize_entry(k, e, 0);
     }
     external->n = n;
     e->external = external;
-    *p = external->p;
+    *data = external->p;
     return e;
 }
 
-static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
+/* Resizes a string that is stored in its entry to n bytes, and sets *data to its bytes. Returns the entry, which may
+ * have moved. */
+static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **data)
 {
     bool is_oversized = n + 64 < e->inlined.capacity / 2;
     if (n > e->inlined.capacity || is_oversized) {
@@ -341,24 +348,26 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
         e->inlined.capacity = capacity;
     }
     e->inlined.n = (uint32_t)n;
-    *p = e->bytes + e->key_n;
+    *data = e->bytes + e->key_n;
     return e;
 }
 
 /* Returns whether the entry's value must be dropped, because its storage cannot be reused for a string of n bytes. */
-static inline bool must_drop_value(const entry *e, size_t n, bool edits)
+static inline bool must_drop_value(const entry *e, size_t n, bool keeps_contents)
 {
     if (e->type != KV_STRING)
         return true;
     if (!(e->flags & EXTERNAL))
         return false;
-    return n <= INLINE_MAX || ((e->flags & BORROWED) && !edits);
+    /* A short string moves into the entry, and a buffer that the undo log shares must not be overwritten whole. */
+    return n <= INLINE_MAX || ((e->flags & BORROWED) && !keeps_contents);
 }
 
-/* Resizes the string at `key` to n bytes and sets *p to its data. A missing key is created, and a value of another type
- * is replaced. If `edits` is set, the old contents are kept. The caller must pass the returned entry to ks_count_entry.
+/* Resizes the string at `key` to n bytes and sets *data to its data. A missing key is created, and a value of another
+ * type is replaced. If `keeps_contents` is set, the old contents are kept. The caller must pass the returned entry to
+ * ks_count_entry.
  */
-static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bool edits, char **p)
+static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bool keeps_contents, char **data)
 {
     if (e == NULL) {
         e = add_entry(k, key, KV_STRING, n <= INLINE_MAX ? inline_capacity((uint32_t)key.n, n) : 0);
@@ -366,7 +375,7 @@ static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bo
         ks_before_change(k, e);
         ks_uncount_entry(k, e);
     }
-    if (must_drop_value(e, n, edits)) {
+    if (must_drop_value(e, n, keeps_contents)) {
         signal_if_stream(k, e);
         ks_free_value(k, e);
         e->type = KV_STRING;
@@ -376,14 +385,14 @@ static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bo
         e->inlined.n = 0;
         e->inlined.capacity = 0;
     }
-    return n > INLINE_MAX ? resize_external(k, e, n, edits, p) : resize_inline(k, e, n, p);
+    return n > INLINE_MAX ? resize_external(k, e, n, keeps_contents, data) : resize_inline(k, e, n, data);
 }
 
 entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep, const fc_call *call)
 {
-    char *p;
-    e = resize_string(k, key, e, value.n, false, &p);
-    memcpy(p, value.p, value.n);
+    char *data;
+    e = resize_string(k, key, e, value.n, false, &data);
+    memcpy(data, value.p, value.n);
     e->flags &= (uint8_t)~EDITED;
     e->version = call->index;
     ks_count_entry(k, e);
@@ -394,15 +403,15 @@ entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, boo
 
 entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call)
 {
-    char *p;
+    char *data;
     size_t old_len = e != NULL ? string_of(e).n : 0;
-    size_t n = offset + text.n > old_len ? offset + text.n : old_len;
+    size_t new_len = offset + text.n > old_len ? offset + text.n : old_len;
     if (FC_UNLIKELY(k->trial.on) && e != NULL)
         ks_trial_before_overwrite(k, e, offset, text.n);
-    e = resize_string(k, key, e, n, true, &p);
+    e = resize_string(k, key, e, new_len, true, &data);
     if (offset > old_len)
-        memset(p + old_len, 0, offset - old_len);
-    memcpy(p + offset, text.p, text.n);
+        memset(data + old_len, 0, offset - old_len);
+    memcpy(data + offset, text.p, text.n);
     e->flags |= EDITED;
     e->version = call->index;
     ks_count_entry(k, e);
@@ -452,12 +461,13 @@ entry *ks_copy_entry(fc_keyspace *k, const entry *from, fc_slice key, const fc_c
 entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const fc_call *call)
 {
     ks_before_change(k, e);
-    uint8_t source = ks_select(k, db);
+    uint8_t source_db = ks_select(k, db);
     entry *renamed = add_entry_like(k, e, key, e->value, call);
     renamed->flags |= e->flags & (BORROWED | TRACKED);
     renamed->accessed = e->accessed;
     renamed->counted = e->counted;
-    use_database(k, source);
+    /* The value now belongs to the new entry, so remove the old entry without freeing it. */
+    use_database(k, source_db);
     ks_uncount_entry(k, e);
     table_remove(k->t, e);
     free_entry(k, e);
@@ -467,6 +477,7 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const
 
 /* --- expiry ------------------------------------------------------------------------------------------------------- */
 
+/* Sets the expiry time, or removes it if `at_ms` is 0. Returns the entry, which moves when it gets its first timer. */
 entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms)
 {
     ks_uncount_entry(k, e);

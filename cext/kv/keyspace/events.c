@@ -16,6 +16,7 @@ void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
         return;
     bool is_change = !(class & (FC_NOTIFY_MISS | FC_NOTIFY_NEW));
     if ((k->observed & FC_NOTIFY_CHANGES) && is_change) {
+        /* The owner is told whether a client's command, rather than expiry or eviction, changed the key. */
         bool is_automatic = (class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)) || strcmp(event, "hexpired") == 0;
         k->ops->changed(k->owner, key, !is_automatic);
     }
@@ -69,7 +70,8 @@ void ks_signal_database_ready(fc_keyspace *k, uint8_t db)
     add_ready(k, (ready_key){.db = db, .whole_database = true}, "");
 }
 
-/* The list of keys is detached first, because the callback may execute commands that change it. */
+/* Passes each key that was recorded as ready to the owner; a NULL key stands for a whole database. The list of keys is
+ * detached first, because the callback may execute commands that change it. */
 void ks_report_ready(fc_keyspace *k)
 {
     fc_grow ready = k->ready;

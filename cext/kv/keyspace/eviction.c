@@ -33,6 +33,7 @@ uint64_t fc_keyspace_evictable_keys(const fc_keyspace *k)
     return keys;
 }
 
+/* Returns whether the policy allows evicting the key, and its eviction is not already on its way through the log. */
 static bool is_candidate(const fc_keyspace *k, const entry *e)
 {
     if (e->victim == k->eviction.mark)
@@ -53,6 +54,7 @@ static uint64_t score_of(fc_keyspace *k, const entry *e)
         return ks_idle_ticks(k, e);
     case FC_ALLKEYS_LFU:
     case FC_VOLATILE_LFU:
+        /* The least frequently used key wins, and the idle time breaks ties. */
         return (uint64_t)(UINT8_MAX - ks_frequency(k, e)) << 32 | ks_idle_ticks(k, e);
     case FC_VOLATILE_TTL:
         return UINT64_MAX - entry_expires(e);
@@ -96,6 +98,7 @@ static bool examine(sampler *s, const entry *e)
 
 static int examine_timer(fc_timer *timer, void *s) { return examine(s, entry_of_timer(timer)); }
 
+/* Examines buckets from where the last sample ended, until the sample is complete or all buckets were visited. */
 static void sample_table(sampler *s)
 {
     const table *t = s->k->tables[s->db];
@@ -142,11 +145,12 @@ static void fill_pool(fc_keyspace *k)
 static entry *next_victim(fc_keyspace *k, uint8_t *db)
 {
     eviction_pool *pool = &k->eviction;
-    bool filled = false;
-    while (pool->count > 0 || !filled) {
+    bool has_refilled = false;
+    /* The pool is refilled at most once, so that the search ends if no key is eligible. */
+    while (pool->count > 0 || !has_refilled) {
         if (pool->count == 0) {
             fill_pool(k);
-            filled = true;
+            has_refilled = true;
             continue;
         }
         candidate c = pool->candidates[0];
@@ -169,6 +173,7 @@ bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim)
     entry *e = k->trial.on ? NULL : next_victim(k, &victim->db);
     if (e == NULL)
         return false;
+    /* The mark keeps the key from being chosen again while its eviction is on its way through the log. */
     e->victim = k->eviction.mark & MARKS;
     victim->key = entry_key(e);
     victim->version = e->version;

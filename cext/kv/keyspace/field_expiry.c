@@ -36,26 +36,27 @@ uint64_t ks_next_field_expiry(const fc_keyspace *k)
 
 bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
 {
-    edit x = edit_entry(k, e, KV_HASH, NULL, NULL);
-    dict *d = x.value;
-    uint64_t last_ms = 0;
+    edit change = edit_entry(k, e, KV_HASH, NULL, NULL);
+    dict *d = change.value;
+    uint64_t last_deadline_ms = 0;
     uint32_t observed = k->observed;
     while (*limit > 0) {
         zset_item item;
         zset_iter iter = zset_from(d->deadlines, 0, false);
         if (!zset_next(&iter, &item) || (uint64_t)item.score > k->now_ms)
             break;
-        last_ms = (uint64_t)item.score;
+        last_deadline_ms = (uint64_t)item.score;
         dict_remove(d, item.name);
         *limit -= 1;
     }
-    bool remains = dict_count(d) > 0;
-    if (last_ms <= k->skipped_ms)
+    bool has_fields_left = dict_count(d) > 0;
+    /* Fields that had expired by skipped_ms get no events, so mute those until the edit has ended. */
+    if (last_deadline_ms <= k->skipped_ms)
         k->observed &= ~(uint32_t)(FC_NOTIFY_HASH | FC_NOTIFY_GENERIC);
     ks_notify(k, FC_NOTIFY_HASH, "hexpired", entry_key(e));
-    edit_end(&x, false); /* The version stays, because replicas get here at different log indexes. */
+    edit_end(&change, false); /* The version stays, because replicas get here at different log indexes. */
     k->observed = observed;
-    return remains;
+    return has_fields_left;
 }
 
 uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit)

@@ -29,6 +29,7 @@ void fc_keyspace_free(fc_keyspace *k)
         return;
     fc_keyspace_trial_rollback(k);
     fc_keyspace_snapshot_end(k);
+    /* Queue all tables as if they had been flushed, and then free the whole queue. */
     FOR_DATABASES (k, db) {
         k->tables[db]->next = k->flushed;
         k->flushed = k->tables[db];
@@ -128,6 +129,8 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
     return waits;
 }
 
+/* Stores the string at `key` in *value, whose pointer is NULL if the key is missing. Returns -1 if the key holds
+ * another type, and otherwise 0. */
 int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, fc_slice *value)
 {
     use_database(k, db);
@@ -145,6 +148,7 @@ int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, f
     return 0;
 }
 
+/* Loads the keys' buckets and entries into the CPU cache in batches, so that their cache misses overlap. */
 void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count)
 {
     uint64_t hashes[16];
@@ -162,6 +166,7 @@ void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys
 
 uint64_t fc_keyspace_index(const fc_keyspace *k) { return k->index; }
 
+/* Returns a number that changes whenever the key does, or 0 if the key is missing. */
 uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms)
 {
     use_database(k, db);
@@ -170,7 +175,8 @@ uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t 
         return 0;
     if (deadlines_of(e) == NULL)
         return e->version;
-    return e->version + ((uint64_t)dict_deadline_count(e->value) << 40); /* A field that expires is a change. */
+    /* The expiry of a field leaves e->version alone, so put the number of expiring fields into the high bits. */
+    return e->version + ((uint64_t)dict_deadline_count(e->value) << 40);
 }
 
 /* Returns whether `key` exists and holds the data type that command `c` operates on (c->group, such as "list"). */
@@ -192,14 +198,15 @@ size_t fc_keyspace_last_id(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t no
     return stream_id_write(out, is_stream ? stream_last(e->value) : STREAM_ID_MIN);
 }
 
+/* Calls `each` for every unexpired key until it returns false. The cursor returns to 0 after the last bucket. */
 void fc_keyspace_each_key(fc_keyspace *k, uint8_t db, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key), void *ctx)
 {
-    uint64_t at = 0;
+    uint64_t cursor = 0;
     use_database(k, db);
     do
-        for (const bucket *b = table_bucket_at(k->t, at, &at); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(k->t, cursor, &cursor); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++)
                 if (!is_expired(b->slot[i], time_of(k, now_ms)) && !each(ctx, entry_key(b->slot[i])))
                     return;
-    while (at != 0);
+    while (cursor != 0);
 }

@@ -14,13 +14,13 @@ static void recenter(list *l)
 {
     uint32_t capacity = l->used < l->capacity / 2 ? l->capacity : 2 * l->capacity + 1;
     uint32_t first = (capacity - l->used) / 2;
-    pack **packs = l->packs;
+    pack **old_packs = l->packs;
     if (capacity > l->capacity)
-        l->packs = ks_malloc(capacity * sizeof *packs);
+        l->packs = ks_malloc(capacity * sizeof *old_packs);
     if (l->used)
-        memmove(l->packs + first, packs + l->first, l->used * sizeof *packs);
+        memmove(l->packs + first, old_packs + l->first, l->used * sizeof *old_packs);
     if (capacity > l->capacity)
-        free(packs);
+        free(old_packs);
     l->first = first;
     l->capacity = capacity;
 }
@@ -42,6 +42,7 @@ static void link_pack(list *l, uint32_t i, pack *p)
     l->used++;
 }
 
+/* Removes node i from the node array without freeing it, shifting whichever side of the array is shorter. */
 static void unlink_pack(list *l, uint32_t i)
 {
     pack **at = pack_at(l, i);
@@ -69,6 +70,7 @@ static void undo_own_pack(const undo_record *r)
 
 static void undo_drop_pack(const undo_record *r) { link_pack(r->target, (uint32_t)r->number, r->old); }
 
+/* Inserts `p` as node i. In a trial, the rollback frees the node whole, so its later changes need no undo records. */
 static void add_pack(list *l, uint32_t i, pack *p)
 {
     link_pack(l, i, p);
@@ -115,6 +117,7 @@ static pack **begin_resize(list *l, uint32_t i)
 
 static void end_resize(list *l, pack *const *p) { l->allocated += pack_footprint(*p); }
 
+/* Removes node i with all its items. In a trial, the undo log takes the node. */
 static void drop_pack(list *l, uint32_t i)
 {
     pack *p = *pack_at(l, i);
@@ -199,18 +202,19 @@ void list_drop_end(list *l, bool back)
     list_remove(l, (list_pos){i, at});
 }
 
+/* Keeps only the items with indexes in [from, to). It drops whole nodes where it can, first at the back. */
 void list_trim(list *l, uint64_t from, uint64_t to)
 {
-    uint64_t excess = l->count - to;
-    while (excess > 0) {
+    uint64_t tail_excess = l->count - to;
+    while (tail_excess > 0) {
         pack *p = *pack_at(l, l->used - 1);
-        if (p->count <= excess) {
-            excess -= p->count;
+        if (p->count <= tail_excess) {
+            tail_excess -= p->count;
             drop_pack(l, l->used - 1);
         } else {
-            uint32_t cut_at = pack_offset(p, p->count - (uint32_t)excess);
-            remove_from(l, l->used - 1, cut_at, p->end, (uint32_t)excess);
-            excess = 0;
+            uint32_t cut_at = pack_offset(p, p->count - (uint32_t)tail_excess);
+            remove_from(l, l->used - 1, cut_at, p->end, (uint32_t)tail_excess);
+            tail_excess = 0;
         }
     }
     while (from > 0) {
@@ -225,6 +229,7 @@ void list_trim(list *l, uint64_t from, uint64_t to)
     }
 }
 
+/* Returns the position of the item at `index`, skipping whole nodes from the nearer end of the list. */
 list_pos list_seek(const list *l, uint64_t index)
 {
     uint32_t i;
@@ -256,6 +261,7 @@ list_pos list_after(const list *l, list_pos where)
     return normalize_pos(l, where);
 }
 
+/* Returns the position of the previous item. The first item's position is returned unchanged. */
 list_pos list_before(const list *l, list_pos where)
 {
     if (where.at == (*pack_at(l, where.pack))->begin) {
@@ -275,8 +281,8 @@ void list_insert(list *l, list_pos where, fc_slice text)
         return;
     }
     pack **p = own_pack(l, where.pack);
-    bool after = where.at > (*p)->begin;
-    if (after && where.at < (*p)->end) { /* The position is inside a full node, so split the node there. */
+    bool has_items_before = where.at > (*p)->begin;
+    if (has_items_before && where.at < (*p)->end) { /* The position is inside a full node, so split the node there. */
         uint32_t index = 0;
         for (uint32_t at = (*p)->begin; at < where.at; index++)
             pack_get(*p, at, &at);
@@ -284,7 +290,7 @@ void list_insert(list *l, list_pos where, fc_slice text)
         end_resize(l, p);
         add_pack(l, where.pack + 1, rest);
     }
-    insert_between(l, after ? where.pack + 1 : where.pack, text);
+    insert_between(l, has_items_before ? where.pack + 1 : where.pack, text);
 }
 
 void list_set(list *l, list_pos where, fc_slice text)
@@ -298,18 +304,22 @@ void list_set(list *l, list_pos where, fc_slice text)
         end_resize(l, owned);
         return;
     }
+    /* The new text would overfill the node, so insert it like a new item. */
     where = list_remove(l, where);
     list_insert(l, where, text);
 }
 
+/* Removes an item, and its node if that becomes empty. Returns the position of the next item, or the end of the
+ * list. */
 list_pos list_remove(list *l, list_pos where)
 {
     uint32_t next;
-    uint32_t before = where.at - (*pack_at(l, where.pack))->begin;
+    uint32_t offset = where.at - (*pack_at(l, where.pack))->begin;
     pack_get(*pack_at(l, where.pack), where.at, &next);
     remove_from(l, where.pack, where.at, next, 1);
     const pack *p = *pack_at(l, where.pack);
-    where.at = p->begin + before;
+    /* The removal may have moved the node's items, but the successor has taken the same offset among them. */
+    where.at = p->begin + offset;
     if (p->count > 0)
         return normalize_pos(l, where);
     drop_pack(l, where.pack);
@@ -322,15 +332,17 @@ list_pos list_remove(list *l, list_pos where)
 
 /* --- collection_ops ----------------------------------------------------------------------------------------------- */
 
-static bool free_list(void *value, uint32_t items)
+/* Frees up to `nodes_left` nodes, and finally the list. Returns false if nodes may remain or a snapshot still reads
+ * it. */
+static bool free_list(void *value, uint32_t nodes_left)
 {
     list *l = value;
     if (l->view)
         return false;
     while (l->used > 0) {
         drop_pack(l, l->used - 1);
-        items--;
-        if (items == 0)
+        nodes_left--;
+        if (nodes_left == 0)
             return false;
     }
     free(l->packs);
@@ -361,6 +373,7 @@ static void *clone_list(const void *value)
     return copy;
 }
 
+/* Ends a trial for the list, and restores the totals that track_list saved. Other undo records restore the nodes. */
 static void undo_track(const undo_record *r)
 {
     list *l = r->target;
@@ -372,6 +385,7 @@ static void undo_track(const undo_record *r)
     free(before);
 }
 
+/* Starts recording the list's changes in the undo log, and saves its totals for the rollback. */
 static void track_list(void *value)
 {
     list *l = value;
@@ -397,6 +411,7 @@ struct list_view {
     pack *packs[];
 };
 
+/* Freezes the list for a snapshot by sharing its nodes. own_pack copies a shared node before it changes. */
 static void begin_view(void *value)
 {
     list *l = value;
@@ -409,6 +424,8 @@ static void begin_view(void *value)
     }
 }
 
+/* Serializes about `bytes` more bytes of the frozen nodes. Returns 1 if more remain, 0 when done, or -1 if `out` cannot
+ * grow. */
 static int write_view(void *value, size_t bytes, fc_grow *out)
 {
     list_view *view = ((list *)value)->view;
@@ -421,6 +438,7 @@ static int write_view(void *value, size_t bytes, fc_grow *out)
     return view->at < view->used;
 }
 
+/* Ends a snapshot of the list, and releases the nodes that it has not written. */
 static void end_view(void *value)
 {
     list *l = value;
@@ -430,16 +448,17 @@ static void end_view(void *value)
     l->view = NULL;
 }
 
+/* Loads a list from its serialized nodes. Returns NULL if the data is corrupt, or the list or a node is empty. */
 static void *read_list(const char *p, size_t n, const fc_hash_key *key)
 {
     const char *end = p + n;
     list *l = list_new();
     while (p < end) {
-        pack *next = pack_read(&p, end);
-        if (next == NULL)
+        pack *node = pack_read(&p, end);
+        if (node == NULL)
             break;
-        list_append_pack(l, next);
-        if (next->count == 0)
+        list_append_pack(l, node);
+        if (node->count == 0)
             break;
     }
     if (n > 0 && p == end && (*pack_at(l, l->used - 1))->count > 0)

@@ -70,6 +70,7 @@ static member **link_of(const members *t, uint32_t hash, const member *m)
     return link;
 }
 
+/* Adds slots: the first segment doubles until it has its full size, and then whole segments are added. */
 static void grow(members *t)
 {
     uint32_t segments = (t->capacity + MEMBER_SLOTS - 1) / MEMBER_SLOTS;
@@ -84,6 +85,7 @@ static void grow(members *t)
         t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
         return;
     }
+    /* The array of segments doubles, so it is full whenever their number is a power of two. */
     bool is_power_of_two = (segments & (segments - 1)) == 0;
     if (is_power_of_two)
         t->segments = ks_realloc(t->segments, 2 * (size_t)segments * sizeof *t->segments);
@@ -127,6 +129,7 @@ void members_add(members *t, member *m)
     m->at = t->count;
     t->count++;
     t->allocated += footprint_of(m);
+    /* The new slot also adds a bucket, which takes over some members of an older one (linear hashing). */
     member_slot *slot = members_slot(t, m->at);
     *slot = (member_slot){.member = m};
     if (m->at > 0)
@@ -138,6 +141,7 @@ void members_add(members *t, member *m)
 
 void members_remove(members *t, member *m)
 {
+    /* Both the removed member and the last one leave their index, so a running snapshot needs copies of them. */
     members_save_for_view(t, m->at);
     members_save_for_view(t, t->count - 1);
     *link_of(t, m->hash, m) = m->next;
@@ -161,6 +165,7 @@ void members_remove(members *t, member *m)
     }
 }
 
+/* Reverses members_remove: appends `m`, and then swaps it with the member that had filled its old index. */
 void members_restore(members *t, member *m)
 {
     uint32_t at = m->at;
@@ -225,6 +230,7 @@ struct members_view {
     saved_member **segments[];
 };
 
+/* Starts an incremental snapshot of the table. The segments for copies of changed members are allocated on demand. */
 void members_view_begin(members *t, member_writer *write, const void *owner)
 {
     size_t segments = t->count / MEMBER_SLOTS + 1;
@@ -236,6 +242,7 @@ void members_view_begin(members *t, member_writer *write, const void *owner)
     t->view->owner = owner;
 }
 
+/* Keeps a serialized copy of the member at index `at`, if a running snapshot has yet to write it and has no copy. */
 void members_save_for_view(members *t, uint32_t at)
 {
     members_view *view = t->view;
@@ -249,15 +256,15 @@ void members_save_for_view(members *t, uint32_t at)
     saved_member **slot = &(*segment)[at % MEMBER_SLOTS];
     if (*slot != NULL)
         return;
-    fc_grow text;
-    fc_grow_init(&text, SIZE_MAX);
-    if (!view->write(view->owner, members_at(t, at), &text))
+    fc_grow serialized;
+    fc_grow_init(&serialized, SIZE_MAX);
+    if (!view->write(view->owner, members_at(t, at), &serialized))
         fc_out_of_memory(0);
-    saved_member *saved = ks_malloc(sizeof *saved + text.len);
-    saved->n = text.len;
-    memcpy(saved->p, text.p, text.len);
+    saved_member *saved = ks_malloc(sizeof *saved + serialized.len);
+    saved->n = serialized.len;
+    memcpy(saved->p, serialized.p, serialized.len);
     *slot = saved;
-    fc_grow_reset(&text, 0);
+    fc_grow_reset(&serialized, 0);
 }
 
 /* Writes the view's next member: its saved copy if it has changed, and otherwise the member itself. */
@@ -275,6 +282,8 @@ static bool write_next_member(members *t, fc_grow *out)
     return true;
 }
 
+/* Writes the member count first, and then about `bytes` bytes of members per call. Returns 1 if more remain, 0 when
+ * done, or -1 if `out` cannot grow. */
 int members_view_write(members *t, size_t bytes, fc_grow *out)
 {
     members_view *view = t->view;
@@ -289,6 +298,7 @@ int members_view_write(members *t, size_t bytes, fc_grow *out)
     return view->at < view->count;
 }
 
+/* Ends the incremental snapshot, and frees the copies of members that it has not written. */
 void members_view_end(members *t)
 {
     members_view *view = t->view;
@@ -303,6 +313,8 @@ void members_view_end(members *t)
     t->view = NULL;
 }
 
+/* Frees up to `items` members, and finally the table. Returns false if members may remain or a snapshot still reads
+ * it. */
 bool members_free(members *t, uint32_t items)
 {
     if (t->view)

@@ -52,6 +52,7 @@ uint32_t pack_cost(size_t n)
     return size + pack_varint_size(size);
 }
 
+/* Returns the offset of the entry that ends at `at`. Its trailer holds its size as a varint that is read backwards. */
 uint32_t pack_before(const pack *p, uint32_t at)
 {
     uint32_t size = 0;
@@ -65,6 +66,7 @@ uint32_t pack_before(const pack *p, uint32_t at)
     return at - size;
 }
 
+/* Returns the offset of entry `index`, walking from the nearer end of the pack. */
 uint32_t pack_offset(const pack *p, uint32_t index)
 {
     uint32_t at;
@@ -77,8 +79,8 @@ uint32_t pack_offset(const pack *p, uint32_t index)
     return at;
 }
 
-/* If the front or back of the pack runs out of space, all free space goes to that end, because more pushes there are
- * likely. */
+/* Makes space for n bytes at offset `at`, and returns the offset of that space, which may have moved. If the front or
+ * back of the pack runs out of space, all free space goes to that end, because more pushes there are likely. */
 uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
 {
     pack *p = *where;
@@ -120,6 +122,7 @@ static void put_tail(char *to, uint32_t size)
 
 void pack_insert(pack **where, uint32_t at, fc_slice text)
 {
+    /* An entry is a length, the text, and a trailer that holds the `size` of those two. */
     uint32_t size = pack_varint_size((uint32_t)text.n) + (uint32_t)text.n;
     at = pack_open_gap(where, at, size + pack_varint_size(size));
     pack *p = *where;
@@ -132,6 +135,7 @@ void pack_insert(pack **where, uint32_t at, fc_slice text)
 
 void pack_append(pack *p, fc_slice text)
 {
+    /* An entry is a length, the text, and a trailer that holds the `size` of those two. */
     uint32_t size = pack_varint_size((uint32_t)text.n) + (uint32_t)text.n;
     char *to = fc_put_varint(p->bytes + p->end, text.n);
     to = fc_slice_write(to, text);
@@ -150,6 +154,7 @@ void pack_remove(pack **where, uint32_t from, uint32_t to, uint32_t count)
         p->end -= to - from;
     }
     p->count -= count;
+    /* Halve a pack that is less than a quarter full. */
     if (p->capacity > 4 * CAPACITY_MIN && pack_used(p) < p->capacity / 4) {
         *where = copy_resized(p, p->capacity / 2, 0);
         free(p);
@@ -168,6 +173,7 @@ pack *pack_split(pack **where, uint32_t at, uint32_t index)
     return rest;
 }
 
+/* Serializes a pack as its entry count, its size in bytes and its entries. Returns false if `out` cannot grow. */
 bool pack_write(const pack *p, fc_grow *out)
 {
     uint32_t size = pack_used(p);

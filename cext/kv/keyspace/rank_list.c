@@ -21,6 +21,7 @@ rank_node *ranks_new_node(ranks *r, double score, fc_slice name)
     uint32_t height = 1;
     for (uint64_t rng = fc_hash_next(&r->rng); height < RANKS_HEIGHT && (rng & 3) == 0; rng >>= 2)
         height++;
+    /* The name follows the links in the same allocation. */
     uint32_t name_at = (uint32_t)(offsetof(rank_node, links) + height * sizeof(rank_link));
     rank_node *m = ks_malloc(name_at + name.n);
     m->member = (member){.n = (uint32_t)name.n, .name = name_at};
@@ -38,6 +39,7 @@ typedef struct path {
     rank_node *before;
 } path;
 
+/* Descends the skip list from its top level, and records where it passes the bound on each level. */
 static path path_to(ranks *r, const zset_bound *bound)
 {
     path search = {0};
@@ -63,6 +65,7 @@ static zset_bound bound_at(const rank_node *m)
     return (zset_bound){.by = BY_BOTH, .score = m->score, .name = member_name(&m->member)};
 }
 
+/* Links `m` into the skip list. On its own levels it splits a link's span in two, and higher links grow by one. */
 void ranks_add(ranks *r, rank_node *m)
 {
     zset_bound bound = bound_at(m);
@@ -85,6 +88,7 @@ void ranks_add(ranks *r, rank_node *m)
         r->last = m;
 }
 
+/* Unlinks `m` from the skip list. On its own levels two links merge, and higher links shrink by one. */
 void ranks_remove(ranks *r, rank_node *m)
 {
     zset_bound bound = bound_at(m);
@@ -104,14 +108,15 @@ void ranks_remove(ranks *r, rank_node *m)
 
 uint32_t ranks_below(const ranks *r, const zset_bound *bound) { return path_to((ranks *)(uintptr_t)r, bound).ranks[0]; }
 
+/* Returns the node with the zero-based `rank`. The head precedes rank 0, so the node is rank + 1 steps away. */
 rank_node *ranks_at(const ranks *r, uint32_t rank)
 {
     const rank_link *links = r->head;
     rank_node *m = NULL;
-    uint32_t left = rank + 1;
+    uint32_t steps_left = rank + 1;
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;)
-        while (links[level].next && links[level].span <= left) {
-            left -= links[level].span;
+        while (links[level].next && links[level].span <= steps_left) {
+            steps_left -= links[level].span;
             m = links[level].next;
             links = m->links;
         }

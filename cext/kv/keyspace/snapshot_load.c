@@ -37,7 +37,8 @@ static void reserve(fc_keyspace *k, uint8_t db, uint64_t keys)
         table_reserve(k->t, keys);
 }
 
-/* Reads the snapshot's time and log index, and presizes the databases. */
+/* Reads the snapshot's time and log index, and presizes the databases. Returns the end of the header, or NULL if it is
+ * truncated or has another format. */
 static const char *load_header(fc_keyspace *k, const char *p, const char *end)
 {
     if (end - p < 2 || p[1] != SNAPSHOT_FORMAT)
@@ -66,6 +67,7 @@ static const char *load_part(fc_keyspace *k, const char *p, const char *end)
     return p;
 }
 
+/* Parses a key record (see snapshot.h) into `r`. Returns its end, or NULL if it is truncated or names no database. */
 static const char *read_record(const char *p, const char *end, record *r)
 {
     *r = (record){0};
@@ -103,6 +105,7 @@ static bool is_valid(const fc_keyspace *k, const record *r)
     return !in_parts || k->parts.len > 0;
 }
 
+/* Adds the key of a validated record to its database. Returns false if its value is corrupt. */
 static bool load_key(fc_keyspace *k, const record *r)
 {
     const fc_call call = {.index = r->version};
@@ -149,6 +152,7 @@ void fc_keyspace_load_gap(fc_keyspace *k)
     k->parts_suspect = true;
 }
 
+/* Parses, validates and loads one key record. Returns its end, or NULL if it is corrupt. */
 static const char *load_record(fc_keyspace *k, const char *p, const char *end)
 {
     record r;
@@ -195,6 +199,7 @@ static const char *prefetch_records(const fc_keyspace *k, const char *p, const c
 
 void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys) { k->expected_keys = keys; }
 
+/* Loads the records in p[0..n). Returns 0, or -1 at a corrupt record. *used counts the bytes that were loaded. */
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
 {
     const char *at = p;

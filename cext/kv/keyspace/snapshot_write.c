@@ -90,6 +90,7 @@ bool ks_queue_view(fc_keyspace *k, uint8_t db, const entry *e)
     view *added = &k->snapshot.views[k->snapshot.view_n];
     *added = (view){.value = e->value, .type = e->type};
     fc_grow_init(&added->head, SIZE_MAX);
+    /* The key record is written after the last part, but must describe the key as it is now. */
     if (!write_head(db, e, SNAPSHOT_IN_PARTS, &added->head) || !add_length(&added->head))
         return false;
     k->snapshot.view_n++;
@@ -106,6 +107,7 @@ bool ks_snapshot_adopt(fc_keyspace *k, const void *value)
     return true;
 }
 
+/* Removes the first large collection from the snapshot's queue, and frees it if its key no longer owns it. */
 void ks_end_first_view(fc_keyspace *k)
 {
     view first = k->snapshot.views[0];
@@ -125,6 +127,8 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
     static const char head[1 + LENGTH_BYTES] = {SNAPSHOT_PART};
     if (!fc_grow_add(out, head, sizeof head))
         return false;
+    /* `more` is 1 if parts remain, 0 after the last one, and -1 on failure. The part's length is filled in
+     * afterwards. */
     int more = ks_ops_of(first->type)->view_write(first->value, bytes, out);
     fc_put64(out->p + begin + 1, out->len - begin - sizeof head);
     if (more == 0) {
@@ -140,13 +144,15 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 #define SAVED_ID(t, e) \
     ((fc_slice){(const char *)(uint64_t[]){(e)->hash + (t)->snapshot_db, (e)->version}, 2 * sizeof(uint64_t)})
 
-/* A command such as XACK may edit a collection without changing it or its version. If each such command serialized the
- * collection again, a client that polls could keep the snapshot from ever ending. */
+/* Returns whether the running snapshot has yet to write the entry. A command such as XACK may edit a collection without
+ * changing it or its version. If each such command serialized the collection again, a client that polls could keep the
+ * snapshot from ever ending. */
 static bool is_unsaved(const fc_keyspace *k, const table *t, const entry *e)
 {
     return needs_snapshot(k, t, e) && (e->type == KV_STRING || !dict_find(k->snapshot.saved, SAVED_ID(t, e), NULL));
 }
 
+/* Writes a key to the snapshot, or queues it if it is a large collection. Returns false if memory is exhausted. */
 static bool write_entry(fc_keyspace *k, uint8_t db, const entry *e, fc_grow *out)
 {
     if (e->type == KV_STRING || e->compact)
@@ -200,6 +206,8 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
     fc_put64(buffered->p + begin, buffered->len - begin - LENGTH_BYTES);
 }
 
+/* Moves the next record that was saved before a change to `out`, without its length. Returns false if `out` cannot
+ * grow. */
 static bool emit_buffered(fc_keyspace *k, fc_grow *out)
 {
     fc_grow *buffered = &k->snapshot.buffered;
@@ -250,6 +258,8 @@ static bool has_more(const fc_keyspace *k)
     return k->snapshot.buffered.len > 0 || k->snapshot.view_n > 0 || !is_scan_complete(k);
 }
 
+/* Writes about `bytes` more bytes of the snapshot. Returns 1 if more remain, 0 when done, or -1 if `out` cannot
+ * grow. */
 int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out)
 {
     size_t end = out->len + bytes;

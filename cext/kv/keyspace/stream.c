@@ -15,6 +15,7 @@ bool stream_id_increment(stream_id *id)
         return false;
     if (id->seq == UINT64_MAX)
         id->ms++;
+    /* After a carry into the milliseconds, this wraps to 0. */
     id->seq++;
     return true;
 }
@@ -25,6 +26,7 @@ bool stream_id_decrement(stream_id *id)
         return false;
     if (id->seq == 0)
         id->ms--;
+    /* After a borrow from the milliseconds, this wraps to UINT64_MAX. */
     id->seq--;
     return true;
 }
@@ -82,6 +84,7 @@ void stream_set_last(stream *s, stream_id id)
     list_set(s->entries, list_seek(s->entries, 0), (fc_slice){header, ID_BYTES});
 }
 
+/* Appends an entry as one list item: its ID, the number of strings, and each string after its length. */
 void stream_add(stream *s, stream_id id, const fc_slice *texts, uint32_t count)
 {
     char head[ID_BYTES + FC_VARINT64_MAX];
@@ -156,6 +159,7 @@ list_pos stream_search(const list *l, bool (*is_before)(fc_slice item, const voi
         else
             high = middle - 1;
     }
+    /* Skip the node's first item, which is either the list's header or before the bound. */
     list_pos at = list_after(l, (list_pos){low, pack_of(l, low)->begin});
     while (!stream_list_ends_at(l, at) && is_before(list_get(l, at), bound))
         at = list_after(l, at);
@@ -217,6 +221,7 @@ static void *clone_stream(const void *value)
     return stream_of(ks_list_ops.clone(s->entries), s->groups ? ks_list_ops.clone(s->groups) : NULL, s->counters);
 }
 
+/* Restores the counters that track_stream saved. The lists of entries and groups have undo records of their own. */
 static void undo_track(const undo_record *r)
 {
     stream *s = r->target;
@@ -229,6 +234,7 @@ static void undo_track(const undo_record *r)
     free(before);
 }
 
+/* Starts recording the stream's changes in the undo log, and saves a shallow copy of it for the rollback. */
 static void track_stream(void *value)
 {
     stream *s = value;
@@ -257,6 +263,8 @@ static void begin_view(void *value)
         ks_list_ops.view_begin(s->groups);
 }
 
+/* Writes the next part of the entries, and then of the groups. Returns 1 if more remains, 0 when done, or -1 on
+ * failure. */
 static int write_view(void *value, size_t bytes, fc_grow *out)
 {
     stream *s = value;
@@ -274,6 +282,7 @@ static void end_view(void *value)
         ks_list_ops.view_end(s->groups);
 }
 
+/* Returns whether a list item consists of an ID, a count and exactly that many length-prefixed strings. */
 static bool is_entry(fc_slice item)
 {
     if (item.n <= ID_BYTES)
@@ -290,15 +299,15 @@ static bool is_entry(fc_slice item)
 /* Checks that all entries are well-formed and that IDs increase without exceeding the stream's last ID. */
 static bool entries_are_valid(const stream *s)
 {
-    stream_id before = STREAM_ID_MIN;
+    stream_id previous_id = STREAM_ID_MIN;
     if (list_end(s->entries, false).n != ID_BYTES)
         return false;
     for (list_pos at = stream_after(s, list_seek(s->entries, 0)); !stream_at_end(s, at); at = stream_after(s, at)) {
-        if (!is_entry(list_get(s->entries, at)) || stream_compare(before, stream_id_at(s, at)) >= 0)
+        if (!is_entry(list_get(s->entries, at)) || stream_compare(previous_id, stream_id_at(s, at)) >= 0)
             return false;
-        before = stream_id_at(s, at);
+        previous_id = stream_id_at(s, at);
     }
-    return stream_compare(before, stream_last(s)) <= 0;
+    return stream_compare(previous_id, stream_last(s)) <= 0;
 }
 
 /* Returns where the groups start in a serialized stream, or `end` if it has none or is corrupt. */
@@ -309,6 +318,7 @@ static const char *find_groups(const char *p, const char *end)
         pack *node = pack_read(&p, end);
         if (node == NULL)
             break;
+        /* Only the header of the groups is an empty item. */
         bool found = node->count > 0 && pack_get(node, node->begin, NULL).n == 0;
         free(node);
         if (found)
@@ -317,6 +327,7 @@ static const char *find_groups(const char *p, const char *end)
     return end;
 }
 
+/* Loads the output of write_stream: the entries, and then any groups. Returns NULL if the data is corrupt. */
 static void *read_stream(const char *p, size_t n, const fc_hash_key *key)
 {
     const char *end = p + n;

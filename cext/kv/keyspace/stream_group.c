@@ -70,6 +70,7 @@ static fc_slice sort_key(fc_slice item)
 static fc_slice name_in(fc_slice item) { return (fc_slice){item.p + PREFIX_BYTES, item.n - PREFIX_BYTES - WORD}; }
 static uint64_t number_in(fc_slice item) { return fc_load_be64(item.p + item.n - WORD); }
 
+/* Returns whether a stored item sorts before the record `bound`, whose bytes are its head followed by its name. */
 static bool is_before(fc_slice item, const void *bound)
 {
     const record *key = bound;
@@ -99,14 +100,16 @@ static fc_slice get(const list *l, record key) { return match(l, seek(l, key), k
 
 static fc_slice bytes_of(const record *r) { return (fc_slice){r->head, r->n}; }
 
-static void insert_named(list *l, record r, const char *suffix, size_t suffix_n)
+/* Inserts a record whose key includes a name, at its sorted position. A name can have any length, so the item (the
+ * key's head, the name and the value) is assembled in a temporary buffer, which list_insert copies. */
+static void insert_named(list *records, record key, const char *value, size_t value_n)
 {
-    size_t n = r.n + r.name.n + suffix_n;
-    char *item = ks_malloc(n);
-    char *p = fc_slice_write(item, bytes_of(&r));
-    p = fc_slice_write(p, r.name);
-    memcpy(p, suffix, suffix_n);
-    list_insert(l, seek(l, r), (fc_slice){item, n});
+    size_t item_n = key.n + key.name.n + value_n;
+    char *item = ks_malloc(item_n);
+    char *end = fc_slice_write(item, bytes_of(&key));
+    end = fc_slice_write(end, key.name);
+    memcpy(end, value, value_n);
+    list_insert(records, seek(records, key), (fc_slice){item, item_n});
     free(item);
 }
 
@@ -138,12 +141,13 @@ static uint64_t find_number(const list *l, uint64_t scope, fc_slice name)
 /* Gives `name` the number after the highest one in the scope, and returns it. */
 static uint64_t add_number(list *l, uint64_t scope, fc_slice name)
 {
-    char text[WORD];
+    char encoded_number[WORD];
+    /* STATE records sort by number, so the scope's last one has the highest. */
     list_pos after_states = seek(l, prefix(scope, STATE + 1));
-    fc_slice last = match(l, list_before(l, after_states), prefix(scope, STATE));
-    uint64_t number = last.p ? word_at(last, 0) + 1 : 1;
-    fc_store_be64(text, number);
-    insert_named(l, with_name(prefix(scope, NUMBER), name), text, WORD);
+    fc_slice last_state = match(l, list_before(l, after_states), prefix(scope, STATE));
+    uint64_t number = last_state.p ? word_at(last_state, 0) + 1 : 1;
+    fc_store_be64(encoded_number, number);
+    insert_named(l, with_name(prefix(scope, NUMBER), name), encoded_number, WORD);
     return number;
 }
 
@@ -180,7 +184,8 @@ uint64_t stream_count_names(stream_iter it)
 
 /* --- groups ------------------------------------------------------------------------------------------------------- */
 
-/* Like the other loaders, returns false for a missing record, which only a corrupt snapshot can cause. */
+/* Reads a group's STATE record, whose words are its number, last ID (two words), pending count and entries read. Like
+ * the other loaders, returns false for a missing record, which only a corrupt snapshot can cause. */
 static bool load_group(const list *l, uint64_t number, stream_group *g)
 {
     fc_slice item = get(l, state_key(0, number));
@@ -212,6 +217,7 @@ stream_group stream_group_create(stream *s, fc_slice name, stream_id last_id, in
 {
     if (s->groups == NULL) {
         s->groups = list_new();
+        /* The list starts with an empty header item, which stream_search never compares. */
         list_push(s->groups, true, (fc_slice){"", 0});
     }
     stream_group g = {.number = add_number(s->groups, 0, name), .last_id = last_id, .entries_read = entries_read};
@@ -253,16 +259,18 @@ static bool has_gap_from(const stream *s, stream_id id)
 static int64_t added_up_to(const stream *s, stream_id id)
 {
     uint64_t added = s->counters.added;
-    int to_last = stream_compare(id, stream_last(s));
-    int to_first = stream_compare(id, stream_first(s));
-    if (added == 0 || to_last == 0 || (to_last < 0 && stream_count(s) == 0))
+    int order_to_last = stream_compare(id, stream_last(s));
+    int order_to_first = stream_compare(id, stream_first(s));
+    if (added == 0 || order_to_last == 0 || (order_to_last < 0 && stream_count(s) == 0))
         return (int64_t)added;
-    if (to_last > 0 || to_first > 0 || has_gap_from(s, STREAM_ID_MIN))
+    if (order_to_last > 0 || order_to_first > 0 || has_gap_from(s, STREAM_ID_MIN))
         return STREAM_READ_UNKNOWN;
     uint64_t before_first = added - stream_count(s);
-    return (int64_t)(to_first == 0 ? before_first + 1 : before_first);
+    return (int64_t)(order_to_first == 0 ? before_first + 1 : before_first);
 }
 
+/* Records the delivery of `id`. Counting it is exact only if XDEL has left no gap from there on; otherwise the count is
+ * derived from the stream's ends, and may become unknown. */
 void stream_group_advance(const stream *s, stream_group *g, stream_id id)
 {
     if (g->entries_read != STREAM_READ_UNKNOWN && !has_gap_from(s, id))
@@ -332,6 +340,7 @@ void stream_consumer_delete(stream *s, stream_group *g, const stream_consumer *c
 {
     list *l = s->groups;
     record owned = owned_prefix(g->number, c->number);
+    /* Removing the PENDING record invalidates `at`, so each round searches again. */
     for (list_pos at = seek(l, owned); match(l, at, owned).p; at = seek(l, owned)) {
         stream_id id = id_at(list_get(l, at), 1);
         list_remove(l, at);
@@ -362,6 +371,7 @@ bool stream_next_consumer(stream_iter *it, fc_slice *name, stream_consumer *c)
 
 /* --- pending entries ---------------------------------------------------------------------------------------------- */
 
+/* Parses a PENDING record. Returns false if `item` is the NULL slice of a failed lookup. */
 static bool read_pending(fc_slice item, stream_pending *p)
 {
     if (item.p == NULL)
@@ -411,6 +421,7 @@ void stream_pending_put(stream *s, stream_group *g, const stream_pending *p)
         list_set(s->groups, at, bytes_of(&r));
     else
         list_insert(s->groups, at, bytes_of(&r));
+    /* No consumer has the number 0, so a new entry always counts as a change of owner. */
     if (old.consumer == p->consumer)
         return;
     if (exists)
@@ -440,6 +451,7 @@ bool stream_next_pending(stream_iter *it, stream_pending *p)
 {
     if (it->consumer == 0)
         return read_pending(next_item(it, prefix(it->group, PENDING)), p);
+    /* A consumer's OWNED record holds only the entry's ID, which leads to its PENDING record. */
     fc_slice owned = next_item(it, owned_prefix(it->group, it->consumer));
     if (owned.p == NULL)
         return false;
@@ -467,6 +479,7 @@ uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice 
 
 static bool is_group_state(fc_slice item) { return item.p[WORD] == STATE && fc_load_be64(item.p) == 0; }
 
+/* Returns whether a loaded record has a known kind, and the size or number that this kind requires. */
 static bool is_well_formed(fc_slice item)
 {
     if (item.n < PREFIX_BYTES + WORD)
@@ -493,7 +506,7 @@ static bool is_consistent(const stream *s, const stream_group *g, uint64_t *reco
     fc_slice name;
     stream_consumer c;
     stream_pending p;
-    uint64_t pending = 0;
+    uint64_t pending_total = 0;
     for (stream_iter consumers = stream_consumers(s, g); stream_next_consumer(&consumers, &name, &c);) {
         uint64_t owned = 0;
         fc_slice stored = stream_consumer_name(s, g, c.number);
@@ -502,28 +515,28 @@ static bool is_consistent(const stream *s, const stream_group *g, uint64_t *reco
                 owned++;
         if (owned != c.pending || stored.p == NULL || !fc_slice_equal(stored, name))
             return false;
-        pending += owned;
+        pending_total += owned;
         *records += 3 + 2 * owned; /* NUMBER, NAME and STATE, and for each entry OWNED and PENDING. */
     }
     *records += 2; /* The group's own NUMBER and STATE. */
-    return pending == g->pending;
+    return pending_total == g->pending;
 }
 
 bool stream_groups_are_valid(const stream *s)
 {
     const list *l = s->groups;
-    fc_slice before = {"", 0};
+    fc_slice previous_key = {"", 0};
     fc_slice name;
     stream_group g;
-    uint64_t records = 1;
+    uint64_t expected_records = 1; /* The list's header. */
     for (list_pos at = list_after(l, list_seek(l, 0)); !stream_list_ends_at(l, at); at = list_after(l, at)) {
         fc_slice item = list_get(l, at);
-        if (!is_well_formed(item) || fc_slice_compare(before, sort_key(item)) >= 0)
+        if (!is_well_formed(item) || fc_slice_compare(previous_key, sort_key(item)) >= 0)
             return false;
-        before = sort_key(item);
+        previous_key = sort_key(item);
     }
     for (stream_iter it = stream_groups(s); stream_next_group(&it, &name, &g);)
-        if (!is_consistent(s, &g, &records))
+        if (!is_consistent(s, &g, &expected_records))
             return false;
-    return records == l->count; /* Any other record belongs to no group or consumer. */
+    return expected_records == l->count; /* Any other record belongs to no group or consumer. */
 }

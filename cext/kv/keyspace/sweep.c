@@ -4,7 +4,7 @@
 #include "entry.h"
 #include "fc/base/clock.h"
 
-static void free_last(fc_keyspace *k, table *t)
+static void free_last_bucket(fc_keyspace *k, table *t)
 {
     for (const bucket *b = table_last(t); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++) {
@@ -30,7 +30,7 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
     if (t == NULL)
         return false;
     for (uint32_t n = 0; n < items && t->buckets > 0; n += LOAD_MAX)
-        free_last(k, t);
+        free_last_bucket(k, t);
     if (t->buckets == 0) {
         *at = t->next;
         if (t->expiring != NULL)
@@ -42,6 +42,7 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
 
 void fc_keyspace_skip_expired_events(fc_keyspace *k) { k->skipped_ms = k->now_ms; }
 
+/* Removes an expired key. Its "expired" event is muted if it had already expired at k->skipped_ms. */
 void ks_expire_entry(fc_keyspace *k, entry *e)
 {
     uint32_t observed = k->observed;
@@ -76,6 +77,7 @@ uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit)
 
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
 {
+    /* If the time moves back, first remove all that has expired, so that it cannot come back to life. */
     if (now_ms < k->now_ms) {
         ks_remove_expired(k, UINT64_MAX);
         FOR_DATABASES (k, db)
@@ -87,6 +89,7 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
     fc_keyspace_set_access_time(k, now_ms);
 }
 
+/* Returns the earliest time at which a key or field may expire, or UINT64_MAX. Nothing expires before a pause ends. */
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
 {
     uint64_t first = UINT64_MAX;
@@ -113,10 +116,12 @@ bool fc_keyspace_needs_sweep(const fc_keyspace *k)
     return k->lazy_free_n > 0 || k->flushed != NULL || fc_keyspace_next_expiry(k) <= k->now_ms;
 }
 
+/* Removes expired keys and fields, and frees deleted data, in small batches until none is left or `budget_ns` has
+ * passed. Returns the number of removed keys and fields. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
 {
-    uint32_t total = 0;
-    uint64_t until = fc_monotonic_ns() + budget_ns;
+    uint32_t total_removed = 0;
+    uint64_t deadline_ns = fc_monotonic_ns() + budget_ns;
     bool more = true;
     if (k->trial.on)
         return 0;
@@ -124,13 +129,13 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     ks_compact_queued(k, true);
     while (more) {
         uint32_t removed = (uint32_t)ks_remove_expired(k, 64);
-        total += removed;
+        total_removed += removed;
         bool freed = ks_lazy_free_step(k, 1024);
-        more = (removed > 0 || freed) && fc_monotonic_ns() < until;
+        more = (removed > 0 || freed) && fc_monotonic_ns() < deadline_ns;
     }
     if (k->ready.len > 0)
         ks_report_ready(k);
-    return total;
+    return total_removed;
 }
 
 uint64_t fc_keyspace_paused_until(const fc_keyspace *k) { return k->paused_until_ms; }

@@ -65,6 +65,7 @@ static inline bucket *home_of(const table *t, uint64_t hash) { return bucket_at(
 
 static inline uint8_t tag_of(uint64_t hash) { return (uint8_t)(hash >> 56); }
 
+/* Stores the entry in the first bucket of the chain that has a free slot, adding an overflow bucket if necessary. */
 static void append(bucket *b, entry *e)
 {
     while (b->used == BUCKET_SLOTS) {
@@ -90,6 +91,7 @@ static void rehash_bucket(table *t, bucket *full)
         for (uint32_t i = 0; i < b->used; i++)
             append(home_of(t, b->slot[i]->hash), b->slot[i]);
         bucket *next = b->next;
+        /* Only overflow buckets have their own allocation. */
         if (b != &old)
             free(b);
         b = next;
@@ -129,16 +131,17 @@ void table_reserve(table *t, uint64_t keys)
         add_bucket(t);
 }
 
+/* Merges the last bucket back into the one that it was split from, and frees its segment if that is now unused. */
 static void shrink(table *t)
 {
     t->buckets--;
-    uint64_t i = t->buckets;
-    rehash_bucket(t, bucket_at(t, i));
-    uint32_t s = segment_of(i);
-    bool starts_segment = i + 1 == UINT64_C(1) << s;
+    uint64_t last = t->buckets;
+    rehash_bucket(t, bucket_at(t, last));
+    uint32_t segment = segment_of(last);
+    bool starts_segment = last + 1 == UINT64_C(1) << segment;
     if (starts_segment) {
-        free_segment(t->segment[s], s);
-        t->segment[s] = NULL;
+        free_segment(t->segment[segment], segment);
+        t->segment[segment] = NULL;
     }
 }
 
@@ -170,13 +173,13 @@ static inline bool is_key(const entry *e, uint64_t hash, fc_slice key)
 
 entry *table_find(const table *t, uint64_t hash, fc_slice key)
 {
-    uint64_t wanted = tag_of(hash) * 0x0101010101010101ull;
+    uint64_t tag_in_every_byte = tag_of(hash) * 0x0101010101010101ull;
     for (const bucket *b = home_of(t, hash); b != NULL; b = b->next) {
         uint64_t tags;
         memcpy(&tags, b->tag, sizeof tags);
         /* Compare all one-byte hash tags of the bucket at once: XOR turns matches into zero bytes, and `hits` marks
          * those. This bit trick can yield false positives, which is_key rejects. */
-        uint64_t differences = tags ^ wanted;
+        uint64_t differences = tags ^ tag_in_every_byte;
         uint64_t hits = (differences - 0x0101010101010101ull) & ~differences & 0x8080808080808080ull;
         hits &= (UINT64_C(1) << (8 * b->used)) - 1;
         for (; hits; hits &= hits - 1) {
@@ -209,6 +212,7 @@ void table_prefetch(const table *t, const uint64_t *hashes, uint32_t n)
     }
 }
 
+/* Returns the slot that points to `e`. The entry must be in the table, or the search would not end. */
 entry **table_slot(const table *t, const entry *e)
 {
     for (bucket *b = home_of(t, e->hash);; b = b->next)
@@ -261,18 +265,20 @@ void table_add(table *t, entry *e)
 
 bucket *table_last(const table *t) { return bucket_at(t, t->buckets - 1); }
 
+/* Discards the last bucket and its overflow buckets without rehashing, to free a table in steps. The caller has freed
+ * their entries. */
 void table_drop_last(table *t)
 {
     t->buckets--;
-    uint64_t i = t->buckets;
-    bucket *overflow = bucket_at(t, i)->next;
+    uint64_t last = t->buckets;
+    bucket *overflow = bucket_at(t, last)->next;
     while (overflow != NULL) {
         bucket *next = overflow->next;
         free(overflow);
         overflow = next;
     }
-    uint32_t s = segment_of(i);
-    bool starts_segment = i + 1 == UINT64_C(1) << s;
+    uint32_t segment = segment_of(last);
+    bool starts_segment = last + 1 == UINT64_C(1) << segment;
     if (starts_segment)
-        free_segment(t->segment[s], s);
+        free_segment(t->segment[segment], segment);
 }

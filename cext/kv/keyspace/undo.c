@@ -59,6 +59,7 @@ static void undo_creation(const undo_record *r)
     free(r->old);
 }
 
+/* Replaces the key's current entry with the copy from before the trial. r->number is the copy's expiry time. */
 static void undo_change(const undo_record *r)
 {
     fc_keyspace *k = r->target;
@@ -72,6 +73,7 @@ static void undo_change(const undo_record *r)
         ks_compact_later(k, e);
 }
 
+/* Records that the rollback must delete a new key. The record keeps the entry's header and name, to find it again. */
 void ks_trial_entry_added(fc_keyspace *k, entry *e)
 {
     size_t size = offsetof(entry, bytes) + e->key_n;
@@ -80,18 +82,20 @@ void ks_trial_entry_added(fc_keyspace *k, entry *e)
     e->flags |= SAVED;
 }
 
+/* Saves a shallow copy of the entry at its first change in a trial. A value outside the entry is then shared with that
+ * copy (BORROWED), and must not be freed. */
 void ks_trial_before_change(fc_keyspace *k, entry *e)
 {
     begin_change(k);
     if (e->flags & SAVED)
         return;
     bool inlined = e->type == KV_STRING ? !(e->flags & EXTERNAL) : e->value == NULL;
-    size_t head = entry_head(e);
+    size_t timer_bytes = entry_head(e);
     size_t size = offsetof(entry, bytes) + e->key_n + entry_inline_size(e);
-    char *saved = ks_malloc(head + size);
-    memset(saved, 0, head);
-    memcpy(saved + head, e, size);
-    undo_add((undo_record){undo_change, k, saved + head, entry_expires(e)}, head + size);
+    char *saved = ks_malloc(timer_bytes + size);
+    memset(saved, 0, timer_bytes);
+    memcpy(saved + timer_bytes, e, size);
+    undo_add((undo_record){undo_change, k, saved + timer_bytes, entry_expires(e)}, timer_bytes + size);
     e->flags |= inlined ? SAVED : SAVED | BORROWED;
 }
 
@@ -108,6 +112,7 @@ static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p
 void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
 {
     ks_trial_before_change(k, e);
+    /* Only a string that is shared with the undo log's copy of the entry needs its old bytes saved. */
     if (!(e->flags & BORROWED))
         return;
     external_string *external = e->external;
@@ -157,6 +162,8 @@ void ks_trial_tables_exchanged(fc_keyspace *k, uint8_t a, uint8_t b)
 
 /* --- the interface ------------------------------------------------------------------------------------------------ */
 
+/* Starts a trial, and saves the times and totals that the rollback restores directly instead of through undo
+ * records. */
 void fc_keyspace_trial_begin(fc_keyspace *k)
 {
     k->trial = (trial){.on = true,

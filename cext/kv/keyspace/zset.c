@@ -80,6 +80,7 @@ static uint32_t packed_below(const pack *p, const zset_bound *bound, uint32_t *o
     return count;
 }
 
+/* Inserts a new member at its sorted position in the pack, as its score followed by its name. */
 static void put_packed(zset *z, fc_slice name, double score)
 {
     char text[sizeof score + ZSET_PACK_TEXT];
@@ -155,6 +156,7 @@ static void remove_ranked(zset *z, rank_node *m)
         free(m);
 }
 
+/* Moves the members from the pack into a new hash table and skip list. The secret hash key seeds the nodes' heights. */
 static void convert_to_table(zset *z)
 {
     pack *p = z->pack;
@@ -187,6 +189,7 @@ void zset_put(zset *z, fc_slice name, double score)
 {
     if (z->pack) {
         uint32_t at, next;
+        /* A new score may change the member's position, so remove it and insert it again. */
         if (find_packed(z->pack, name, &at, &next, NULL))
             pack_remove(&z->pack, at, next, 1);
         if (name.n <= ZSET_PACK_TEXT && z->pack->count < ZSET_PACK_COUNT) {
@@ -298,6 +301,8 @@ static void *zset_clone(const void *value)
     return copy;
 }
 
+/* Restores a sorted set from the clone that zset_track saved. The contents are swapped, so the set keeps its
+ * address. */
 static void undo_from_clone(const undo_record *r)
 {
     zset *z = r->target;
@@ -325,6 +330,8 @@ static bool write_ranked(const void *z, const member *m, fc_grow *out)
     return fc_grow_add(out, (char *)&score, sizeof score) && write_text(out, member_name(m));
 }
 
+/* Serializes the set as a member count of 0 followed by its pack, or as its member count and members. Returns 0, or -1
+ * if `out` cannot grow. */
 static int zset_write(const void *value, fc_grow *out)
 {
     const zset *z = value;
@@ -356,14 +363,15 @@ static bool read_packed(zset *z, const char *p, const char *end)
         if (pack_get(items, at, &next).n < sizeof(double))
             return false;
         zset_item item = packed_item(items, at, &next);
-        uint32_t first, first_end;
-        find_packed(items, item.name, &first, &first_end, NULL);
-        if (first != at || isnan(item.score))
+        uint32_t first_occurrence, occurrence_end;
+        find_packed(items, item.name, &first_occurrence, &occurrence_end, NULL);
+        if (first_occurrence != at || isnan(item.score))
             return false;
     }
     return p == end && items->count > 0;
 }
 
+/* Loads `count` members in the format of write_ranked. Returns false if the data is corrupt or repeats a name. */
 static bool read_table(zset *z, const char *p, const char *end, uint32_t count)
 {
     convert_to_table(z);
@@ -381,6 +389,7 @@ static bool read_table(zset *z, const char *p, const char *end, uint32_t count)
     return p == end;
 }
 
+/* Loads the output of zset_write, in which a count of 0 announces a pack. Returns NULL if the data is corrupt. */
 static void *zset_read(const char *p, size_t n, const fc_hash_key *key)
 {
     const char *end = p + n;
