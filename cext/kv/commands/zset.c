@@ -92,7 +92,8 @@ static bool read_scores(const fc_slice *pairs, uint32_t count, double *scores, f
 }
 
 /* Adds members to the sorted set or updates their scores, and writes the reply. `pairs` holds `n` arguments: score,
- * member, score, member and so on. With INCR there is exactly one pair. */
+ * member, score, member and so on. With INCR there is exactly one pair. All scores are parsed first, so that an invalid
+ * one changes nothing. */
 static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t n, const zadd_options *options,
                    const fc_call *call, fc_resp_out *out)
 {
@@ -100,13 +101,13 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
     double *scores = stack_scores;
     if (n > 2 * FC_ARRAY_LEN(stack_scores))
         scores = ks_malloc(n / 2 * sizeof *scores);
-    edit x = {0};
+    edit change = {0};
     if (read_scores(pairs, n / 2, scores, out))
-        x = edit_begin(k, key, KV_ZSET, call, out);
-    if (x.value) {
+        change = edit_begin(k, key, KV_ZSET, call, out);
+    if (change.value) {
         int64_t outcomes[NOT_A_NUMBER + 1] = {0};
         for (uint32_t i = 0; i < n / 2; i++) {
-            outcome result = put(x.value, options, pairs[2 * i + 1], &scores[i]);
+            outcome result = put(change.value, options, pairs[2 * i + 1], &scores[i]);
             outcomes[result]++;
         }
         if (outcomes[NOT_A_NUMBER])
@@ -117,7 +118,7 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
             fc_resp_put_double(out, scores[0]);
         else
             fc_resp_put_integer(out, outcomes[ADDED] + (options->counts_changed ? outcomes[UPDATED] : 0));
-        edit_end_with_event(&x, outcomes[ADDED] + outcomes[UPDATED] > 0, options->increment ? "zincr" : "zadd");
+        edit_end_with_event(&change, outcomes[ADDED] + outcomes[UPDATED] > 0, options->increment ? "zincr" : "zadd");
     }
     if (scores != stack_scores)
         free(scores);
@@ -184,6 +185,7 @@ static int zmscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
+/* Implements ZRANK, or ZREVRANK if `reverse` is set. A member's rank is the number of members that sort before it. */
 static int reply_rank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       bool reverse)
 {

@@ -21,10 +21,10 @@ typedef struct range {
 /* Parses the minimum or maximum of a score range. A leading "(" makes the bound exclusive. */
 static bool read_score(fc_slice text, bool is_max, zset_bound *bound)
 {
-    bool open = text.n > 0 && text.p[0] == '(';
+    bool is_exclusive = text.n > 0 && text.p[0] == '(';
     /* The bound lies after the members with this score if it is an exclusive minimum or an inclusive maximum. */
-    *bound = (zset_bound){.by = BY_SCORE, .after = open != is_max};
-    if (open)
+    *bound = (zset_bound){.by = BY_SCORE, .after = is_exclusive != is_max};
+    if (is_exclusive)
         text = (fc_slice){text.p + 1, text.n - 1};
     return ks_read_lenient_double(text, &bound->score);
 }
@@ -37,6 +37,7 @@ static bool read_name(fc_slice text, bool is_max, zset_bound *bound)
         *bound = (zset_bound){.by = first == '+' ? AFTER_ALL : BY_NAME, .name = {text.p, 0}};
         return true;
     }
+    /* The bound lies after a member with this name if it is an exclusive minimum or an inclusive maximum. */
     *bound = (zset_bound){.by = BY_NAME, .after = (first == '(') != is_max, .name = {text.p + 1, text.n - 1}};
     return first == '(' || first == '[';
 }
@@ -68,9 +69,9 @@ static void resolve_indexes(const range *r, int64_t n, int64_t *first, int64_t *
     int64_t stop = r->stop < 0 ? r->stop + n : r->stop;
     if (stop >= n)
         stop = n - 1;
-    int64_t after = stop < start ? start : stop + 1;
-    *first = r->reverse ? n - after : start;
-    *end = r->reverse ? n - start : after;
+    int64_t past_stop = stop < start ? start : stop + 1;
+    *first = r->reverse ? n - past_stop : start;
+    *end = r->reverse ? n - start : past_stop;
 }
 
 /* Stores the ascending ranks [*from, *to) that the range selects, after its LIMIT. */
@@ -143,21 +144,23 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
     return read_bounds(args + 1, r, out);
 }
 
+/* Implements ZRANGE and its older variants. `r` holds what the command's name implies, and `directed` means that this
+ * includes the direction. */
 static int reply_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                        range r, bool directed)
 {
-    bool scores = false;
-    if (!read_range(args + 1, argc - 1, &r, directed, &scores, out))
+    bool with_scores = false;
+    if (!read_range(args + 1, argc - 1, &r, directed, &with_scores, out))
         return 0;
     const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
     if (e == NULL)
         return 0;
     uint32_t from, to;
     ranks_of(entry_value(e), &r, &from, &to);
-    ks_reply_scored_head(to - from, scores, out);
+    ks_reply_scored_head(to - from, with_scores, out);
     zset_item item;
     for (zset_iter iter = walk(entry_value(e), &r, from, to); zset_next(&iter, &item);)
-        ks_reply_scored(item.name, item.score, scores, out);
+        ks_reply_scored(item.name, item.score, with_scores, out);
     return 0;
 }
 
@@ -168,6 +171,7 @@ KS_VARIANT(ks_cmd_zrevrangebyscore, reply_range, (range){.kind = SCORES, .revers
 KS_VARIANT(ks_cmd_zrangebylex, reply_range, (range){.kind = NAMES}, true);
 KS_VARIANT(ks_cmd_zrevrangebylex, reply_range, (range){.kind = NAMES, .reverse = true}, true);
 
+/* Implements ZRANGESTORE. The range is walked twice: to check its size against the memory limit, and to copy it. */
 int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     range r = {0};
@@ -223,13 +227,13 @@ static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     range r = {.kind = by, .limit = -1};
     if (!read_bounds(args + 2, &r, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_zero);
-    if (x.value == NULL)
+    edit change = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_zero);
+    if (change.value == NULL)
         return 0;
     uint32_t from, to;
-    ranks_of(x.value, &r, &from, &to);
-    zset_remove_ranks(x.value, from, to);
-    edit_end_with_event(&x, to > from, REMOVAL_EVENTS[by]);
+    ranks_of(change.value, &r, &from, &to);
+    zset_remove_ranks(change.value, from, to);
+    edit_end_with_event(&change, to > from, REMOVAL_EVENTS[by]);
     return ks_reply_integer(out, to - from);
 }
 

@@ -114,6 +114,8 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
     return true;
 }
 
+/* Returns whether this node can tell that the blocking command would find no data, so that it need not be logged
+ * first. */
 static bool finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t positions[KEYS_MAX];
@@ -125,6 +127,7 @@ static bool finds_nothing(client *c, shard *sh, const fc_command *command, const
     for (int i = 0; i < key_count; i++)
         if (fc_keyspace_version(sh->keyspace, c->db, args[positions[i]], kvs_shard_read_time(sh)))
             return false;
+    /* If `positions` is full, the command may have further keys that were not checked. */
     return key_count > 0 && key_count < (int)KEYS_MAX;
 }
 
@@ -134,9 +137,9 @@ static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint
 {
     fc_slice text = args[command->keys[0].search == FC_SEARCH_COUNTED ? 1 : argc - 1];
     char digits[64];
-    size_t n = text.n < sizeof digits - 1 ? text.n : sizeof digits - 1;
-    memcpy(digits, text.p, n);
-    digits[n] = 0;
+    size_t length = text.n < sizeof digits - 1 ? text.n : sizeof digits - 1;
+    memcpy(digits, text.p, length);
+    digits[length] = 0;
     double seconds = strtod(digits, NULL);
     return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
 }
@@ -147,6 +150,7 @@ static void resolve_last_ids(shard *sh, uint8_t db, const uint32_t *keys, uint32
                              char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
 {
     for (uint32_t i = 0; i < count; i++) {
+        /* The IDs follow the keys, in the same order. */
         fc_slice *id = &args[keys[i] + count];
         bool means_last = id->n == 1 && (id->p[0] == '$' || id->p[0] == '+');
         if (!means_last)
@@ -171,6 +175,7 @@ static void queue_retry_as(client *c, const fc_command *command)
     if (is_logged(command) && write < b->write)
         b->write = write;
     blocked->retry_pending = true;
+    /* A stand-in for the command (confirm_idle_group) only confirms that this node is current, and consumes nothing. */
     blocked->confirming = command != blocked->command;
     c->written_shards |= shard_bit(blocked->shard);
     kvs_shard_on_enqueued(blocked->shard, b, c);
@@ -186,6 +191,7 @@ static bool must_yield(const membership *m)
         bool has_waited_longer = remote_db == c->db && remote->value < waiter_rank(m->since_us, c->db);
         if (!has_waited_longer || reads_streams(c->blocked->command))
             continue;
+        /* Note when the yielding began, so that stop_yielding can end it if the other node stalls. */
         if (!m->entry->yielded_ms)
             m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
         state_of(c->s)->yielding = true;
@@ -282,6 +288,8 @@ static void start_waiting(client *c, blocked_state *blocked, uint64_t timeout)
         fc_loop_timer(s->loop, &blocked->timer, fc_loop_now_ms(s->loop) + timeout);
 }
 
+/* Makes the client wait on the keys of a blocking command that has found no data, or replies with why it cannot
+ * wait. */
 static void block(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -325,6 +333,7 @@ static client *next_client(const membership *link)
 {
     const client *c = link->client;
     fc_slice key = registry_entry_name(link->entry);
+    /* A client without a consumer group is treated like one whose group is gone. An idle group has nothing left. */
     fc_group_state state = c->blocked->group.p ? group_state(c, key) : FC_GROUP_MISSING;
     if (state == FC_GROUP_IDLE)
         return NULL;
@@ -356,6 +365,7 @@ static uint32_t choose_next_clients(const client *c, client *chosen[KEYS_MAX])
     return count;
 }
 
+/* Ends the client's blocked state without a reply, and frees it. */
 static void clear_blocked(client *c)
 {
     blocked_state *blocked = c->blocked;
@@ -381,6 +391,7 @@ static void put_unblock_reply(fc_resp_out *out, const char *error)
         fc_resp_put_null_array(out);
 }
 
+/* Ends the client's wait with `error`, or with the null reply of a timeout if that is NULL. */
 static void unblock(client *c, const char *error)
 {
     server *s = c->s;
@@ -425,6 +436,8 @@ static void dismiss_pending_consumers(server *s, const batch *first)
     }
 }
 
+/* Closes the clients that block, or are about to block, in a command that consumes data. Each first gets the replies
+ * that it is owed. */
 static void dismiss_consumers(shard *sh)
 {
     dismiss_pending_consumers(sh->s, sh->proposed);
@@ -511,6 +524,7 @@ static void stop_yielding(server *s)
         return;
     const registry *r = &s->registries[BLOCKING_KEYS];
     bool overdue = false;
+    /* The loop sets this again if a key still has to wait. */
     state_of(s)->yielding = false;
     for (uint32_t i = 0; i < r->capacity; i++)
         for (registry_entry *entry = r->slots[i], *next; entry; entry = next) {
@@ -574,6 +588,8 @@ static void retry_after_write(server *s, uint8_t db, const fc_command *command, 
         retry_waiters(s, db, command, args[positions[i]], limit);
 }
 
+/* Handles the end of a blocked client's retry, which found data if `served` is set. It passes the turn to the next
+ * clients, and ends the wait unless the client must keep blocking. */
 static void retry_done(client *c, bool served)
 {
     blocked_state *blocked = c->blocked;
@@ -598,6 +614,7 @@ static void retry_done(client *c, bool served)
     kvs_client_release(c, HELD_BLOCKED);
 }
 
+/* Reacts to a change of the other nodes' blocked clients. If name.p is NULL, the change may concern any key. */
 static void on_remote_clients_changed(server *s, registry_kind kind, fc_slice name)
 {
     if (kind != BLOCKING_KEYS)

@@ -30,6 +30,8 @@ static bool parse_level(const char *const *names, size_t count, fc_slice word, i
     return *level >= 0 || arg_is(word, "default");
 }
 
+/* Implements `CONSISTENCY [READ level] [WRITE level]`. Without arguments it reports the levels. The level -1 stands for
+ * the default, and nothing changes unless all arguments are valid. */
 static void consistency(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;

@@ -22,6 +22,8 @@ typedef struct latency_event {
 
 /* --- recording ---------------------------------------------------------------------------------------------------- */
 
+/* Returns the duration from which commands are reported to `record`: 0 if histograms need all of them, and UINT64_MAX
+ * if none is needed. */
 static uint64_t threshold_us(const server *s)
 {
     const latency_state *latency = latency_of(s);
@@ -30,6 +32,8 @@ static uint64_t threshold_us(const server *s)
     return latency->threshold_ms ? latency->threshold_ms * 1000ull : UINT64_MAX;
 }
 
+/* Records a latency spike. An event keeps the longest spike of each second, and drops its oldest sample when it is
+ * full. */
 static void add_spike(server *s, const fc_command *command, uint64_t ms)
 {
     const fc_command *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
@@ -39,22 +43,24 @@ static void add_spike(server *s, const fc_command *command, uint64_t ms)
     if (!state->events)
         return;
     bool is_fast = spec && (spec->flags & FC_COMMAND_FAST);
-    latency_event *e = &state->events[is_fast ? 1 : 0];
+    latency_event *event = &state->events[is_fast ? 1 : 0];
     uint64_t now_s = kvs_clock_ms(s) / 1000;
-    if (!e->count || e->samples[e->count - 1].at_s != now_s) {
-        if (e->count == SAMPLES_MAX) {
-            e->count--;
-            memmove(e->samples, e->samples + 1, e->count * sizeof *e->samples);
+    if (!event->count || event->samples[event->count - 1].at_s != now_s) {
+        if (event->count == SAMPLES_MAX) {
+            event->count--;
+            memmove(event->samples, event->samples + 1, event->count * sizeof *event->samples);
         }
-        e->samples[e->count++] = (struct latency_sample){now_s, 0};
+        event->samples[event->count++] = (struct latency_sample){now_s, 0};
     }
-    struct latency_sample *latest = &e->samples[e->count - 1];
+    struct latency_sample *latest = &event->samples[event->count - 1];
     if (latest->ms < ms)
         latest->ms = ms;
-    if (e->max_ms < ms)
-        e->max_ms = ms;
+    if (event->max_ms < ms)
+        event->max_ms = ms;
 }
 
+/* Records a command's duration as a spike if it reaches the threshold, and in the command's histogram if tracking is
+ * on. */
 static void record(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
@@ -67,6 +73,7 @@ static void record(client *c, const fc_command *command, const fc_slice *args, u
         counts->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *counts->histogram);
     if (!counts->histogram)
         return;
+    /* Bucket i counts the durations up to 2^i microseconds. */
     uint32_t bucket = 0;
     while (bucket < HISTOGRAM_BUCKETS - 1 && took_us > 1ull << bucket)
         bucket++;
@@ -114,15 +121,17 @@ static bool is_named(const char *name, const fc_slice *names, uint32_t count)
     return count == 0;
 }
 
+/* Writes one command's entry of LATENCY HISTOGRAM. Each bucket that is not empty appears under its upper bound in
+ * microseconds. */
 static void put_histogram(fc_resp_out *out, const uint64_t *histogram)
 {
-    uint64_t used = 0;
+    uint64_t used_buckets = 0;
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
-        used += histogram[i] > 0;
+        used_buckets += histogram[i] > 0;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     put_integer_field(out, "calls", (int64_t)total_of(histogram));
     PUT_TEXT(out, "histogram_usec");
-    fc_resp_put_aggregate(out, FC_RESP_MAP, used);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, used_buckets);
     uint64_t seen = 0; /* The counts in the reply are cumulative. */
     for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
         if (histogram[i]) {
@@ -171,6 +180,8 @@ static void put_sample(fc_resp_out *out, struct latency_sample sample)
     fc_resp_put_integer(out, (int64_t)sample.ms);
 }
 
+/* Replies to LATENCY LATEST: for each event, its name, the time and duration of its last spike, and its longest
+ * duration. */
 static void put_latest(server *s)
 {
     uint32_t count = 0;
@@ -197,6 +208,7 @@ static void put_history(fc_resp_out *out, const latency_event *e)
     }
 }
 
+/* Replies to LATENCY GRAPH with one bar per sample, scaled to the event's longest duration. */
 static void put_graph(server *s, fc_slice name)
 {
     const latency_event *e = find_event(s, name);

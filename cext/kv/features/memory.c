@@ -14,20 +14,21 @@
 
 memory_usage kvs_memory_usage(server *s)
 {
-    unsigned long long pages = 0;
-    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE);
-    FILE *f = fopen("/proc/self/statm", "r");
-    if (f) {
-        if (fscanf(f, "%*u %llu", &pages) != 1)
-            pages = 0;
-        fclose(f);
+    unsigned long long resident_pages = 0;
+    uint64_t page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
+    FILE *statm = fopen("/proc/self/statm", "r");
+    if (statm) {
+        /* The second field is the number of resident pages. */
+        if (fscanf(statm, "%*u %llu", &resident_pages) != 1)
+            resident_pages = 0;
+        fclose(statm);
     }
     uint64_t used = kvs_measure_memory(s);
     return (memory_usage){.used = used,
                           .peak = s->bytes_peak,
-                          .resident = pages * page,
-                          .system = (uint64_t)sysconf(_SC_PHYS_PAGES) * page,
-                          .ratio = used ? (double)(pages * page) / (double)used : 0};
+                          .resident = resident_pages * page_bytes,
+                          .system = (uint64_t)sysconf(_SC_PHYS_PAGES) * page_bytes,
+                          .ratio = used ? (double)(resident_pages * page_bytes) / (double)used : 0};
 }
 
 static void put_stats(server *s)
@@ -53,6 +54,7 @@ static void put_stats(server *s)
     put_integer_field(out, "fragmentation.bytes", (int64_t)(m.resident - m.used));
 }
 
+/* Replies to MEMORY MALLOC-STATS with the report of glibc's malloc_info, which can only write to a stream. */
 static void put_allocator_stats(fc_resp_out *out)
 {
     char *text = NULL;
@@ -71,13 +73,14 @@ static void put_allocator_stats(fc_resp_out *out)
     free(text);
 }
 
+/* Returns the report of MEMORY DOCTOR. */
 static const char *diagnose(server *s)
 {
-    memory_usage m = kvs_memory_usage(s);
-    if (s->settings.memory_bytes && m.used > s->settings.memory_bytes / 10 * 9 && !kvs_can_evict(s))
+    memory_usage usage = kvs_memory_usage(s);
+    if (s->settings.memory_bytes && usage.used > s->settings.memory_bytes / 10 * 9 && !kvs_can_evict(s))
         return "Keys take more than 90% of maxmemory, and none can be evicted, so writes are rejected at 100%. Raise "
                "maxmemory, delete keys, or choose another maxmemory-policy.";
-    if (m.ratio > 1.5 && m.resident - m.used > (128u << 20))
+    if (usage.ratio > 1.5 && usage.resident - usage.used > (128u << 20))
         return "Resident memory is much larger than the keys. MEMORY PURGE returns entirely free pages to the system; "
                "pages that deleted keys share with others are reused for new keys.";
     return "No memory problems were detected.";

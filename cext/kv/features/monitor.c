@@ -32,12 +32,12 @@ static bool add_quoted(fc_grow *line, fc_slice arg)
     bool fits = fc_grow_add(line, " \"", 2);
     for (size_t i = 0; fits && i < arg.n; i++) {
         const char *found = memchr(special, arg.p[i], sizeof special - 1);
-        char text[5] = {arg.p[i]};
+        char escaped[5] = {arg.p[i]};
         if (found)
-            snprintf(text, sizeof text, "\\%c", letters[found - special]);
+            snprintf(escaped, sizeof escaped, "\\%c", letters[found - special]);
         else if (arg.p[i] < ' ' || arg.p[i] > '~')
-            snprintf(text, sizeof text, "\\x%02x", (uint8_t)arg.p[i]);
-        fits = line->len < MONITOR_LINE_MAX && fc_grow_add(line, text, strlen(text));
+            snprintf(escaped, sizeof escaped, "\\x%02x", (uint8_t)arg.p[i]);
+        fits = line->len < MONITOR_LINE_MAX && fc_grow_add(line, escaped, strlen(escaped));
     }
     if (!fits) {
         if (fc_grow_add(line, "...", 3))
@@ -55,6 +55,8 @@ static void send_line(server *s, fc_slice line)
         s->topology->send_to_monitors(s, r->node, line);
 }
 
+/* Sends monitors the line `+time [db address] "arg"...` for a command. Administrative commands are left out, and
+ * secrets are redacted. */
 static void show_command(client *c, uint8_t db, bool from_script, const fc_slice *args, uint32_t argc)
 {
     if (!has_monitors(c->s))
@@ -84,6 +86,7 @@ static uint64_t rejections_of(server *s, const fc_command *command)
     return command ? count_of(&s->counts, command)->rejected : 0;
 }
 
+/* Refuses keyspace commands from a monitor, and notes for after_command whether monitors should see the request. */
 static admission admit(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     if (is_monitor(c) && command && command->run)
@@ -97,6 +100,7 @@ static admission admit(client *c, const fc_command *command, fc_slice *args, uin
     return ADMIT;
 }
 
+/* Shows the request to monitors, unless it was rejected, which a rise in its command's count of rejections reveals. */
 static void after_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     current_request *request = server_state(c->s, &kvs_monitor_feature);

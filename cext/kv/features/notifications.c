@@ -41,6 +41,8 @@ bool kvs_notifications_parse(fc_slice text, uint32_t *bits)
     return true;
 }
 
+/* Writes the letters for `bits`. Each letter clears its bits, so "A", which comes first, replaces the classes that it
+ * includes. */
 void kvs_notifications_format(uint32_t bits, char text[NOTIFICATION_FLAGS_MAX])
 {
     for (size_t i = 0; i < FC_ARRAY_LEN(FLAGS); i++)
@@ -74,12 +76,13 @@ void kvs_notifications_set(server *s, const char *text)
 
 /* --- publishing --------------------------------------------------------------------------------------------------- */
 
-/* Publishes `text` on the channel `__<kind>@<db>__:<suffix>`. */
+/* Publishes `text` on the channel `__<kind>@<db>__:<suffix>`. With `to_peers`, the other nodes are told too, because
+ * they do not see the event in the log. */
 static void publish(server *s, const char *kind, uint8_t db, fc_slice suffix, fc_slice text, bool to_peers)
 {
-    char small[256];
+    char stack_buffer[256];
     size_t capacity = sizeof "__keyspace@15__:" + suffix.n;
-    char *name = capacity <= sizeof small ? small : malloc(capacity);
+    char *name = capacity <= sizeof stack_buffer ? stack_buffer : malloc(capacity);
     if (!name) /* Pub/Sub delivers at most once, so the message may be dropped. */
         return;
     int prefix_length = snprintf(name, capacity, "__%s@%u__:", kind, db);
@@ -88,10 +91,11 @@ static void publish(server *s, const char *kind, uint8_t db, fc_slice suffix, fc
     uint32_t receivers = s->pubsub->deliver(s, false, channel, text); /* This includes other nodes' subscribers. */
     if (receivers && to_peers)
         s->topology->publish_read_event(s, channel, text);
-    if (name != small)
+    if (name != stack_buffer)
         free(name);
 }
 
+/* Publishes the event's name on the key's channel, and the key on the event's channel, as far as those are enabled. */
 static void publish_event(server *s, uint8_t db, const char *event, fc_slice key, bool to_peers)
 {
     fc_slice name = {event, strlen(event)};

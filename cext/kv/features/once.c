@@ -32,6 +32,7 @@ static bool can_wrap(const fc_command *inner, const fc_slice *args, uint32_t arg
     return !(inner->flags & FC_COMMAND_ALL) && !kvs_may_block(inner, args, argc);
 }
 
+/* Returns the error for an invalid ONCE request, or NULL. */
 static const char *validate(const server *s, const fc_slice *args, uint32_t argc)
 {
     const fc_command *inner = kvs_command_find(args[WRAPPED_AT]);
@@ -47,6 +48,7 @@ static const char *validate(const server *s, const fc_slice *args, uint32_t argc
     return fc_command_check(inner, argc - WRAPPED_AT);
 }
 
+/* Fills `record` with the command `SET <prefix><token> reply PX ttl` for the ONCE request in `args`. */
 static void record_reply(once_record *record, const fc_slice *args, fc_slice reply)
 {
     size_t prefix = sizeof ONCE_PREFIX - 1;
@@ -56,6 +58,7 @@ static void record_reply(once_record *record, const fc_slice *args, fc_slice rep
     memcpy(record->args, set, sizeof set);
 }
 
+/* Writes the reply that is stored under the request's token. Returns false if there is none. */
 static bool put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64_t now_ms)
 {
     once_record record;
@@ -81,6 +84,8 @@ static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call
     fc_resp_out_free(&ignored);
 }
 
+/* Implements ONCE: repeats the stored reply if the token is known, and otherwise runs the wrapped command and stores
+ * its reply. */
 static void run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     fc_resp_out *out = &sh->s->out;

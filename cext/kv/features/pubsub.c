@@ -12,6 +12,8 @@
 
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 
+/* Confirms that a subscription was added or removed, with `event`, the channel (null if `name` is NULL) and the
+ * client's number of subscriptions. */
 static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
 {
     /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC, if any. */
@@ -41,6 +43,7 @@ static void announce(server *s)
         s->topology->flush_registry(s);
 }
 
+/* Subscribes the client to each channel or pattern in args[1..], and confirms each with `event`. */
 static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
     bool was_subscriber = subscription_count(c) > 0;
@@ -82,6 +85,7 @@ static void remove_subscriptions_of_kind(client *c, registry_kind kind, const ch
     }
 }
 
+/* Ends the subscriptions in args[1..], or all of this kind if none is named, and confirms each with `event`. */
 static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
     bool was_subscriber = subscription_count(c) > 0;
@@ -143,6 +147,7 @@ typedef struct message { /* A message, encoded at most once per RESP version. */
     fc_resp_out encoded[2];
 } message;
 
+/* Returns the message in the given RESP version. It is encoded at its first use, and kept for other subscribers. */
 static const fc_resp_out *encode_message(message *m, uint8_t protocol)
 {
     fc_resp_out *out = &m->encoded[protocol == 3];
@@ -172,6 +177,8 @@ static uint32_t send_to(registry_entry *entry, message *m)
     return registry_entry_subscribers(entry);
 }
 
+/* Sends a message to this node's subscribers of the channel and of matching patterns, and returns the number of
+ * receivers. Patterns do not apply to shard channels. */
 static uint32_t deliver(server *s, bool sharded, fc_slice channel, fc_slice text)
 {
     message direct = {.kind = sharded ? "smessage" : "message", .channel = channel, .text = text};
@@ -190,6 +197,7 @@ static uint32_t deliver(server *s, bool sharded, fc_slice channel, fc_slice text
     return reached;
 }
 
+/* Returns the number of subscribers that `deliver` would report, without sending anything. */
 static uint32_t count_receivers(server *s, bool sharded, fc_slice channel)
 {
     const registry *patterns = &s->registries[PATTERNS];

@@ -103,7 +103,8 @@ static void pause_unlogged_writes(server *s, uint64_t ms)
         kvs_pause(s, ms, false);
 }
 
-/* A node without a log writes a snapshot first, so that a failure leaves it running with its data. */
+/* Returns whether SHUTDOWN still waits for a snapshot. A node without a log writes a snapshot first, so that a failure
+ * leaves it running with its data. */
 static bool shutdown_must_wait(client *c, const fc_slice *args)
 {
     shutdown_options options = read_options(args, c->request.argc);
@@ -115,6 +116,8 @@ static bool shutdown_must_wait(client *c, const fc_slice *args)
     return save_must_wait(c, args);
 }
 
+/* Implements SHUTDOWN, after shutdown_must_wait has let any snapshot finish. If that failed, only FORCE stops the
+ * node. */
 static void shut_down(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;

@@ -39,6 +39,8 @@ static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + SUFFIX_BY
     return (fc_slice){buffer, ARG_BYTES_MAX + (size_t)suffix};
 }
 
+/* Adds a command to the ring of slow commands if it reaches the threshold. Long arguments are truncated, and secrets
+ * are redacted. */
 static void add_entry(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
@@ -55,6 +57,7 @@ static void add_entry(client *c, const fc_command *command, const fc_slice *args
     uint32_t count = argc < ARGS_MAX ? argc : ARGS_MAX;
     for (uint32_t i = 0; i < count; i++)
         stored[i] = kvs_is_secret(args, i) ? REDACTED : truncate_arg(args[i], buffers[i]);
+    /* The last stored argument is replaced with a note on how many are left out. */
     if (argc > ARGS_MAX) {
         int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
         stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};
@@ -92,6 +95,8 @@ static slowlog_entry *entry_at(const server *s, uint32_t age)
     return &log->entries[(log->next + max_len - 1 - age) % max_len];
 }
 
+/* Moves the newest entries to a ring of `max_len` entries, oldest first. If that cannot be allocated, the log becomes
+ * empty. */
 void kvs_slowlog_resize(server *s, uint32_t max_len)
 {
     slowlog_state *log = slowlog_of(s);
@@ -120,6 +125,7 @@ static void put_entry(fc_resp_out *out, const slowlog_entry *e)
     fc_resp_put_integer(out, (int64_t)e->at_s);
     fc_resp_put_integer(out, (int64_t)e->took_us);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, e->count);
+    /* The packed arguments are a count, and then each argument after its length. */
     const char *p = e->args.p;
     const char *end = p + e->args.len;
     uint32_t count = 0;
@@ -137,20 +143,20 @@ static void put_entry(fc_resp_out *out, const slowlog_entry *e)
 static void slowlog(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    int64_t count = 10;
+    int64_t limit = 10; /* The default of SLOWLOG GET. -1 asks for all entries. */
     if (arg_is(args[1], "len")) {
         fc_resp_put_integer(&s->out, slowlog_of(s)->count);
     } else if (arg_is(args[1], "reset")) {
         clear(s);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "get") && argc <= 3) {
-        if (argc == 3 && (!arg_number(args[2], &count) || count < -1)) {
+        if (argc == 3 && (!arg_number(args[2], &limit) || limit < -1)) {
             PUT_ERROR(&s->out, "ERR count should be greater than or equal to -1");
             return;
         }
         uint32_t wanted = slowlog_of(s)->count;
-        if (count >= 0 && count < wanted)
-            wanted = (uint32_t)count;
+        if (limit >= 0 && limit < wanted)
+            wanted = (uint32_t)limit;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
         for (uint32_t age = 0; age < wanted; age++)
             put_entry(&s->out, entry_at(s, age));

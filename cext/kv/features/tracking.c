@@ -61,6 +61,7 @@ static void update_flags(client *c)
     else if (t->mode == TRACK_OPT_IN)
         c->caches_reads = t->caching;
     else
+        /* Otherwise reads are tracked, except after CLIENT CACHING NO. */
         c->caches_reads = !t->caching;
 }
 
@@ -75,6 +76,8 @@ static void send_and_free(client *to, fc_resp_out *message)
     fc_resp_out_free(message);
 }
 
+/* Records that an invalidation was lost because its redirect target has disconnected. Only RESP3 can push that news to
+ * the client. */
 static void report_broken_redirect(client *c)
 {
     tracking_of(c)->redirect_broken = true;
@@ -144,6 +147,7 @@ static void invalidate_all(shard *sh)
         }
 }
 
+/* Sends invalidations to the clients that track the key or a prefix of it. If key.p is NULL, all keys have changed. */
 static void on_key_changed(shard *sh, fc_slice key, bool by_command)
 {
     server *s = sh->s;
@@ -170,6 +174,7 @@ static admission end_caching(client *c, const fc_command *command, fc_slice *arg
     tracking_state *t = tracking_of(c);
     if (!t || !t->caching || c->multi.commands)
         return ADMIT;
+    /* Directly after CLIENT CACHING comes the command to which it applies. */
     bool follows_client_command = c->info.last_command && !strcmp(c->info.last_command->name, "client");
     if (follows_client_command)
         return ADMIT;
@@ -196,8 +201,10 @@ static void track_key(client *c, fc_slice key)
     const registry *r = &c->s->registries[TRACKED_KEYS];
     if (!c->caches_reads)
         return;
+    /* Make room by invalidating random keys early, which costs their clients only a cache miss. */
     while (r->count >= TRACKED_KEYS_MAX || r->bytes > TRACKED_BYTES_MAX)
         invalidate_tracked(random_entry(c->s, r), NULL);
+    /* A key that cannot be tracked must not be cached. */
     if (kvs_registry_add(c, TRACKED_KEYS, key) < 0)
         send_invalidation(c, key);
 }
@@ -244,7 +251,7 @@ typedef struct tracking_request {
     fc_slice prefixes[PREFIXES_MAX];
 } tracking_request;
 
-/* Returns an error, or NULL. */
+/* Parses the options of CLIENT TRACKING into `r`. Returns an error, or NULL. */
 static const char *parse_options(const server *s, const fc_slice *args, uint32_t argc, tracking_request *r)
 {
     for (uint32_t i = 3; i < argc; i++) {
@@ -315,6 +322,8 @@ static bool reject_overlap(client *c, fc_slice prefix, fc_slice other, const cha
     return true;
 }
 
+/* Replies with an error and returns true if a requested prefix overlaps another one, or one that the client already
+ * tracks. */
 static bool reject_overlaps(client *c, const tracking_request *r)
 {
     for (uint32_t i = 0; i < r->prefix_count; i++) {
@@ -337,7 +346,7 @@ static tracking_mode mode_of(const tracking_request *r)
     return r->opt_out ? TRACK_OPT_OUT : TRACK_READS;
 }
 
-/* Returns false if memory is exhausted. */
+/* Turns tracking on, or replaces its options and adds the requested prefixes. Returns false if memory is exhausted. */
 static bool start(client *c, tracking_request *r)
 {
     tracking_client *state = state_of(c);
@@ -360,6 +369,7 @@ static bool start(client *c, tracking_request *r)
     update_flags(c);
     if (r->redirect)
         state_of(r->redirect)->is_redirect_target = true;
+    /* The empty prefix matches every key. */
     if (r->broadcast && !r->prefix_count)
         r->prefixes[r->prefix_count++] = (fc_slice){"", 0};
     for (uint32_t i = 0; i < r->prefix_count; i++)
@@ -447,6 +457,7 @@ static void describe_client(const client *c, client_description *d)
         return;
     /* The stand-in for a client of another node has no tracking state. */
     const tracking_state *t = tracking_of(c) ? tracking_of(c) : &(tracking_state){0};
+    /* These are the flags that Redis shows in CLIENT LIST. */
     d->flags[d->flag_count++] = 't';
     if (t->redirect_broken)
         d->flags[d->flag_count++] = 'R';

@@ -60,6 +60,7 @@ static void on_keyspace_replaced(shard *sh)
             invalidate_watches(c);
 }
 
+/* Forgets the watched keys. The hash slot that they fixed is released too, unless an open transaction still uses it. */
 static void unwatch_all(client *c)
 {
     if (c->memberships[WATCHED_MISSING_KEYS].count) {
@@ -103,6 +104,8 @@ static bool is_login(const fc_slice *args, uint32_t argc)
     return arg_is(args[0], "auth") || (arg_is(args[0], "hello") && argc >= HELLO_AUTH_ARGC);
 }
 
+/* Adds a command to the client's open transaction, and replies QUEUED. After any error, EXEC will discard the
+ * transaction. */
 static void queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -192,6 +195,7 @@ static bool logs_messages(const server *s, const batch *commands)
             return true;
         if (!it->logged)
             continue;
+        /* Of the logged commands, only those that the server broadcasts, such as PUBLISH, have no keyspace handler. */
         bool is_broadcast = !it->command->run;
         if (is_broadcast || s->writes_may_publish)
             return true;
@@ -390,6 +394,8 @@ static bool is_over_memory_limit(server *s, const batch *commands)
     return false;
 }
 
+/* Implements EXEC: checks that the transaction may run on this node now, and submits it. The transaction ends in any
+ * case. */
 static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -459,6 +465,8 @@ static bool watch_key(client *c, shard *sh, fc_slice key, uint64_t now_ms)
     return true;
 }
 
+/* Implements WATCH: records the keys' current versions for EXEC to compare. All watched keys must be in one hash
+ * slot. */
 static void watch(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;

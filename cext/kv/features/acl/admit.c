@@ -28,6 +28,7 @@ static bool permits(const client *c, const fc_slice *args, uint32_t argc)
     return kvs_acl_check(user_of(c), args, argc).reason == DENIED_NOTHING;
 }
 
+/* Admits the request if the client's user may send it, and otherwise refuses it. */
 static admission check_permissions(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     /* The check trusts the number of arguments, and the name of the internal command that changes settings. */

@@ -46,6 +46,8 @@ static bool apply_rule(fc_slice rule, command_set *set)
     return true;
 }
 
+/* Computes the set of commands that a selector allows. A rule that names no command, such as "+select|0", is left for
+ * allows_first_argument to check with each request. */
 void kvs_acl_compile(const acl_selector *sel, command_set *set)
 {
     memset(set->bits, sel->all_commands ? 0xFF : 0, sizeof set->bits);
@@ -84,6 +86,8 @@ typedef struct key_check {
     const fc_slice *denied;
 } key_check;
 
+/* Records the key as denied unless one of the selector's patterns matches it and grants all the access that `flags`
+ * require. Only the first denied key is kept. */
 static void check_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
     key_check *check = FC_CONTAINER_OF(v, key_check, visitor);
@@ -155,6 +159,8 @@ static bool allows_command(const acl_selector *sel, const command_set *set, cons
     return set->has_first_arguments && argc > 1 && allows_first_argument(sel, spec, args[1]);
 }
 
+/* Returns why one selector denies the request, or DENIED_NOTHING. For a wrapper such as ONCE, the wrapped command is
+ * checked as well. */
 static denial check_selector(const acl_selector *sel, const command_set *set, const fc_command *spec,
                              const fc_slice *args, uint32_t argc)
 {
@@ -183,10 +189,12 @@ static denial check_selector(const acl_selector *sel, const command_set *set, co
     return (denial){DENIED_NOTHING, {NULL, 0}};
 }
 
+/* Returns DENIED_NOTHING if any of the user's selectors allows the request, and otherwise the denial to report. */
 denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
 {
     if (!u->principal.restricted)
         return (denial){DENIED_NOTHING, {NULL, 0}};
+    /* The internal command that changes settings carries the name and subcommand of the client's request. */
     if (argc == 4 && arg_is(args[0], kvs_change_command.name))
         return kvs_acl_check(u, args + 2, 2);
     const fc_command *spec = kvs_spec_of(args, argc);
@@ -223,6 +231,8 @@ static const char *denied_action_in_script(denial_reason reason)
     return "publish to the channel mentioned in the command";
 }
 
+/* Returns NULL if the client may send the request, and otherwise the error reply in Redis's wording for the context. A
+ * denied command, key or channel is also recorded in ACL LOG. */
 const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_context context)
 {
     acl_state *a = acl_of(c->s);
@@ -263,6 +273,8 @@ const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_co
     return a->error;
 }
 
+/* Returns whether a queued command is no longer permitted, because it was admitted under users that lagged behind the
+ * leader's. */
 bool kvs_acl_is_outdated(server *s, const batch *b, const item *it)
 {
     bool is_command = it->kind == ITEM_COMMAND || it->kind == ITEM_RETRY;

@@ -47,10 +47,12 @@ static void absorb_equal_entry(acl_state *a, acl_log_entry *e)
     }
 }
 
+/* Puts a denial at the front of ACL LOG, merged with a recent equal one. The entry's strings share its allocation. */
 void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice user)
 {
     acl_state *a = acl_of(c->s);
     char line[CLIENT_LINE_MAX];
+    /* The client's description is stored without its final newline. */
     fc_slice info = {line, kvs_client_describe(c, line) - 1};
     fc_slice object = truncated(d.object);
     user = truncated(user);
@@ -66,6 +68,7 @@ void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice us
     e->user = copy_to(&to, user);
     e->client_info = copy_to(&to, info);
     absorb_equal_entry(a, e);
+    /* A merged entry has taken over the ID of the earlier one. */
     if (e->count == 1)
         a->log_next_id++;
     e->next = a->log;
@@ -73,6 +76,7 @@ void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice us
     kvs_acl_log_trim(c->s, a->log_max);
 }
 
+/* Keeps the newest `count` entries, and frees the rest. */
 void kvs_acl_log_trim(server *s, uint32_t count)
 {
     acl_log_entry **at = &acl_of(s)->log;

@@ -18,6 +18,7 @@ static int reply_ok(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 
 static const fc_command catch_up = {.name = "auth", .flags = FC_COMMAND_READS, .run = reply_ok};
 
+/* Confirms the logins that preceded the internal read, and starts another confirmation if there were later ones. */
 static void on_caught_up(fc_kv_call *call, fc_slice reply)
 {
     acl_state *a = FC_CONTAINER_OF(call, acl_state, confirmation);
@@ -28,6 +29,8 @@ static void on_caught_up(fc_kv_call *call, fc_slice reply)
     kvs_acl_confirm_logins(a->s);
 }
 
+/* Starts an internal linearizable read, whose reply proves that this node has caught up since the logins so far. It
+ * does nothing if all logins are confirmed or such a read is pending. */
 void kvs_acl_confirm_logins(server *s)
 {
     acl_state *a = acl_of(s);
@@ -49,6 +52,8 @@ void kvs_acl_confirm_logins(server *s)
     kvs_shard_on_enqueued(sh, b, c);
 }
 
+/* Marks the client's login as unconfirmed if this node's users may be stale, by giving it a time later than all earlier
+ * logins. */
 void kvs_acl_doubt_login(client *c)
 {
     acl_state *a = acl_of(c->s);

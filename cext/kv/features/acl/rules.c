@@ -23,6 +23,8 @@ bool kvs_next_word(fc_slice *text, fc_slice *word)
     return word->n > 0;
 }
 
+/* Takes the first rule from *text: a word, or a selector, which extends to the word that ends with ")". Returns false
+ * if there is none. */
 bool kvs_next_rule(fc_slice *text, fc_slice *rule)
 {
     if (!kvs_next_word(text, rule))
@@ -92,6 +94,8 @@ static bool is_word(fc_slice text)
 
 /* --- selectors ---------------------------------------------------------------------------------------------------- */
 
+/* Returns the pattern of a rule such as "~a*" or "%R~a*", and stores its KEY_READ and KEY_WRITE bits in *access. An
+ * invalid rule has no bits. */
 fc_slice kvs_key_pattern(fc_slice word, uint8_t *access)
 {
     bool has_flags = word.p[0] == '%';
@@ -114,6 +118,7 @@ fc_slice kvs_key_pattern(fc_slice word, uint8_t *access)
 
 static bool allows_all(const fc_grow *list, const char *all) { return list->len == 3 && !memcmp(list->p, all, 3); }
 
+/* Adds a key pattern, or widens the access of an equal one. Returns the reason why the rule is invalid, or NULL. */
 static const char *add_key_pattern(fc_grow *keys, fc_slice rule)
 {
     uint8_t access, old_access;
@@ -126,7 +131,7 @@ static const char *add_key_pattern(fc_grow *keys, fc_slice rule)
     for (fc_slice rest = list_text(keys), word; kvs_next_word(&rest, &word);) {
         if (!fc_slice_equal(kvs_key_pattern(word, &old_access), pattern))
             continue;
-        if (word.p[0] == '%' && access != old_access) /* Both kinds of access are now allowed. */
+        if (word.p[0] == '%' && access != old_access) /* Dropping "%R" or "%W" allows both kinds of access. */
             remove_bytes(keys, word.p, 2);
         return NULL;
     }
@@ -162,18 +167,18 @@ static void add_command_rule(acl_selector *sel, fc_slice rule)
     fc_grow *list = &sel->commands;
     /* The rule is redundant if it agrees with the selector's default and with all rules that are kept. */
     bool matters = sel->all_commands != (rule.p[0] == '+');
-    size_t kept = 0;
+    size_t kept_bytes = 0;
     for (fc_slice rest = list_text(list), word; kvs_next_word(&rest, &word);) {
         if (overrides(rule, word))
             continue;
         matters |= word.p[0] != rule.p[0];
-        memmove(list->p + kept, word.p, word.n + 1);
-        kept += word.n + 1;
+        memmove(list->p + kept_bytes, word.p, word.n + 1);
+        kept_bytes += word.n + 1;
     }
-    list->len = kept;
+    list->len = kept_bytes;
     if (matters)
         add_word(list, "", rule);
-    for (size_t i = kept; i < list->len; i++)
+    for (size_t i = kept_bytes; i < list->len; i++)
         list->p[i] = fc_ascii_lower(list->p[i]);
 }
 
@@ -237,6 +242,7 @@ static void keep_selectors(acl_rules *r, uint32_t count)
     }
 }
 
+/* Adds a selector from a rule in parentheses. Returns the reason why it is invalid, or NULL. */
 static const char *apply_selector(acl_rules *r, fc_slice rule, bool all_channels)
 {
     if (r->count > SELECTORS_MAX)
@@ -269,7 +275,8 @@ void kvs_rules_free(acl_rules *r)
     free(r->passwords.p);
 }
 
-/* Applies ">password" or "#hash", which add a password, or "<password" or "!hash", which remove one. */
+/* Applies ">password" or "#hash", which add a password, or "<password" or "!hash", which remove one. Returns the reason
+ * why the rule is invalid, or NULL. */
 static const char *apply_password(acl_rules *r, fc_slice rule)
 {
     char buffer[PASSWORD_HASH_BYTES];
@@ -296,6 +303,8 @@ static const char *apply_password(acl_rules *r, fc_slice rule)
     return NULL;
 }
 
+/* Applies one rule of ACL SETUSER. Rules for commands, keys and channels go to the first selector. Returns the reason
+ * why the rule is invalid, or NULL. */
 static const char *apply_to_user(acl_rules *r, fc_slice rule, bool all_channels)
 {
     if (fc_arg_is(rule, "on") || fc_arg_is(rule, "off")) {
@@ -342,6 +351,7 @@ bool kvs_rules_apply(acl_rules *r, fc_slice rule, bool all_channels, char error[
         return true;
     if (rule.p[0] != '(' || rule.p[rule.n - 1] == ')')
         return report(apply_to_user(r, rule, all_channels), rule, error);
+    /* The rule opens a selector, but does not close it. */
     fc_slice first;
     kvs_next_word(&rule, &first);
     snprintf(error, RULE_ERROR_MAX, "ERR Unmatched parenthesis in acl selector starting at '%.*s'.", shown(first),

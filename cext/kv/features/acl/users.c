@@ -149,21 +149,24 @@ void kvs_acl_assume_user(client *c, fc_slice name)
 
 void kvs_acl_release_client(client *c) { release(user_of(c)); }
 
+/* Returns the token under which ONCE stores this client's reply: a hash of the user's name, a NUL and `token`, so that
+ * users cannot obtain each other's replies. */
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
 {
-    char text[USER_NAME_MAX + 1 + TOKEN_BYTES_MAX];
+    char name_and_token[USER_NAME_MAX + 1 + TOKEN_BYTES_MAX];
     size_t name_bytes = strlen(c->user->name) + 1;
     /* The default user's tokens are stored as they are, unless they could be those of another user. */
     if (user_of(c) == acl_of(c->s)->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
         return token;
-    char *token_at = fc_slice_write(text, (fc_slice){c->user->name, name_bytes});
+    char *token_at = fc_slice_write(name_and_token, (fc_slice){c->user->name, name_bytes});
     fc_slice_write(token_at, token);
     char *scoped = acl_of(c->s)->token;
     char *hash = fc_slice_write(scoped, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
-    kvs_hash_password((fc_slice){text, name_bytes + token.n}, hash);
+    kvs_hash_password((fc_slice){name_and_token, name_bytes + token.n}, hash);
     return (fc_slice){scoped, SCOPED_TOKEN_BYTES};
 }
 
+/* Implements AUTH. Returns false after an error reply. */
 bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
 {
     char hash[PASSWORD_HASH_BYTES];
@@ -184,6 +187,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
     set_user(c, u, true);
     if (!c->pipeline.caught_up)
         kvs_acl_doubt_login(c);
+    /* kvs_acl_is_revoked checks this again if the user changes before the login is confirmed. */
     memcpy(c->login.hash, hash, sizeof c->login.hash);
     kvs_client_update_limits(c);
     kvs_acl_enforce(c);
@@ -204,6 +208,7 @@ bool kvs_acl_is_revoked(const client *c)
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
 
+/* Returns whether the client's user still permits all of its subscriptions, and MONITOR if it is a monitor. */
 static bool may_keep_listening(const client *c)
 {
     for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
@@ -213,6 +218,8 @@ static bool may_keep_listening(const client *c)
     return !is_monitor(c) || !kvs_acl_check(user_of(c), &(fc_slice){"monitor", 7}, 1).reason;
 }
 
+/* Returns whether the user still permits the command in which the client is blocked, whose arguments are stored
+ * packed. */
 static bool may_stay_blocked(const client *c)
 {
     const char *p = c->blocked->args.p;
@@ -234,6 +241,8 @@ static bool may_stay_blocked(const client *c)
     return allowed;
 }
 
+/* Applies the user's current rules to a client: closes it if its login or a subscription is no longer allowed, and
+ * fails a blocked command that is not. */
 void kvs_acl_enforce(client *c)
 {
     c->login.recheck = c->pending > 0;
@@ -264,6 +273,8 @@ static void redefine(acl_state *a, acl_user *u, fc_slice definition, uint64_t ge
     a->generation = generation;
 }
 
+/* Replaces all users with the sorted `definitions`. An existing user keeps its address, and the clients of changed or
+ * deleted users are checked again. */
 void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t count)
 {
     acl_state *a = acl_of(s);

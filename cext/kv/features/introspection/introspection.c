@@ -89,37 +89,40 @@ static void begin_step(fc_resp_out *out, const char *step, const char *type, uin
     fc_resp_put_aggregate(out, FC_RESP_MAP, fields);
 }
 
-static void put_key_spec(fc_resp_out *out, const fc_key_spec *k)
+/* Writes a key specification in the format of COMMAND INFO: where the search for keys begins, and how they are found
+ * from there. */
+static void put_key_spec(fc_resp_out *out, const fc_key_spec *key_spec)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
     PUT_TEXT(out, "flags");
-    put_bits(out, k->flags, "", kvs_key_flag_names);
-    if (k->search == FC_SEARCH_UNKNOWN) {
+    put_bits(out, key_spec->flags, "", kvs_key_flag_names);
+    if (key_spec->search == FC_SEARCH_UNKNOWN) {
         begin_step(out, "begin_search", "unknown", 0);
         begin_step(out, "find_keys", "unknown", 0);
         return;
     }
-    if (k->keyword) {
+    if (key_spec->keyword) {
         begin_step(out, "begin_search", "keyword", 2);
-        put_text_field(out, "keyword", k->keyword);
-        put_integer_field(out, "startfrom", k->index);
+        put_text_field(out, "keyword", key_spec->keyword);
+        put_integer_field(out, "startfrom", key_spec->index);
     } else {
         begin_step(out, "begin_search", "index", 1);
-        put_integer_field(out, "index", k->index);
+        put_integer_field(out, "index", key_spec->index);
     }
-    if (k->search == FC_SEARCH_COUNTED) {
+    if (key_spec->search == FC_SEARCH_COUNTED) {
         begin_step(out, "find_keys", "keynum", 3);
         put_integer_field(out, "keynumidx", 0);
         put_integer_field(out, "firstkey", 1);
-        put_integer_field(out, "keystep", k->step);
+        put_integer_field(out, "keystep", key_spec->step);
     } else {
         begin_step(out, "find_keys", "range", 3);
-        put_integer_field(out, "lastkey", k->last);
-        put_integer_field(out, "keystep", k->step);
-        put_integer_field(out, "limit", k->limit);
+        put_integer_field(out, "lastkey", key_spec->last);
+        put_integer_field(out, "keystep", key_spec->step);
+        put_integer_field(out, "limit", key_spec->limit);
     }
 }
 
+/* Writes a command's entry of COMMAND INFO, or null if `spec` is NULL. */
 static void put_info(fc_resp_out *out, const fc_command *spec)
 {
     if (!spec) {
@@ -131,18 +134,18 @@ static void put_info(fc_resp_out *out, const fc_command *spec)
     int last = 0;
     int step = 0;
     uint32_t flags = reported_flags(spec);
-    uint32_t keys = 0;
-    for (; keys < FC_KEY_SPECS_MAX && spec->keys[keys].flags; keys++) {
-        const fc_key_spec *k = &spec->keys[keys];
-        if (k->search != FC_SEARCH_RANGE) {
+    uint32_t key_spec_count = 0;
+    for (; key_spec_count < FC_KEY_SPECS_MAX && spec->keys[key_spec_count].flags; key_spec_count++) {
+        const fc_key_spec *key_spec = &spec->keys[key_spec_count];
+        if (key_spec->search != FC_SEARCH_RANGE) {
             flags |= FC_COMMAND_MOVABLEKEYS;
             continue;
         }
-        bool extends_range = first != 0 && k->index > last;
-        step = extends_range ? k->index - last : k->step;
+        bool extends_range = first != 0 && key_spec->index > last;
+        step = extends_range ? key_spec->index - last : key_spec->step;
         if (first == 0)
-            first = k->index;
-        last = k->last < 0 ? k->last : k->index + k->last;
+            first = key_spec->index;
+        last = key_spec->last < 0 ? key_spec->last : key_spec->index + key_spec->last;
     }
     uint32_t subcommands = kvs_spec_subcommands(spec);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
@@ -154,8 +157,8 @@ static void put_info(fc_resp_out *out, const fc_command *spec)
     fc_resp_put_integer(out, step);
     put_bits(out, kvs_spec_categories(spec), "@", kvs_category_names);
     put_tips(out, spec->tips ? spec->tips : "");
-    fc_resp_put_aggregate(out, FC_RESP_SET, keys);
-    for (uint32_t i = 0; i < keys; i++)
+    fc_resp_put_aggregate(out, FC_RESP_SET, key_spec_count);
+    for (uint32_t i = 0; i < key_spec_count; i++)
         put_key_spec(out, &spec->keys[i]);
     fc_resp_put_aggregate(out, subcommands ? FC_RESP_ARRAY : FC_RESP_SET, subcommands);
     for (uint32_t i = 0; i < subcommands; i++)
@@ -176,6 +179,7 @@ static void put_doc(fc_resp_out *out, const fc_command *c, const fc_command *row
     kvs_put_arguments(out, row->syntax ? (fc_slice){row->syntax, strlen(row->syntax)} : (fc_slice){"", 0});
 }
 
+/* Writes a command's entry of COMMAND DOCS, with those of its subcommands that have a syntax. */
 static void put_docs(fc_resp_out *out, const fc_command *c)
 {
     const fc_command *subcommands = kvs_spec_find(name_of(c))->subcommands;
@@ -223,13 +227,14 @@ void kvs_put_command_docs(fc_resp_out *out)
         put_docs(out, all[i]);
 }
 
-static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
+/* Replies to COMMAND DOCS with names. Unknown names are left out, so a first pass counts the others. */
+static void docs(fc_resp_out *out, const fc_slice *names, uint32_t name_count)
 {
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < named; i++)
-        count += put_docs_by_name(NULL, names[i]);
-    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
-    for (uint32_t i = 0; i < named && !out->failed; i++)
+    uint32_t known_count = 0;
+    for (uint32_t i = 0; i < name_count; i++)
+        known_count += put_docs_by_name(NULL, names[i]);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, known_count);
+    for (uint32_t i = 0; i < name_count && !out->failed; i++)
         put_docs_by_name(out, names[i]);
 }
 

@@ -94,6 +94,7 @@ static bool is_choice(fc_slice text)
     return false;
 }
 
+/* Returns the argument's type in the terms of COMMAND DOCS. Keys are recognized by their names in the syntax. */
 static const char *type_of(const argument *a)
 {
     static const char *const keys[] = {"key", "source", "destination", "newkey", "key1", "key2"};
@@ -105,6 +106,7 @@ static const char *type_of(const argument *a)
     return a->value.n ? "string" : "pure-token";
 }
 
+/* Writes one argument for COMMAND DOCS. Its name is the first word of its value or token, in lower case. */
 static void put_argument(fc_resp_out *out, const argument *a)
 {
     char name[32];
@@ -114,8 +116,8 @@ static void put_argument(fc_resp_out *out, const argument *a)
         length++;
     for (size_t i = 0; i < length; i++)
         name[i] = fc_ascii_lower(label.p[i]);
-    uint32_t flags = a->optional + a->multiple + a->multiple_token;
-    uint32_t optional_fields = (a->token.n > 0) + (flags > 0) + a->group;
+    uint32_t flag_count = a->optional + a->multiple + a->multiple_token;
+    uint32_t optional_fields = (a->token.n > 0) + (flag_count > 0) + a->group;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + optional_fields);
     PUT_TEXT(out, "name");
     fc_resp_put_blob(out, name, length);
@@ -124,9 +126,9 @@ static void put_argument(fc_resp_out *out, const argument *a)
         PUT_TEXT(out, "token");
         fc_resp_put_blob(out, a->token.p, a->token.n);
     }
-    if (flags) {
+    if (flag_count) {
         PUT_TEXT(out, "flags");
-        fc_resp_put_aggregate(out, FC_RESP_SET, flags);
+        fc_resp_put_aggregate(out, FC_RESP_SET, flag_count);
         if (a->optional)
             PUT_RAW(out, "+optional\r\n");
         if (a->multiple)
@@ -140,6 +142,8 @@ static void put_argument(fc_resp_out *out, const argument *a)
     }
 }
 
+/* Writes the arguments of a syntax string as an array, after a first pass that counts them. Each p++ skips a
+ * separator. */
 void kvs_put_arguments(fc_resp_out *out, fc_slice syntax)
 {
     const char *end = syntax.p + syntax.n;

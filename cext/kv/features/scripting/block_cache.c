@@ -29,6 +29,7 @@ void *kvs_block_resize(block_cache *cache, void *p, size_t n)
         return realloc(p, n);
     size_t size_class = class_of(n);
     free_block *block = cache->lists[size_class];
+    /* Only a new block can come from the cache. Others get the full size of their class, so that they can be reused. */
     if (p || !block)
         return realloc(p, bytes_of(size_class));
     cache->lists[size_class] = block->next;
@@ -36,6 +37,7 @@ void *kvs_block_resize(block_cache *cache, void *p, size_t n)
     return block;
 }
 
+/* Keeps a small block for reuse, or frees it if it is large or the cache is full. `n` is its last requested size. */
 void kvs_block_free(block_cache *cache, void *p, size_t n)
 {
     if (!p || n > LARGEST_BYTES || cache->bytes + LARGEST_BYTES > CACHED_BYTES_MAX) {
