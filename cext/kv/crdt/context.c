@@ -18,6 +18,8 @@ void crdt_context_add(context *c, dot_range range)
         c->error = FC_CRDT_ENOMEM;
 }
 
+/* Decode a causal context, which is sorted triples (actor, from, length) up to the actor 0, and advance `s`. Malformed
+ * input sets the result's `error`. */
 context crdt_context_read(fc_slice *s)
 {
     context c = crdt_context_empty();
@@ -87,6 +89,8 @@ static size_t count_ranges_before(const dot_range *ranges, size_t count, fc_stam
     return low;
 }
 
+/* Return whether a range (from, to] of the normalized context covers `dot`. Only the last range that starts before it
+ * can. */
 bool crdt_context_contains(const context *c, fc_stamp dot)
 {
     size_t count;
@@ -98,6 +102,7 @@ bool crdt_context_contains(const context *c, fc_stamp dot)
     return nearest->actor == dot.actor && dot.time <= nearest->to;
 }
 
+/* Return the actor's latest timestamp, which ends its last range, or 0 if it has none. */
 uint64_t crdt_context_latest_of(const context *c, uint64_t actor)
 {
     size_t count;

@@ -39,14 +39,16 @@ static bool put_entry(fc_grow *out, actor_entry entry)
            crdt_put_varint(out, zigzag_encode(entry.deleted_sum));
 }
 
-static int check(fc_slice body, uint64_t latest)
+/* Validate a counter's encoding: its actors must ascend, and no time may exceed `latest_allowed`. Returns 0 or an
+ * FC_CRDT_E* code. */
+static int check(fc_slice body, uint64_t latest_allowed)
 {
     uint64_t previous_actor = 0;
     while (body.n > 0) {
         actor_entry entry;
         if (!next_entry(&body, &entry) || entry.actor <= previous_actor || entry.time == 0)
             return FC_CRDT_EFORMAT;
-        if (entry.time > latest)
+        if (entry.time > latest_allowed)
             return FC_CRDT_EFUTURE;
         previous_actor = entry.actor;
     }
@@ -85,6 +87,7 @@ static actor_entry apply_horizon(actor_entry entry, const actor_entry *other, ui
     return entry.time <= horizon && other_lacks_it ? delete_entry(entry) : entry;
 }
 
+/* Merge two counters, whose entries are sorted by actor, into `out`. Returns false if the result does not fit. */
 static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out)
 {
     actor_entry from_a, from_b;
@@ -168,14 +171,16 @@ static __int128 total(fc_slice body)
     return sum;
 }
 
-int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t by, fc_grow *delta)
+/* Write to `delta` the actor's entry with `increment` added. Returns FC_CRDT_ERANGE if the counter or the actor's own
+ * sum would overflow. */
+int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t increment, fc_grow *delta)
 {
     fc_slice body = body_of(local);
     actor_entry own = own_entry(body, stamp);
-    __int128 after = total(body) + by;
-    if (after > INT64_MAX || after < INT64_MIN)
+    __int128 new_total = total(body) + increment;
+    if (new_total > INT64_MAX || new_total < INT64_MIN)
         return FC_CRDT_ERANGE;
-    if (__builtin_add_overflow(own.sum, by, &own.sum))
+    if (__builtin_add_overflow(own.sum, increment, &own.sum))
         return FC_CRDT_ERANGE;
     own.time = stamp.time;
     size_t begin = delta->len;

@@ -62,6 +62,8 @@ int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest)
     return ops_of(state)->check(body_of(state), latest);
 }
 
+/* Append the merge of two states, whose first byte is their kind, to `out`. An empty state is an absent key. Returns 0,
+ * or an FC_CRDT_E* code with `out` unchanged. */
 int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out)
 {
     if (a.state.n == 0 && b.state.n == 0)

@@ -12,6 +12,7 @@ struct fc_hash_tree {
 /* Return the number of nodes on a level: 16^level. */
 static uint32_t width(uint32_t level) { return 1u << (4 * level); }
 
+/* Allocate a tree whose levels, from the root to the leaves, lie one after another in one array. */
 fc_hash_tree *fc_hash_tree_new(uint32_t levels, fc_hash_key secret)
 {
     size_t count = 0;
@@ -37,6 +38,8 @@ static uint64_t hash_state(const fc_hash_tree *t, uint64_t key, fc_slice state)
     return state.n ? fc_hash(&hash_key, state.p, state.n) : 0;
 }
 
+/* Update the key's leaf and its ancestors. A node is the XOR of the hashes of all states below it, so one XOR replaces
+ * the old state with the new. */
 void fc_hash_tree_change(fc_hash_tree *t, fc_slice key, fc_slice before, fc_slice after)
 {
     uint64_t hash = fc_hash(&t->secret, key.p, key.n);
@@ -59,6 +62,7 @@ bool fc_hash_tree_children(const fc_hash_tree *t, uint32_t level, uint32_t node,
     return true;
 }
 
+/* Return a mask in which bit i is set if child i of the node differs from remote[i]. */
 uint32_t fc_hash_tree_compare(const fc_hash_tree *t, uint32_t level, uint32_t node,
                               const uint64_t remote[FC_HASH_TREE_CHILDREN])
 {

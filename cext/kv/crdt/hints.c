@@ -136,6 +136,7 @@ static void drop_hint(fc_hints *h, node *n)
     h->stats.missed++;
 }
 
+/* Drop the oldest hints until the rest are within the limits on age and size. */
 static void enforce_limits(fc_hints *h, uint64_t now_ms)
 {
     while (h->oldest) {
@@ -149,7 +150,8 @@ static void enforce_limits(fc_hints *h, uint64_t now_ms)
 
 /* --- hints -------------------------------------------------------------------------------------------------------- */
 
-/* Merge the CRDT state of a new write into the write that is already queued for the same key. */
+/* Merge the CRDT state of a new write into the write that is already queued for the same key. If that fails, the hint
+ * is dropped and counts as missed. */
 static void merge_into(fc_hints *h, node *n, fc_slice state)
 {
     fc_grow merged;
@@ -166,6 +168,8 @@ static void merge_into(fc_hints *h, node *n, fc_slice state)
     h->stats.bytes += bytes_of(n);
 }
 
+/* Queue a write that the replica has missed, merged into the key's hint if there is one. A write that cannot be stored
+ * counts as missed. */
 void fc_hints_add(fc_hints *h, uint64_t now_ms, fc_slice key, fc_slice state)
 {
     uint64_t hash = fc_hash(&h->options.secret, key.p, key.n);

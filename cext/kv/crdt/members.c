@@ -22,6 +22,7 @@ static int compare_dots(fc_stamp a, fc_stamp b)
     return 0;
 }
 
+/* Decode the next member, and advance `s` past its list of dots. Returns false at the end. */
 bool crdt_next_member(fc_slice *s, member *m)
 {
     uint64_t length;
@@ -62,11 +63,13 @@ static bool validate_member(fc_slice *s, const context *known, fc_slice *text)
     return is_complete && last.actor != 0;
 }
 
-static int check(fc_slice body, uint64_t latest)
+/* Validate a state: no time in its context may exceed `latest_allowed`, and its members must be valid and ascend.
+ * Returns 0 or an FC_CRDT_E* code. */
+static int check(fc_slice body, uint64_t latest_allowed)
 {
     context known = crdt_context_read(&body);
     int error = known.error;
-    if (!error && crdt_context_latest(&known) > latest)
+    if (!error && crdt_context_latest(&known) > latest_allowed)
         error = FC_CRDT_EFUTURE;
     fc_slice previous = {0};
     for (bool first = true; !error && body.n; first = false) {
@@ -111,7 +114,7 @@ static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice
     size_t begin = out->len;
     if (!crdt_put_text(out, text))
         return false;
-    size_t empty = out->len;
+    size_t dots_begin = out->len;
     fc_stamp a_dot, b_dot;
     bool has_a = crdt_next_dot(&a_dots, &a_dot);
     bool has_b = crdt_next_dot(&b_dots, &b_dot);
@@ -131,7 +134,7 @@ static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice
             has_b = crdt_next_dot(&b_dots, &b_dot);
         }
     }
-    if (out->len > empty)
+    if (out->len > dots_begin)
         return written && crdt_put_varint(out, 0);
     out->len = begin;
     return written;
@@ -160,6 +163,8 @@ static int compare_members(const side *a, const side *b)
     return fc_slice_compare(a->at.text, b->at.text);
 }
 
+/* Merge two states into `out`: first their contexts, and then their sorted members. Returns false if the result does
+ * not fit. */
 static bool merge(fc_slice a_body, uint64_t a_horizon, fc_slice b_body, uint64_t b_horizon, fc_grow *out)
 {
     side a, b;
@@ -220,6 +225,8 @@ void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp)
     crdt_context_free(&local);
 }
 
+/* Write an update without members whose context covers all that `body` has seen, so that a merge removes those
+ * members. */
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
     context seen = crdt_context_read(&body);
@@ -232,6 +239,7 @@ static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 
 const crdt_ops crdt_members_ops = {check, merge, expires_at, latest, delete};
 
+/* Store the next member in *text, and return false at the end. *at is a byte offset into `state`, which starts at 0. */
 bool fc_members_next(fc_slice state, size_t *at, fc_slice *text)
 {
     fc_slice rest = body_of(state);

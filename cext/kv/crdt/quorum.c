@@ -51,6 +51,8 @@ static int needs_repair(fc_crdt_side response, fc_slice merged, fc_grow *spare, 
     return error;
 }
 
+/* Merge the replicas' responses into `out`, and set bit i of *repair if replica i needs read repair. Returns 0 or an
+ * FC_CRDT_E* code. */
 int fc_quorum_read(const fc_crdt_side *responses, uint32_t count, fc_grow *out, uint32_t *repair)
 {
     fc_grow merged, spare;

@@ -36,6 +36,8 @@ static int check(fc_slice body, uint64_t latest)
     return c.time > latest ? FC_CRDT_EFUTURE : 0;
 }
 
+/* Order two writes so that the greater wins: by time, then by writer. The remaining rules break ties alike on all
+ * replicas, in favour of a tombstone. */
 static int compare(const content *a, const content *b)
 {
     if (a->time != b->time)
@@ -62,6 +64,8 @@ static content apply_horizon(content c, const content *other, uint64_t horizon)
     return c;
 }
 
+/* Write the later of two registers to `out`, or a tombstone if the other replica must have deleted it
+ * (apply_horizon). */
 static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out)
 {
     content from_a, from_b;

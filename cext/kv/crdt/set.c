@@ -27,6 +27,7 @@ static fc_slice *sorted(const fc_slice *members, uint32_t *count)
 static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, uint32_t count)
 {
     crdt_split_context(&body);
+    /* Both lists are sorted, so walk them side by side. */
     member m;
     for (bool more = crdt_next_member(&body, &m); more && count;) {
         int order = fc_slice_compare(m.text, *members);

@@ -83,6 +83,7 @@ static void read_header(fc_rdb_parser *p, rdb_reader *r)
                              "the RDB version is newer than those of Redis 8.8 and Valkey 9.1");
 }
 
+/* Verifies the checksum at the end of the file, which covers everything up to and including the end opcode. */
 static void read_checksum(const fc_rdb_parser *p, rdb_reader *r, const char *opcode_at)
 {
     uint64_t stored = p->version >= FIRST_VERSION_WITH_CHECKSUM ? rdb_read_le(r, 8) : 0;
@@ -128,7 +129,8 @@ static fc_slice make_payload(fc_rdb_parser *p, uint8_t type, fc_slice encoded)
     return (fc_slice){w->out.p, w->out.len};
 }
 
-/* Returns false for an empty collection. Old versions of Redis could write one, and Redis skips it too. */
+/* Reads and validates a key and its value, and stores them in `record` as a DUMP payload. Returns false for an empty
+ * collection. Old versions of Redis could write one, and Redis skips it too. */
 static bool read_key(fc_rdb_parser *p, rdb_reader *r, const char *type_at, fc_rdb_record *record)
 {
     fc_slice key = rdb_read_string(r, &p->text);
@@ -137,6 +139,7 @@ static bool read_key(fc_rdb_parser *p, rdb_reader *r, const char *type_at, fc_rd
     const char *value_at = r->p;
     rdb_value v = rdb_read_value(r, type_at, &p->hash_key);
     bool found = r->error == NULL && !rdb_value_is_empty(&v);
+    /* After an error, the key's name tells the caller which value is at fault. */
     if (found || r->error != NULL)
         record->key = key;
     if (found) {
@@ -177,6 +180,7 @@ static fc_rdb_status read_record(fc_rdb_parser *p, rdb_reader *r, fc_rdb_record 
     case OPCODE_EXPIRES_MS:
     case OPCODE_EXPIRES_SECONDS:
         expires = opcode == OPCODE_EXPIRES_MS ? rdb_read_signed(r, 8) : rdb_read_signed(r, 4) * 1000;
+        /* 0 would mean no expiry, so a time that is not positive becomes 1, which is just as much in the past. */
         p->expires_ms = expires > 0 ? (uint64_t)expires : 1;
         break;
     case OPCODE_PROPERTY:
@@ -204,6 +208,8 @@ static fc_rdb_status read_record(fc_rdb_parser *p, rdb_reader *r, fc_rdb_record 
     return FC_RDB_MORE;
 }
 
+/* Parses `input` up to the next record of interest. A truncated record is not consumed: FC_RDB_MORE asks the caller to
+ * pass it again with more input. */
 fc_rdb_status fc_rdb_parse(fc_rdb_parser *p, fc_slice input, fc_rdb_record *record)
 {
     fc_rdb_status status = FC_RDB_MORE;

@@ -38,6 +38,8 @@ __attribute__((constructor)) static void build_crc_table(void)
     }
 }
 
+/* Continues the CRC-64 with `n` more bytes: eight at a time with one table per byte position, and then the rest
+ * singly. */
 uint64_t rdb_crc64(uint64_t crc, const char *p, size_t n)
 {
     for (; n >= 8; p += 8, n -= 8) {
@@ -132,6 +134,7 @@ int64_t rdb_read_signed(rdb_reader *r, unsigned n)
     return (int64_t)((bits ^ sign_bit) - sign_bit); /* This extends the sign to 64 bits. */
 }
 
+/* Reads a length. The top bits of its first byte tell whether it has 6 or 14 bits, or follows in 4 or 8 bytes. */
 uint64_t rdb_read_length(rdb_reader *r)
 {
     uint8_t first = rdb_read_byte(r);
@@ -162,6 +165,8 @@ static const char *expand_lzf(fc_slice packed, char *out, size_t n)
     size_t done = 0;
     while (p < end) {
         const char *at = (const char *)p;
+        /* The top 3 bits of the control byte are 0 for a literal run. Otherwise they are the length of a back reference
+         * minus 2, and the low 5 bits are the high bits of its distance. */
         size_t control = *p++;
         size_t run = control >> 5;
         bool is_literal = run == 0;
@@ -190,6 +195,8 @@ static const char *expand_lzf(fc_slice packed, char *out, size_t n)
     return done == n ? NULL : (const char *)end;
 }
 
+/* Expands an LZF string into `buffer`. The declared size is checked against the highest possible ratio first, so that a
+ * few bytes cannot cause a huge allocation. */
 static fc_slice read_compressed(rdb_reader *r, const char *at, fc_grow *buffer)
 {
     uint64_t packed_size = rdb_read_length(r);
@@ -207,6 +214,8 @@ static fc_slice read_compressed(rdb_reader *r, const char *at, fc_grow *buffer)
     return r->error == NULL ? (fc_slice){buffer->p, size} : (fc_slice){"", 0};
 }
 
+/* Reads a string that is stored plainly, compressed, or as an integer of 1, 2 or 4 bytes. The last two are decoded into
+ * `buffer`. */
 fc_slice rdb_read_string(rdb_reader *r, fc_grow *buffer)
 {
     const char *at = r->p;
@@ -244,6 +253,7 @@ void rdb_write_le(rdb_writer *w, uint64_t v, unsigned n)
 
 void rdb_write_be(rdb_writer *w, uint64_t v, unsigned n) { rdb_write_le(w, __builtin_bswap64(v) >> (64 - 8 * n), n); }
 
+/* Writes a length in the shortest form: 6 bits, 14 bits after the tag 01, or 4 or 8 bytes after a tag byte. */
 void rdb_write_length(rdb_writer *w, uint64_t n)
 {
     if (n < 0x40) {

@@ -44,6 +44,7 @@ static unsigned ziplist_integer_width(uint8_t tag)
     }
 }
 
+/* Reads a ziplist entry, which starts with the size of the previous entry, followed by a tag and the data. */
 static rdb_item read_ziplist_item(rdb_reader *p, size_t previous_size)
 {
     const char *at = p->p;
@@ -90,6 +91,7 @@ static rdb_item read_listpack_data(rdb_reader *p)
     return integer_item(0);
 }
 
+/* Reads a listpack entry, and verifies the encoded size that follows its data. */
 static rdb_item read_listpack_item(rdb_reader *p)
 {
     const char *at = p->p;
@@ -123,6 +125,8 @@ static size_t back_length_bytes(uint64_t size)
     return 5;
 }
 
+/* Encodes the size that ends a listpack entry, with 7 bits per byte and the highest first. Returns the number of
+ * bytes. */
 size_t rdb_put_back_length(char out[RDB_BACK_LENGTH_MAX], uint64_t size)
 {
     size_t length = back_length_bytes(size);
@@ -134,6 +138,7 @@ size_t rdb_put_back_length(char out[RDB_BACK_LENGTH_MAX], uint64_t size)
     return length;
 }
 
+/* Reads a zipmap's field or value. A value also states how many unused bytes follow it. */
 static rdb_item read_zipmap_item(rdb_reader *p, bool is_value)
 {
     uint64_t length = read_short_length(p);
@@ -168,6 +173,8 @@ static bool check_packed(rdb_items *it)
     return it->r->error == NULL;
 }
 
+/* Reads the header of an intset, zipmap, ziplist or listpack. If the count is too large for its field, the header holds
+ * a placeholder, which becomes NO_COUNT. */
 static void read_header(rdb_items *it)
 {
     rdb_reader *p = &it->packed;
@@ -209,6 +216,8 @@ static void check_end(rdb_items *it)
 
 /* --- the interface ------------------------------------------------------------------------------------------------ */
 
+/* Starts iterating over a container: reads the count of a plain one, or the string that holds a packed one and its
+ * header. */
 void rdb_items_open(rdb_items *it, rdb_reader *r, rdb_container container)
 {
     const char *at = r->p;
@@ -229,6 +238,8 @@ void rdb_items_open(rdb_items *it, rdb_reader *r, rdb_container container)
     check_packed(it);
 }
 
+/* Reads the next item of a packed container. Returns false after an error, or at the end, which is checked against the
+ * header. */
 static bool next_packed(rdb_items *it, rdb_item *item)
 {
     rdb_reader *p = &it->packed;
@@ -261,6 +272,7 @@ bool rdb_items_next(rdb_items *it, rdb_item *item)
         if (it->count == it->declared)
             return false;
         it->item_at = it->r->p;
+        /* Two buffers alternate, so that a field stays valid while its value is read. */
         *item = (rdb_item){.text = rdb_read_string(it->r, &it->buffers[it->count % 2])};
     }
     it->count++;

@@ -93,31 +93,34 @@ static void add_entry(loader *l, stream_id id)
     stream_add(l->s, id, texts, (uint32_t)count);
 }
 
-/* Reads the rest of an entry after its flags. */
+/* Reads the rest of an entry after its flags. Its ID is relative to `base`. A deleted entry is validated, but not
+ * added. */
 static void read_entry(loader *l, rdb_items *it, stream_id base, uint64_t flags)
 {
-    uint64_t first = it->count - 1;
+    uint64_t flags_index = it->count - 1;
     stream_id id = base;
     id.ms += read_number(it);
     id.seq += read_number(it);
     if (!(flags & RDB_ENTRY_DELETED) && stream_compare(id, stream_last(l->s)) <= 0)
         rdb_items_fail(it, "the entries of a stream are not in ascending order");
-    uint64_t fields = flags & RDB_ENTRY_SAME_FIELDS ? l->shared.len / sizeof(rdb_item) : read_field_count(it);
+    uint64_t field_count = flags & RDB_ENTRY_SAME_FIELDS ? l->shared.len / sizeof(rdb_item) : read_field_count(it);
     l->entry.len = 0;
-    for (uint64_t i = 0; i < fields && l->r->error == NULL; i++) {
+    for (uint64_t i = 0; i < field_count && l->r->error == NULL; i++) {
         if (flags & RDB_ENTRY_SAME_FIELDS)
             append(l, &l->entry, l->shared.p + i * sizeof(rdb_item), sizeof(rdb_item));
         else
             read_into(l, it, &l->entry);
         read_into(l, it, &l->entry);
     }
-    uint64_t items = it->count - first;
-    if (read_number(it) != items)
+    uint64_t item_count = it->count - flags_index;
+    if (read_number(it) != item_count)
         rdb_items_fail(it, "a stream entry does not end with its number of items");
     if (l->r->error == NULL && !(flags & RDB_ENTRY_DELETED))
         add_entry(l, id);
 }
 
+/* Reads one node of a stream: its base ID, and a listpack with the counts of live and deleted entries, the shared field
+ * names, and the entries. */
 static void read_node(loader *l)
 {
     const char *at = l->r->p;
@@ -127,8 +130,8 @@ static void read_node(loader *l)
     stream_id base = read_raw_id(&key);
     rdb_items it;
     rdb_items_open(&it, l->r, RDB_LISTPACK);
-    uint64_t live = read_number(&it);
-    uint64_t deleted = read_number(&it);
+    uint64_t live_left = read_number(&it);
+    uint64_t deleted_left = read_number(&it);
     l->shared.len = 0;
     for (uint64_t n = read_field_count(&it); n > 0 && l->r->error == NULL; n--)
         read_into(l, &it, &l->shared);
@@ -138,16 +141,17 @@ static void read_node(loader *l)
         if (flags.text.p != NULL || flags.integer & ~(RDB_ENTRY_DELETED | RDB_ENTRY_SAME_FIELDS))
             rdb_items_fail(&it, "a stream entry has unknown flags");
         if (flags.integer & RDB_ENTRY_DELETED)
-            deleted--;
+            deleted_left--;
         else
-            live--;
+            live_left--;
         read_entry(l, &it, base, (uint64_t)flags.integer);
     }
-    if (live != 0 || deleted != 0)
+    if (live_left != 0 || deleted_left != 0)
         rdb_fail(l->r, at, "the number of entries in the header of a stream node is wrong");
     rdb_items_close(&it);
 }
 
+/* Reads and validates the length, the last ID and, since Redis 7.0, the counters that follow a stream's nodes. */
 static void read_counters(loader *l)
 {
     rdb_reader *r = l->r;
@@ -173,6 +177,7 @@ static void read_counters(loader *l)
 
 /* --- groups ------------------------------------------------------------------------------------------------------- */
 
+/* Reads a group's pending entries into l->pending. They have no owner until read_consumer assigns one. */
 static void read_pending_entries(loader *l)
 {
     rdb_reader *r = l->r;
@@ -195,6 +200,7 @@ static int compare_pending(const void *id, const void *p)
     return stream_compare(*(const stream_id *)id, ((const stream_pending *)p)->id);
 }
 
+/* Creates a consumer of `g`, and makes it the owner of the entries in l->pending whose IDs it lists. */
 static void read_consumer(loader *l, const stream_group *g)
 {
     rdb_reader *r = l->r;
@@ -234,6 +240,7 @@ static void store_pending_entries(loader *l, stream_group *g, const char *group_
     }
 }
 
+/* Reads a consumer group: its name and position, its pending entries, and then the consumers that own them. */
 static void read_group(loader *l)
 {
     rdb_reader *r = l->r;
@@ -247,6 +254,7 @@ static void read_group(loader *l)
     if (!check_size(l, 2 * name.n))
         return;
     g = stream_group_create(l->s, name, last_id, entries_read);
+    /* The oldest format does not store entries_read, so derive it where the lag is known. */
     int64_t lag;
     if (l->type < RDB_TYPE_STREAM_2 && stream_group_lag(l->s, &g, &lag))
         g.entries_read = (int64_t)l->s->counters.added - lag;

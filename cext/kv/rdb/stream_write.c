@@ -73,6 +73,7 @@ static void write_raw_id(rdb_writer *w, stream_id id)
     rdb_write_be(w, id.seq, 8);
 }
 
+/* Returns whether two entries have the same field names, all short enough to be stored only once per node. */
 static bool can_share_names(stream_texts a, stream_texts b)
 {
     if (a.left != b.left)
@@ -87,25 +88,27 @@ static bool can_share_names(stream_texts a, stream_texts b)
     return true;
 }
 
+/* Appends the entry at `at`. Its ID is relative to the node's `first` entry, whose field names it omits if they are the
+ * same. It ends with its number of items. */
 static void put_entry(listpack *p, const stream *s, list_pos first, list_pos at)
 {
     stream_id base = stream_id_at(s, first);
     stream_id id = stream_id_at(s, at);
     stream_texts texts = stream_texts_at(s, at);
-    bool shares = can_share_names(texts, stream_texts_at(s, first));
-    uint64_t before = p->count;
-    put_number(p, shares ? RDB_ENTRY_SAME_FIELDS : 0);
+    bool shares_names = can_share_names(texts, stream_texts_at(s, first));
+    uint64_t items_before = p->count;
+    put_number(p, shares_names ? RDB_ENTRY_SAME_FIELDS : 0);
     put_number(p, id.ms - base.ms);
     put_number(p, id.seq - base.seq);
-    if (!shares)
+    if (!shares_names)
         put_number(p, texts.left / 2);
     while (texts.left > 0) {
         fc_slice name = stream_next_text(&texts);
-        if (!shares)
+        if (!shares_names)
             put_text(p, name);
         put_text(p, stream_next_text(&texts));
     }
-    put_number(p, p->count - before);
+    put_number(p, p->count - items_before);
 }
 
 /* Moves *at past the entries of the node that starts there, and returns their number. */
@@ -124,6 +127,7 @@ static uint64_t skip_node(const stream *s, list_pos *at)
     return count;
 }
 
+/* Writes `count` entries from `first` on as one node: the first ID as a string, and then a listpack as another. */
 static void write_node(rdb_writer *w, const stream *s, list_pos first, uint64_t count)
 {
     listpack p = {rdb_writer_of(w->out.max), 0};
@@ -135,10 +139,10 @@ static void write_node(rdb_writer *w, const stream *s, list_pos first, uint64_t 
         put_text(&p, stream_next_text(&shared));
         stream_next_text(&shared); /* The header has only the field names. */
     }
-    put_number(&p, 0);
+    put_number(&p, 0); /* This ends the node's header. */
     for (list_pos at = first; count > 0; count--, at = stream_after(s, at))
         put_entry(&p, s, first, at);
-    rdb_write_byte(&p.items, 0xFF);
+    rdb_write_byte(&p.items, 0xFF); /* This ends the listpack. */
 
     rdb_write_length(w, sizeof(stream_id));
     write_raw_id(w, stream_id_at(s, first));
@@ -150,6 +154,7 @@ static void write_node(rdb_writer *w, const stream *s, list_pos first, uint64_t 
     fc_grow_reset(&p.items.out, 0);
 }
 
+/* Writes the entries in nodes. Their number comes first, so a first pass counts them. */
 static void write_nodes(rdb_writer *w, const stream *s)
 {
     uint64_t nodes = 0;
@@ -164,6 +169,7 @@ static void write_nodes(rdb_writer *w, const stream *s)
 
 /* --- groups ------------------------------------------------------------------------------------------------------- */
 
+/* Writes a group's position, its pending entries, and its consumers with the IDs that each one owns. */
 static void write_group(rdb_writer *w, const stream *s, const stream_group *g)
 {
     stream_pending p;

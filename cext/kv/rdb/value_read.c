@@ -28,6 +28,8 @@ static void read_list_items(rdb_reader *r, rdb_container container, list *l)
     rdb_items_close(&it);
 }
 
+/* Appends the nodes of a quicklist to `l`. A node is a ziplist in version 1, and a listpack or one plain item in
+ * version 2. */
 static void read_quicklist(rdb_reader *r, uint8_t type, list *l, fc_grow *buffer)
 {
     for (uint64_t nodes = rdb_read_length(r); nodes > 0 && r->error == NULL; nodes--) {
@@ -52,6 +54,7 @@ static uint64_t read_trailing_deadline(rdb_items *it, uint8_t type)
 {
     if (type == RDB_TYPE_VALKEY_HASH_TTL) {
         int64_t at_ms = rdb_read_signed(it->r, 8);
+        /* Valkey stores -1 for none. Other times that are not positive are in the past, as 1 is. */
         if (at_ms == -1)
             return 0;
         return at_ms > 0 ? (uint64_t)at_ms : 1;
@@ -64,6 +67,8 @@ static uint64_t read_trailing_deadline(rdb_items *it, uint8_t type)
     return (uint64_t)at.integer;
 }
 
+/* Reads a set or a hash, with the expiry times of its fields. Errors are in `r`, and the caller owns the result either
+ * way. */
 static dict *read_dict(rdb_reader *r, uint8_t type, kv_type kind, rdb_container container, const fc_hash_key *key)
 {
     dict *d = dict_new(kind == KV_HASH, key);
@@ -74,17 +79,18 @@ static dict *read_dict(rdb_reader *r, uint8_t type, kv_type kind, rdb_container 
     uint64_t first_ms = has_deadlines ? rdb_read_le(r, 8) : 0;
     rdb_items_open(&it, r, container);
     for (;;) {
-        /* In this type, each field follows its expiry time, which is relative to the earliest one. */
-        uint64_t offset = 0;
+        /* In this type, each field follows its expiry time, as 1 plus its distance from the earliest one, or 0 for
+         * none. */
+        uint64_t deadline_offset = 0;
         if (type == RDB_TYPE_HASH_TTL && it.count < it.declared)
-            offset = rdb_read_length(r);
+            deadline_offset = rdb_read_length(r);
         if (!rdb_items_next(&it, &item))
             break;
         fc_slice name = rdb_item_text(item, digits[0]);
         fc_slice value = {"", 0};
         if (kind == KV_HASH)
             value = rdb_item_text(rdb_items_require(&it), digits[1]);
-        uint64_t at_ms = offset ? first_ms + offset - 1 : read_trailing_deadline(&it, type);
+        uint64_t at_ms = deadline_offset ? first_ms + deadline_offset - 1 : read_trailing_deadline(&it, type);
         if (!rdb_check_size(r, dict_bytes(d) + name.n + value.n))
             break;
         if (!dict_put(d, name, value))
@@ -103,6 +109,8 @@ static double parse_score(fc_slice text)
     return text.n > 0 && ks_read_lenient_double(text, &score) ? score : NAN;
 }
 
+/* Reads a member's score as a binary double, as text or as a container's item, depending on `type`. Returns NaN if it
+ * is invalid. */
 static double read_score(rdb_items *it, uint8_t type)
 {
     if (type == RDB_TYPE_ZSET) {
@@ -125,6 +133,8 @@ static double read_score(rdb_items *it, uint8_t type)
     return item.text.p != NULL ? parse_score(item.text) : (double)item.integer;
 }
 
+/* Reads a sorted set, whose packed forms must be in order of score. Errors are in `r`, and the caller owns the result
+ * either way. */
 static zset *read_zset(rdb_reader *r, uint8_t type, rdb_container container, const fc_hash_key *key)
 {
     zset *z = zset_new(key);

@@ -14,6 +14,8 @@ static void write_list(rdb_writer *w, const list *l)
         rdb_write_string(w, list_get(l, at));
 }
 
+/* Writes a set or a hash. If fields expire, the earliest time comes first, and each field follows 1 plus its distance
+ * from that time, or 0 if it has none. */
 static void write_dict(rdb_writer *w, const dict *d, bool has_values)
 {
     dict_item item;

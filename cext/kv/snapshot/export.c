@@ -31,6 +31,7 @@ int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
     return 0;
 }
 
+/* Passes a key to `each` as a DUMP payload. A key of the system database is passed as its plain string instead. */
 static void export_key(fc_keyspace *k, uint8_t db, entry *e, fc_kv_key_fn each, void *owner)
 {
     rdb_writer w = rdb_writer_of(SIZE_MAX);
@@ -61,6 +62,8 @@ static void export_keys(fc_keyspace *k, fc_kv_key_fn each, void *owner)
         ;
 }
 
+/* Verifies the next block, and passes its keys to `each` unless that is NULL. Returns 1, 0 at the end of the snapshot,
+ * or -errno. */
 int fc_kv_snapshot_next(fc_kv_snapshot *snapshot, fc_kv_key_fn each, void *owner)
 {
     int more = kvs_snapshot_reader_next(&snapshot->reader);

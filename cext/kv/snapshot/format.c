@@ -33,6 +33,8 @@ void kvs_snapshot_encode_block_header(char to[BLOCK_HEADER_BYTES], const char *p
     fc_put32(to + 4, fc_crc32c_mask(*crc));
 }
 
+/* Reads the file's header, and starts the running checksum with it. Returns 0 or -errno, which is -EILSEQ if the header
+ * is corrupt. */
 static int read_header(snapshot_reader *r)
 {
     char header[SNAPSHOT_HEADER_BYTES];
@@ -62,29 +64,31 @@ int kvs_snapshot_reader_open(snapshot_reader *r, fc_disk *disk, const char *name
     return error ? error : read_header(r);
 }
 
+/* Reads and verifies the next block into r->block. Returns 1, 0 for the empty block that ends the file, or -errno. */
 int kvs_snapshot_reader_next(snapshot_reader *r)
 {
     char block_header[BLOCK_HEADER_BYTES], expected[BLOCK_HEADER_BYTES];
     fc_grow *block = &r->block;
-    uint64_t at = r->header.bytes + sizeof block_header;
-    int64_t left = fc_file_size(r->file) - (int64_t)at;
-    if (left < 0)
+    uint64_t data_at = r->header.bytes + sizeof block_header;
+    int64_t bytes_left = fc_file_size(r->file) - (int64_t)data_at;
+    if (bytes_left < 0)
         return -EILSEQ;
     int error = fc_file_read(r->file, block_header, sizeof block_header, r->header.bytes);
     if (error)
         return error;
     uint32_t size = fc_get32(block_header);
     block->len = 0;
-    if (size > left || !fc_grow_reserve(block, size + 1))
+    if (size > bytes_left || !fc_grow_reserve(block, size + 1))
         return -EILSEQ;
-    error = size ? fc_file_read(r->file, block->p, size, at) : 0;
+    error = size ? fc_file_read(r->file, block->p, size, data_at) : 0;
     if (error)
         return error;
+    /* Encoding the block's header again checks its checksum, and advances the running one. */
     kvs_snapshot_encode_block_header(expected, block->p, size, &r->crc);
     if (memcmp(block_header, expected, sizeof block_header))
         return -EILSEQ;
     block->len = size;
-    r->header.bytes = at + size;
+    r->header.bytes = data_at + size;
     return size > 0;
 }
 

@@ -14,10 +14,13 @@ static bool refuse(server *s)
 }
 
 #pragma GCC diagnostic ignored "-Wunused-parameter"
-bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc) { return refuse(x->s); }
+bool kvs_script_run(scripts *engine, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    return refuse(engine->s);
+}
 void kvs_script_command(client *c, const fc_slice *args, uint32_t argc) { refuse(c->s); }
 void kvs_function_stats(server *s) { refuse(s); }
-void kvs_script_close_interpreter(scripts *x) {}
+void kvs_script_close_interpreter(scripts *engine) {}
 void kvs_scripts_collect_garbage(server *s) {}
 #endif
 

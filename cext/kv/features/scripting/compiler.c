@@ -7,11 +7,11 @@
  * which the script must be able to yield. The source of a script that has been stopped ends early. */
 static const char *read_piece(lua_State *L, void *ctx, size_t *n)
 {
-    scripts *x = kvs_script_context(L);
+    scripts *engine = kvs_script_context(L);
     fc_slice *rest = ctx;
     const char *piece = rest->p;
-    kvs_script_yield_if_due(x);
-    if (kvs_script_must_stop(x))
+    kvs_script_yield_if_due(engine);
+    if (kvs_script_must_stop(engine))
         return NULL;
     *n = rest->n < PIECE_BYTES ? rest->n : PIECE_BYTES;
     rest->p += *n;

@@ -109,15 +109,16 @@ bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key);
 /* Returns the server's scripting state, creating it on first use. Returns NULL if memory is exhausted. */
 scripts *kvs_scripts_of(server *s);
 /* Lets the event loop run if the time slice is used up. */
-void kvs_script_yield_if_due(scripts *x);
+void kvs_script_yield_if_due(scripts *engine);
 /* Executes a data command for redis.call and writes its reply to `out`, which must be empty. If the command changes
  * anything, it is also recorded for replication. */
-void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out);
+void kvs_script_execute(scripts *engine, const fc_command *command, const fc_slice *args, uint32_t argc,
+                        fc_resp_out *out);
 /* Records a script's PUBLISH or SPUBLISH command. The message is sent after the script's writes are committed. */
-void kvs_script_publish(scripts *x, const fc_slice *args);
+void kvs_script_publish(scripts *engine, const fc_slice *args);
 /* In replicated mode, logs a SCRIPT command that the other nodes must execute to keep their script caches equal. Does
- * nothing outside a trial, or if `x` is NULL. */
-void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc);
+ * nothing outside a trial, or if `engine` is NULL. */
+void kvs_script_broadcast(scripts *engine, const fc_slice *args, uint32_t argc);
 /* Replies to SCRIPT KILL or FUNCTION KILL. */
 void kvs_script_kill(server *s, bool function);
 
@@ -128,11 +129,11 @@ int64_t kvs_script_room(server *s);
 
 /* Runs EVAL, FCALL, FUNCTION or a variant, and adds the reply to the server's output. Returns false if the script never
  * started. */
-bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_script_run(scripts *engine, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Runs SCRIPT. */
 void kvs_script_command(client *c, const fc_slice *args, uint32_t argc);
 void kvs_function_stats(server *s);
 /* Implements script_role.collect_garbage. */
 void kvs_scripts_collect_garbage(server *s);
 /* Frees the interpreter and with it all compiled code. */
-void kvs_script_close_interpreter(scripts *x);
+void kvs_script_close_interpreter(scripts *engine);

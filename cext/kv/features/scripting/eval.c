@@ -68,6 +68,7 @@ static int load_task(lua_State *L)
         t->found = true;
     }
     lua_pushvalue(L, -1);
+    /* Only a script with a "#!lua" line has flags in the cache. */
     lua_rawget(L, cache);
     t->call.flags = (uint32_t)luaL_optinteger(L, -1, SCRIPT_UNDECLARED);
     lua_pop(L, 1);
@@ -87,22 +88,23 @@ static int run_task(lua_State *L)
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc)
+/* Runs EVAL, EVALSHA or a variant, and passes FCALL and FUNCTION on. Returns whether the script started. */
+bool kvs_script_run(scripts *engine, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     task t = {.call = {.command = command, .args = args, .argc = argc, .name = t.name}};
     bool by_digest = command == &kvs_evalsha_command || command == &kvs_evalsha_ro_command;
     bool by_source = command == &kvs_eval_command || command == &kvs_eval_ro_command;
     const char *error;
-    if (x->s->settings.scripting_disabled)
+    if (engine->s->settings.scripting_disabled)
         error = DISABLED;
     else if (!by_digest && !by_source)
-        return kvs_function_run(x, &t.call);
+        return kvs_function_run(engine, &t.call);
     else if (by_digest && args[1].n != SCRIPT_NAME_BYTES - 1)
         error = NO_SCRIPT;
     else
         error = kvs_script_parse_keys(&t.call);
     if (error) {
-        fc_resp_put_error(&x->s->out, error, strlen(error));
+        fc_resp_put_error(&engine->s->out, error, strlen(error));
         return false;
     }
     if (by_digest) {
@@ -111,19 +113,21 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
         t.source = args[1];
         kvs_script_name(t.source, t.name);
     }
-    kvs_script_protect(x->s, run_task, &t);
+    kvs_script_protect(engine->s, run_task, &t);
+    /* The other nodes must cache the script too, so that EVALSHA finds it there. */
     if (t.is_new)
-        kvs_script_broadcast(x, (fc_slice[]){{"script", 6}, {"load", 4}, args[1]}, 3);
+        kvs_script_broadcast(engine, (fc_slice[]){{"script", 6}, {"load", 4}, args[1]}, 3);
     return t.call.started;
 }
 
-static bool is_cached(scripts *x, fc_slice digest)
+/* Returns whether the script cache has this digest. Without an interpreter, the cache is empty. */
+static bool is_cached(scripts *engine, fc_slice digest)
 {
     task t = {.found = false};
     name_from_digest(&t, digest);
-    if (x && x->L) {
-        lua_cpcall(x->L, find_task, &t);
-        lua_settop(x->L, 0);
+    if (engine && engine->L) {
+        lua_cpcall(engine->L, find_task, &t);
+        lua_settop(engine->L, 0);
     }
     return t.found;
 }

@@ -37,6 +37,7 @@ static void fiber_main(unsigned high, unsigned low)
 {
     fiber *f = (fiber *)(uintptr_t)((uint64_t)high << 32 | low);
     __sanitizer_finish_switch_fiber(NULL, &f->caller_stack, &f->caller_bytes);
+    /* This function never returns. After each run it yields, so that the stack can be used for the next. */
     for (;;) {
         f->function(f->arg);
         f->returned = true;
@@ -44,6 +45,7 @@ static void fiber_main(unsigned high, unsigned low)
     }
 }
 
+/* Makes the stack accessible, except for the guard region below it, and sets the fiber up to start in fiber_main. */
 static __attribute__((noinline)) bool prepare(fiber *f)
 {
     uint64_t address = (uintptr_t)f;

@@ -32,9 +32,9 @@ static fc_slice slice_at(lua_State *L, int index)
 /* get(key) returns a value of the system database, or nil. */
 static int get(lua_State *L)
 {
-    scripts *x = kvs_script_context(L);
+    scripts *engine = kvs_script_context(L);
     fc_slice value = {NULL, 0};
-    fc_keyspace_get(x->s->scripting->keyspace, FC_SYSTEM_DB, slice_at(L, 1), batch_time(x->output), &value);
+    fc_keyspace_get(engine->s->scripting->keyspace, FC_SYSTEM_DB, slice_at(L, 1), batch_time(engine->output), &value);
     if (value.p)
         lua_pushlstring(L, value.p, value.n);
     else
@@ -45,16 +45,16 @@ static int get(lua_State *L)
 /* store(key, value) deletes the key if there is no value. A failure aborts the request, which undoes its writes. */
 static int store(lua_State *L)
 {
-    scripts *x = kvs_script_context(L);
+    scripts *engine = kvs_script_context(L);
     int argc = lua_gettop(L);
     const char *name = argc == 2 ? "set" : "del";
     const fc_slice args[] = {{name, 3}, slice_at(L, 1), slice_at(L, 2)};
-    x->db = FC_SYSTEM_DB;
-    x->flags = SCRIPT_ALLOW_OOM;
-    x->reply.n = 0;
-    kvs_script_execute(x, fc_command_find(args[0]), args, 1 + (uint32_t)argc, &x->reply);
-    if (!x->stop && is_oom_error(&x->reply))
-        x->stop = FC_KEYSPACE_FULL;
+    engine->db = FC_SYSTEM_DB;
+    engine->flags = SCRIPT_ALLOW_OOM;
+    engine->reply.n = 0;
+    kvs_script_execute(engine, fc_command_find(args[0]), args, 1 + (uint32_t)argc, &engine->reply);
+    if (!engine->stop && is_oom_error(&engine->reply))
+        engine->stop = FC_KEYSPACE_FULL;
     kvs_script_check(L);
     return 0;
 }
@@ -85,11 +85,11 @@ static int glob(lua_State *L)
 /* run_library(code, is_timed) returns the error, if there is one. */
 static int run_library(lua_State *L)
 {
-    scripts *x = kvs_script_context(L);
-    x->last_slice = lua_toboolean(L, 2) ? x->slices + RUN_SLICES : UINT64_MAX;
+    scripts *engine = kvs_script_context(L);
+    engine->last_slice = lua_toboolean(L, 2) ? engine->slices + RUN_SLICES : UINT64_MAX;
     lua_settop(L, 1);
     int status = lua_pcall(L, 0, 0, 0);
-    x->last_slice = UINT64_MAX;
+    engine->last_slice = UINT64_MAX;
     lua_pushstring(L, status ? kvs_script_error_text(L) : NULL);
     return 1;
 }
@@ -179,6 +179,8 @@ static bool count_key(void *ctx, fc_slice key)
     return true;
 }
 
+/* Replies to FUNCTION STATS with the running function, if any, and the numbers of libraries and functions. Every shard
+ * stores the same libraries, so any one is counted. */
 void kvs_function_stats(server *s)
 {
     fc_resp_out *out = &s->out;
@@ -212,13 +214,14 @@ void kvs_function_stats(server *s)
     put_integer_field(out, "functions_count", counts.functions);
 }
 
+/* Runs a FUNCTION subcommand in functions.lua. Lua argument 1 points to the script_call. */
 static int run_subcommand(lua_State *L)
 {
     const script_call *call = lua_touserdata(L, 1);
-    scripts *x = kvs_script_context(L);
+    scripts *engine = kvs_script_context(L);
     bool adds_library = arg_is(call->args[1], "load") || arg_is(call->args[1], "restore");
-    if (adds_library && kvs_script_is_over_memory(x)) {
-        PUT_ERROR(&x->s->out, FC_KEYSPACE_FULL);
+    if (adds_library && kvs_script_is_over_memory(engine)) {
+        PUT_ERROR(&engine->s->out, FC_KEYSPACE_FULL);
         return 0;
     }
     lua_getfield(L, LUA_REGISTRYINDEX, "run_subcommand");
@@ -227,6 +230,7 @@ static int run_subcommand(lua_State *L)
     return 0;
 }
 
+/* Runs FCALL: looks the function up in functions.lua, and invokes it. Lua argument 1 points to the script_call. */
 static int call_function(lua_State *L)
 {
     script_call *call = lua_touserdata(L, 1);
@@ -243,13 +247,14 @@ static int call_function(lua_State *L)
     return 0;
 }
 
-bool kvs_function_run(scripts *x, const script_call *call)
+/* Runs FCALL or a FUNCTION subcommand in Lua's protected mode. Returns whether a function started. */
+bool kvs_function_run(scripts *engine, const script_call *call)
 {
-    task t = {.call = *call, .buffer.max = FC_STRING_MAX, .dump = rdb_writer_of(x->s->settings.output_bytes)};
+    task t = {.call = *call, .buffer.max = FC_STRING_MAX, .dump = rdb_writer_of(engine->s->settings.output_bytes)};
     t.call.is_function = call->command == &kvs_fcall_command || call->command == &kvs_fcall_ro_command;
-    x->function = &t.call;
-    kvs_script_protect(x->s, t.call.is_function ? call_function : run_subcommand, &t.call);
-    x->function = NULL;
+    engine->function = &t.call;
+    kvs_script_protect(engine->s, t.call.is_function ? call_function : run_subcommand, &t.call);
+    engine->function = NULL;
     free(t.buffer.p);
     free(t.dump.out.p);
     return t.call.started;

@@ -29,6 +29,7 @@ local function split_header(source, if_unterminated, if_invalid)
     local line, body = source:match('^([^\n%z]*)(\n.*)')
     local words, word, quote = {}, nil, nil
     for byte in (check(line, if_unterminated) .. ' '):gmatch('.') do
+        -- Quotes group bytes into one word. The space that was added to the line ends its last word.
         if byte == quote then
             quote = nil
         elseif quote or not byte:find('[ \t\r"\']') then
@@ -161,6 +162,7 @@ local function sorted_libraries()
     return names
 end
 
+-- Deletes a library with its functions. Returns its source, or nil if it did not exist.
 local function delete_library(name)
     local source, keys = read_library(name)
     for _, key in ipairs(keys) do server.store('function:' .. key) end
@@ -171,6 +173,7 @@ end
 
 local function delete_all() for _, name in ipairs(sorted_libraries()) do delete_library(name) end end
 
+-- Writes the records of a library and of its functions (see the top of this file), and caches its compiled functions.
 local function store_library(name, source, functions)
     local digest, keys = redis.sha1hex(source), {}
     for key, f in pairs(functions) do
@@ -190,6 +193,7 @@ local function install(sources, policy, exists)
         check(not staged[name] and not (policy == 'append' and read_library(name)), exists, name)
         names[i], staged[name] = name, run_library(body, true)
     end
+    -- A function's name must be unique, unless its old library is being replaced.
     for _, name in ipairs(names) do
         for key, f in pairs(staged[name]) do
             local old = policy ~= 'flush' and read_function(key)
@@ -242,6 +246,7 @@ function subcommands.dump()
     server.put_dump(sources)
 end
 
+-- Writes one function's entry of FUNCTION LIST. '%' starts a RESP3 map, and '~' a set.
 local function put_function(f)
     local flags = {}
     for _, name in ipairs(FLAGS) do
@@ -253,6 +258,7 @@ local function put_function(f)
     put(unpack(flags))
 end
 
+-- Implements FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]. '*' starts a RESP3 array, and '%' a map.
 function subcommands.list(args)
     local i, names, pattern, with_code = 3, {}, nil, false
     while args[i] do

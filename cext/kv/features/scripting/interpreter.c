@@ -31,48 +31,50 @@ scripts *kvs_script_context(lua_State *L)
 /* Each coroutine has a hook of its own, which it inherits from its creator. */
 static void on_hook(lua_State *L, lua_Debug *where) { kvs_script_check(L); }
 
-bool kvs_script_must_stop(const scripts *x) { return x->stop || x->slices > x->last_slice; }
+bool kvs_script_must_stop(const scripts *engine) { return engine->stop || engine->slices > engine->last_slice; }
 
+/* Yields to the event loop if the time slice is used up, and raises a Lua error if the script must stop. An aborted
+ * script raises nil, because engine->stop is its reply. */
 void kvs_script_check(lua_State *L)
 {
-    scripts *x = kvs_script_context(L);
-    kvs_script_yield_if_due(x);
-    if (!kvs_script_must_stop(x))
+    scripts *engine = kvs_script_context(L);
+    kvs_script_yield_if_due(engine);
+    if (!kvs_script_must_stop(engine))
         return;
     lua_sethook(L, on_hook, LUA_MASKCOUNT, 1); /* Raise again at the next instruction if pcall catches this. */
-    lua_pushstring(L, x->stop ? NULL : "FUNCTION LOAD timeout");
+    lua_pushstring(L, engine->stop ? NULL : "FUNCTION LOAD timeout");
     lua_error(L);
 }
 
 /* An aborted script gets no more memory. That ends work which never reaches the hook, such as a tree of coroutines that
  * each run only a few instructions. */
-static bool may_grow(const scripts *x, size_t bytes)
+static bool may_grow(const scripts *engine, size_t bytes)
 {
-    if (x->limit == SIZE_MAX)
+    if (engine->limit == SIZE_MAX)
         return true;
-    return !x->stop && bytes <= x->limit - x->used;
+    return !engine->stop && bytes <= engine->limit - engine->used;
 }
 
 /* Implements lua_Alloc, and enforces the memory limit. It also yields to the event loop, so that garbage collection and
  * C functions that build large values do not block the server. */
 static void *allocate(void *ctx, void *p, size_t old_size, size_t new_size)
 {
-    scripts *x = ctx;
-    x->allocations++;
-    if (new_size >= LARGE_ALLOCATION_BYTES || x->allocations % ALLOCATIONS_PER_YIELD == 0)
-        kvs_script_yield_if_due(x);
+    scripts *engine = ctx;
+    engine->allocations++;
+    if (new_size >= LARGE_ALLOCATION_BYTES || engine->allocations % ALLOCATIONS_PER_YIELD == 0)
+        kvs_script_yield_if_due(engine);
     if (!new_size) {
-        kvs_block_free(&x->blocks, p, old_size);
-        x->used -= old_size;
+        kvs_block_free(&engine->blocks, p, old_size);
+        engine->used -= old_size;
         return NULL;
     }
     void *resized = NULL;
-    if (new_size <= old_size || may_grow(x, new_size - old_size))
-        resized = kvs_block_resize(&x->blocks, p, new_size);
+    if (new_size <= old_size || may_grow(engine, new_size - old_size))
+        resized = kvs_block_resize(&engine->blocks, p, new_size);
     if (resized)
-        x->used += new_size - old_size;
-    else if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
-        x->stop = HEAP_FULL;
+        engine->used += new_size - old_size;
+    else if (engine->on_fiber && !engine->stop) /* Abort the script even if it catches the error. */
+        engine->stop = HEAP_FULL;
     return resized;
 }
 
@@ -89,34 +91,35 @@ static int open_libraries(lua_State *L)
 static int on_panic(lua_State *L) { longjmp(kvs_script_context(L)->panic, 1); }
 
 /* Works like lua_cpcall, but returns PANICKED if an error bypassed Lua's handlers. The interpreter is then unusable. */
-static int call_protected(scripts *x, lua_CFunction function, void *arg)
+static int call_protected(scripts *engine, lua_CFunction function, void *arg)
 {
-    if (setjmp(x->panic))
+    if (setjmp(engine->panic))
         return PANICKED;
-    return lua_cpcall(x->L, function, arg);
+    return lua_cpcall(engine->L, function, arg);
 }
 
-static bool open_interpreter(scripts *x)
+/* Creates the interpreter and its sandbox at first use. Returns false if memory is exhausted. */
+static bool open_interpreter(scripts *engine)
 {
-    if (x->L)
+    if (engine->L)
         return true;
-    x->limit = SIZE_MAX;
-    x->last_slice = UINT64_MAX;
-    x->L = lua_newstate(allocate, x);
-    if (!x->L)
+    engine->limit = SIZE_MAX;
+    engine->last_slice = UINT64_MAX;
+    engine->L = lua_newstate(allocate, engine);
+    if (!engine->L)
         return false;
-    lua_atpanic(x->L, on_panic);
-    if (call_protected(x, open_libraries, NULL))
-        kvs_script_close_interpreter(x);
-    return x->L != NULL;
+    lua_atpanic(engine->L, on_panic);
+    if (call_protected(engine, open_libraries, NULL))
+        kvs_script_close_interpreter(engine);
+    return engine->L != NULL;
 }
 
-void kvs_script_close_interpreter(scripts *x)
+void kvs_script_close_interpreter(scripts *engine)
 {
-    if (x->L)
-        lua_close(x->L);
-    x->L = NULL;
-    kvs_block_cache_clear(&x->blocks);
+    if (engine->L)
+        lua_close(engine->L);
+    engine->L = NULL;
+    kvs_block_cache_clear(&engine->blocks);
 }
 
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
@@ -145,11 +148,11 @@ static int collect_garbage(lua_State *L)
     return 0;
 }
 
-static void run_collector(scripts *x)
+static void run_collector(scripts *engine)
 {
-    lua_cpcall(x->L, collect_garbage, NULL);
-    lua_settop(x->L, 0);
-    kvs_block_cache_clear(&x->blocks);
+    lua_cpcall(engine->L, collect_garbage, NULL);
+    lua_settop(engine->L, 0);
+    kvs_block_cache_clear(&engine->blocks);
 }
 
 void kvs_scripts_collect_garbage(server *s)
@@ -165,44 +168,49 @@ int kvs_script_flush_cache(lua_State *L)
     return 0;
 }
 
-static void trim_caches(scripts *x)
+/* Collects garbage while the heap exceeds CACHE_MAX and still shrinks. If that is not enough, discards the interpreter
+ * with its compiled code. */
+static void trim_caches(scripts *engine)
 {
     /* Each collection only halves Lua's buffer for building strings. */
-    for (size_t before = SIZE_MAX; x->used > CACHE_MAX && x->used < before;) {
-        before = x->used;
-        run_collector(x);
+    for (size_t used_before = SIZE_MAX; engine->used > CACHE_MAX && engine->used < used_before;) {
+        used_before = engine->used;
+        run_collector(engine);
     }
-    if (x->used > CACHE_MAX)
-        kvs_script_close_interpreter(x);
+    if (engine->used > CACHE_MAX)
+        kvs_script_close_interpreter(engine);
 }
 
-/* Nothing catches Lua errors outside lua_cpcall, so the rest of this function must not raise any. */
+/* Calls `function` in Lua's protected mode, under a memory limit. If it raises an error, replaces its partial reply
+ * with that error and returns false. Nothing catches Lua errors outside lua_cpcall, so the rest of this function must
+ * not raise any. */
 bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
 {
-    scripts *x = kvs_scripts_of(s);
-    size_t from = s->out.n;
-    if (!x || !open_interpreter(x)) {
+    scripts *engine = kvs_scripts_of(s);
+    size_t reply_start = s->out.n;
+    if (!engine || !open_interpreter(engine)) {
         PUT_ERROR(&s->out, NO_MEMORY);
         return false;
     }
-    /* The other half is for the replies that the values are made from, and for the script's writes. */
-    x->limit = x->used + (size_t)(x->on_fiber ? x->room : kvs_script_room(s)) / 2;
-    lua_sethook(x->L, on_hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS);
-    int status = call_protected(x, function, arg);
-    x->limit = SIZE_MAX;
-    x->last_slice = UINT64_MAX;
+    /* Lua gets half of the room. The other half is for the replies that the values are made from, and for the script's
+     * writes. */
+    engine->limit = engine->used + (size_t)(engine->on_fiber ? engine->room : kvs_script_room(s)) / 2;
+    lua_sethook(engine->L, on_hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS);
+    int status = call_protected(engine, function, arg);
+    engine->limit = SIZE_MAX;
+    engine->last_slice = UINT64_MAX;
     if (status) {
-        bool has_text = status != PANICKED && lua_type(x->L, -1) == LUA_TSTRING;
-        s->out.n = from;
+        bool has_text = status != PANICKED && lua_type(engine->L, -1) == LUA_TSTRING;
+        s->out.n = reply_start;
         s->out.failed = false;
-        kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(x->L, -1) : "unknown error");
+        kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(engine->L, -1) : "unknown error");
     }
     if (status == PANICKED) {
-        kvs_script_close_interpreter(x);
+        kvs_script_close_interpreter(engine);
         return false;
     }
-    lua_settop(x->L, 0);
-    trim_caches(x);
+    lua_settop(engine->L, 0);
+    trim_caches(engine);
     return !status;
 }
 
@@ -221,6 +229,7 @@ int kvs_script_raise(lua_State *L, const char *format, ...)
 static int record_position(lua_State *L)
 {
     lua_Debug frame;
+    /* Walk up a few frames to the innermost one with a line of the script, past C functions and our own Lua code. */
     for (int level = 1; level <= 6 && lua_getstack(L, level, &frame); level++) {
         lua_getinfo(L, "Sl", &frame);
         if (frame.currentline > 0 && strcmp(frame.source, OWN_CHUNK)) {
@@ -244,6 +253,8 @@ const char *kvs_script_error_text(lua_State *L)
     return lua_isnil(L, -1) ? "ERR nil" : "ERR unknown error: the script raised neither a string nor an error reply";
 }
 
+/* Validates the numkeys argument, which the command's name and the script precede, and stores it in call->keys. Returns
+ * an error reply, or NULL. */
 const char *kvs_script_parse_keys(script_call *call)
 {
     int64_t keys;
@@ -255,24 +266,24 @@ const char *kvs_script_parse_keys(script_call *call)
     return keys < 0 ? "ERR Number of keys can't be negative" : NULL;
 }
 
-bool kvs_script_is_over_memory(const scripts *x)
+bool kvs_script_is_over_memory(const scripts *engine)
 {
-    uint64_t limit = x->s->settings.memory_bytes;
-    return limit && kvs_measure_memory(x->s) > limit && !kvs_can_evict(x->s);
+    uint64_t limit = engine->s->settings.memory_bytes;
+    return limit && kvs_measure_memory(engine->s) > limit && !kvs_can_evict(engine->s);
 }
 
 /* Returns the error with which a script's declared flags forbid the call, or NULL. */
-static const char *check_flags(const scripts *x, const script_call *call)
+static const char *check_flags(const scripts *engine, const script_call *call)
 {
     if (call->flags & SCRIPT_UNDECLARED)
         return NULL;
-    if ((call->flags & SCRIPT_NO_CLUSTER) && x->s->topology->cluster_enabled)
+    if ((call->flags & SCRIPT_NO_CLUSTER) && engine->s->topology->cluster_enabled)
         return "ERR Can not run script on cluster, 'no-cluster' flag is set.";
     if (call->flags & SCRIPT_NO_WRITES)
         return NULL;
     if (!(call->command->flags & FC_COMMAND_WRITES))
         return "ERR Can not execute a script with write flag using *_ro command.";
-    if (!(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(x))
+    if (!(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(engine))
         return FC_KEYSPACE_FULL;
     return NULL;
 }
@@ -286,16 +297,19 @@ void kvs_script_push_strings(lua_State *L, const fc_slice *strings, uint32_t cou
     }
 }
 
+/* Calls the script or function on top of the stack, if its flags allow that, and replies with its result or its
+ * error. */
 void kvs_script_invoke(lua_State *L, script_call *call)
 {
-    scripts *x = kvs_script_context(L);
-    const char *error = check_flags(x, call);
+    scripts *engine = kvs_script_context(L);
+    const char *error = check_flags(engine, call);
     if (error) {
-        fc_resp_put_error(&x->s->out, error, strlen(error));
+        fc_resp_put_error(&engine->s->out, error, strlen(error));
         return;
     }
-    if (x->json_configured) /* The settings of one script must not affect the next. */
+    if (engine->json_configured) /* The settings of one script must not affect the next. */
         kvs_script_reset_cjson(L);
+    /* Put the error handler below the function. Its upvalue receives the position of an error. */
     int handler = lua_gettop(L);
     lua_pushliteral(L, "");
     lua_pushcclosure(L, record_position, 1);
@@ -306,19 +320,19 @@ void kvs_script_invoke(lua_State *L, script_call *call)
     if (call->is_function) /* A function gets the two tables as arguments, and KEYS and ARGV are nil. */
         lua_settop(L, lua_gettop(L) + 2);
     kvs_script_set_arguments(L);
-    x->flags = call->flags;
+    engine->flags = call->flags;
     if (!(call->command->flags & FC_COMMAND_WRITES))
-        x->flags |= SCRIPT_NO_WRITES;
-    x->protocol = 2;
-    x->random = fc_hash_next(&x->s->rng);
+        engine->flags |= SCRIPT_NO_WRITES;
+    engine->protocol = 2;
+    engine->random = fc_hash_next(&engine->s->rng);
     call->started = true;
     int status = lua_pcall(L, call->is_function ? 2 : 0, 1, handler);
     if (status == 0) {
-        kvs_script_put_value(L, &x->s->out, 0);
+        kvs_script_put_value(L, &engine->s->out, 0);
         return;
     }
     error = kvs_script_error_text(L);
     lua_getupvalue(L, handler, 1); /* This is the text that record_position() stored. */
     error = lua_pushfstring(L, "%s script: %s%s", error, call->name, lua_tostring(L, -1));
-    fc_resp_put_error(&x->s->out, error, strlen(error));
+    fc_resp_put_error(&engine->s->out, error, strlen(error));
 }

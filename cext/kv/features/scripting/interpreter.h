@@ -41,12 +41,12 @@ const char *kvs_script_error_text(lua_State *L);
 const char *kvs_script_parse_keys(script_call *call);
 /* Calls the script or function on top of the stack, if its flags allow that, and replies with its result. */
 void kvs_script_invoke(lua_State *L, script_call *call);
-bool kvs_script_is_over_memory(const scripts *x);
+bool kvs_script_is_over_memory(const scripts *engine);
 /* Empties the script cache. Libraries keep their state. */
 int kvs_script_flush_cache(lua_State *L);
 scripts *kvs_script_context(lua_State *L);
 /* Returns whether the running script has been aborted, or is a library that has used up its time. */
-bool kvs_script_must_stop(const scripts *x);
+bool kvs_script_must_stop(const scripts *engine);
 /* Yields to the event loop if the time slice is used up, and raises a Lua error if the script was aborted. */
 void kvs_script_check(lua_State *L);
 /* Pushes an array of the strings. */
@@ -56,7 +56,7 @@ void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 /* --- functions.c -------------------------------------------------------------------------------------------------- */
 
 /* Runs FCALL or FUNCTION; see kvs_script_run. */
-bool kvs_function_run(scripts *x, const script_call *call);
+bool kvs_function_run(scripts *engine, const script_call *call);
 extern const luaL_Reg kvs_function_natives[];
 
 /* --- redis_api.c, sandbox.c. All of these may raise Lua errors. */

@@ -118,6 +118,7 @@ static int new_instance(lua_State *L)
     *settings = DEFAULTS;
     lua_newtable(L);
     for (size_t i = 0; i < FC_ARRAY_LEN(FUNCTIONS); i++) {
+        /* Each function gets the instance's settings as its upvalue. */
         lua_pushvalue(L, -2);
         lua_pushcclosure(L, FUNCTIONS[i].func, 1);
         lua_setfield(L, -2, FUNCTIONS[i].name);

@@ -42,16 +42,16 @@ static int parse_code_unit(const char *p)
 static bool is_high_surrogate(int unit) { return unit >= 0xd800 && unit < 0xdc00; }
 static bool is_low_surrogate(int unit) { return unit >= 0xdc00 && unit < 0xe000; }
 
-static void append_utf8(packer *w, int code)
+static void append_utf8(packer *w, int code_point)
 {
     static const uint8_t LEAD_BITS[] = {0x00, 0xc0, 0xe0, 0xf0};
-    int continuations = (code >= 0x80) + (code >= 0x800) + (code >= 0x10000);
+    int continuations = (code_point >= 0x80) + (code_point >= 0x800) + (code_point >= 0x10000);
     uint8_t bytes[4];
     for (int i = continuations; i > 0; i--) {
-        bytes[i] = (uint8_t)(0x80 | (code & 0x3f));
-        code >>= 6;
+        bytes[i] = (uint8_t)(0x80 | (code_point & 0x3f));
+        code_point >>= 6;
     }
-    bytes[0] = (uint8_t)(LEAD_BITS[continuations] | code);
+    bytes[0] = (uint8_t)(LEAD_BITS[continuations] | code_point);
     kvs_pack_bytes(w, bytes, (size_t)continuations + 1);
 }
 
@@ -85,22 +85,22 @@ static const char *push_string(decoder *d, const char *p)
 {
     p++;
     d->string.n = 0;
-    size_t plain = strcspn(p, "\"\\");
-    while (p[plain] == '\\') {
-        kvs_pack_bytes(&d->string, p, plain);
-        p = decode_escape(d, p + plain);
-        plain = strcspn(p, "\"\\");
+    size_t plain_length = strcspn(p, "\"\\");
+    while (p[plain_length] == '\\') {
+        kvs_pack_bytes(&d->string, p, plain_length);
+        p = decode_escape(d, p + plain_length);
+        plain_length = strcspn(p, "\"\\");
     }
-    if (!p[plain])
-        fail(d, p + plain, "unexpected end of string");
+    if (!p[plain_length])
+        fail(d, p + plain_length, "unexpected end of string");
     bool has_escapes = d->string.n > 0;
     if (has_escapes) {
-        kvs_pack_bytes(&d->string, p, plain);
+        kvs_pack_bytes(&d->string, p, plain_length);
         lua_pushlstring(d->string.L, d->string.p, d->string.n);
     } else {
-        lua_pushlstring(d->string.L, p, plain);
+        lua_pushlstring(d->string.L, p, plain_length);
     }
-    return p + plain + 1;
+    return p + plain_length + 1;
 }
 
 /* Pushes the number at `p`, and returns its end. JSON forbids a plus sign, leading zeros, hex, infinity and NaN. */
@@ -122,7 +122,9 @@ static const char *push_number(decoder *d, const char *p)
     return end;
 }
 
-/* Reads and returns a token, which must be one of `allowed`. Pushes its value if it has one. */
+/* Reads and returns a token, which must be one of `allowed`. Pushes its value if it has one. The tokens are
+ * punctuation, 's' (string), 'n' (number), 'b' (boolean), '0' (null) and '$' (end). `expected` describes them for an
+ * error. */
 static char read_token(decoder *d, const char *allowed, const char *expected)
 {
     const char *p = d->p + strspn(d->p, " \t\r\n");
@@ -202,15 +204,18 @@ static bool push_value(decoder *d, const char *allowed, int depth)
     return true;
 }
 
+/* Implements cjson.decode. A NUL among the first two bytes reveals UTF-16 or UTF-32. */
 int kvs_script_decode_json(lua_State *L)
 {
-    char first[512];
+    char initial_buffer[512];
     size_t n;
     luaL_argcheck(L, lua_gettop(L) == TEXT, 1, "expected 1 argument");
     const char *text = luaL_checklstring(L, TEXT, &n);
     if (n >= 2 && (!text[0] || !text[1]))
         luaL_error(L, "JSON parser does not support UTF-16 or UTF-32");
-    decoder d = {.string = {.L = L, .slot = BUFFER, .p = first, .capacity = sizeof first}, .text = text, .p = text};
+    decoder d = {.string = {.L = L, .slot = BUFFER, .p = initial_buffer, .capacity = sizeof initial_buffer},
+                 .text = text,
+                 .p = text};
     lua_pushnil(L); /* This reserves the slot BUFFER. */
     push_value(&d, VALUE_TOKENS, 1);
     read_token(&d, "$", "the end");

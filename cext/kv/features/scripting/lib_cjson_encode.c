@@ -14,12 +14,13 @@ static void refuse(lua_State *L, int index, const char *reason)
     luaL_error(L, "Cannot serialise %s: %s", luaL_typename(L, index), reason);
 }
 
+/* Writes the string at stack `index` in quotes, with JSON escapes. */
 static void encode_string(packer *w, int index)
 {
     static const char SPECIAL[] = "\"\\/\b\f\n\r\t";
     static const char LETTERS[] = "\"\\/bfnrt";
     size_t n;
-    size_t plain = 0; /* The start of the bytes that need no escape and have not been written yet. */
+    size_t unwritten_from = 0; /* The start of the bytes that need no escape and have not been written yet. */
     const unsigned char *p = (const unsigned char *)lua_tolstring(w->L, index, &n);
     put_text(w, "\"");
     for (size_t i = 0; i < n; i++) {
@@ -31,11 +32,11 @@ static void encode_string(packer *w, int index)
             escape[1] = LETTERS[special - SPECIAL];
         else
             snprintf(escape, sizeof escape, "\\u%04x", p[i]);
-        kvs_pack_bytes(w, p + plain, i - plain);
+        kvs_pack_bytes(w, p + unwritten_from, i - unwritten_from);
         put_text(w, escape);
-        plain = i + 1;
+        unwritten_from = i + 1;
     }
-    kvs_pack_bytes(w, p + plain, n - plain);
+    kvs_pack_bytes(w, p + unwritten_from, n - unwritten_from);
     put_text(w, "\"");
 }
 
@@ -56,7 +57,8 @@ static void encode_number(packer *w, int index)
 
 static void encode_value(packer *w, int depth);
 
-/* Pops a value, and leaves its key on the stack. */
+/* Writes the key and the value on top of the stack as a member of an object. It pops the value, and leaves the key for
+ * lua_next. */
 static void encode_pair(packer *w, int depth)
 {
     if (lua_type(w->L, -2) == LUA_TSTRING) {
@@ -82,6 +84,7 @@ static int array_length(lua_State *L, const json_settings *settings)
     while (lua_next(L, -2)) {
         lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
         bool is_index = key >= 1 && key <= INT_MAX && key == floor(key);
+        /* A key that is not an index makes `highest` infinite, which rules out an array. */
         highest = fmax(highest, is_index ? key : HUGE_VAL);
         count++;
         lua_pop(L, 1);
@@ -97,6 +100,7 @@ static int array_length(lua_State *L, const json_settings *settings)
     return 0;
 }
 
+/* Writes the table on top of the stack as a JSON array if it is one, and otherwise as an object. */
 static void encode_table(packer *w, int depth)
 {
     lua_State *L = w->L;
@@ -117,6 +121,7 @@ static void encode_table(packer *w, int depth)
         while (lua_next(L, -2))
             encode_pair(w, depth);
     }
+    /* encode_value ends every value with a comma, so remove the last one. */
     if (w->p[w->n - 1] == ',')
         w->n--;
     put_text(w, is_array ? "]" : "}");
@@ -144,8 +149,8 @@ static void encode_value(packer *w, int depth)
 
 int kvs_script_encode_json(lua_State *L)
 {
-    char first[512];
-    packer w = {.L = L, .slot = OUTPUT, .p = first, .capacity = sizeof first};
+    char initial_buffer[512];
+    packer w = {.L = L, .slot = OUTPUT, .p = initial_buffer, .capacity = sizeof initial_buffer};
     luaL_argcheck(L, lua_gettop(L) == VALUE, 1, "expected 1 argument");
     lua_pushnil(L); /* This reserves the slot OUTPUT. */
     lua_pushvalue(L, VALUE);

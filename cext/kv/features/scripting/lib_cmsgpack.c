@@ -31,6 +31,8 @@ typedef union float_bits {
 
 /* --- packing ------------------------------------------------------------------------------------------------------ */
 
+/* Appends bytes to the output. A larger buffer is a Lua userdata in stack slot w->slot, so that a Lua error cannot leak
+ * it. */
 void kvs_pack_bytes(packer *w, const void *p, size_t n)
 {
     if (n > w->capacity - w->n) {
@@ -79,6 +81,7 @@ static void pack_number(packer *w, double v)
 {
     if (v >= -0x1p63 && v < 0x1p63 && v == floor(v)) {
         uint64_t bits = (uint64_t)(int64_t)v;
+        /* A fixint is its own type byte. */
         if (v >= -32 && v < 128)
             put_head(w, (uint8_t)bits, 0, 0);
         else if (v < 0)
@@ -106,6 +109,7 @@ static void pack_table(packer *w, int depth)
     while (lua_next(L, -2)) {
         lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
         bool is_index = key >= 1 && key == floor(key);
+        /* A key that is not an index makes `highest` infinite, which rules out an array. */
         highest = fmax(highest, is_index ? key : HUGE_VAL);
         count++;
         lua_pop(L, 1);
@@ -151,9 +155,9 @@ static void pack_value(packer *w, int depth)
 
 static int msgpack_pack(lua_State *L)
 {
-    char first[256];
+    char initial_buffer[256];
     int argc = lua_gettop(L);
-    packer w = {.L = L, .slot = argc + 1, .p = first, .capacity = sizeof first};
+    packer w = {.L = L, .slot = argc + 1, .p = initial_buffer, .capacity = sizeof initial_buffer};
     luaL_argcheck(L, argc > 0, 0, "MessagePack pack needs input.");
     lua_pushnil(L); /* This reserves the packer's slot. */
     for (int i = 1; i <= argc; i++) {
@@ -191,7 +195,8 @@ static uint64_t take_integer(unpacker *r, unsigned width)
 
 static void unpack_value(unpacker *r);
 
-/* The table is not presized, because `count` is untrusted. */
+/* Pushes a table of the next `count` pairs if `is_map` is set, and otherwise of the next `count` values. The table is
+ * not presized, because `count` is untrusted. */
 static void unpack_table(unpacker *r, uint64_t count, bool is_map)
 {
     lua_newtable(r->L);

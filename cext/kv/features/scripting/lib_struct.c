@@ -23,6 +23,7 @@ static format open_format(lua_State *L)
         .L = L, .p = luaL_checkstring(L, 1), .big_endian = __BYTE_ORDER__ == __ORDER_BIG_ENDIAN__, .alignment = 1};
 }
 
+/* Consumes the decimal number at the format's cursor. Returns `otherwise` if there is none. */
 static int read_count(format *f, int otherwise)
 {
     if (*f->p < '0' || *f->p > '9')
@@ -100,6 +101,7 @@ typedef union number_bits {
     uint64_t bits64;
 } number_bits;
 
+/* Returns the bits that represent `v` in the current field's type. */
 static uint64_t encode_number(const format *f, double v)
 {
     if (f->type == 'f')
@@ -112,6 +114,7 @@ static uint64_t encode_number(const format *f, double v)
     return v >= -0x1p63 ? (uint64_t)(int64_t)v : 1ull << 63;
 }
 
+/* Reads the current field as a number. Of an integer with more than 8 bytes, only the lowest 8 count. */
 static double decode_number(const format *f, const char *p)
 {
     uint64_t bits = 0;
@@ -138,6 +141,8 @@ static void add_number(const format *f, luaL_Buffer *out, double number)
     }
 }
 
+/* Implements struct.pack(format, ...). "x" is a padding byte, "c" and "s" are strings, and all other fields are
+ * numbers. */
 static int struct_pack(lua_State *L)
 {
     format f = open_format(L);
@@ -180,6 +185,8 @@ static size_t pop_size(lua_State *L, size_t available)
     return (size_t)size;
 }
 
+/* Implements struct.unpack(format, data [, position]), which returns the values followed by the position after them.
+ * Positions start at 1. */
 static int struct_unpack(lua_State *L)
 {
     format f = open_format(L);

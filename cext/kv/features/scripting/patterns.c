@@ -147,21 +147,21 @@ static const char *match_balanced(matcher *m, const char *s, const char *pair)
         luaL_error(m->L, "unbalanced pattern");
     if (s == m->end || *s != pair[0])
         return NULL;
-    size_t open = 1;
+    size_t depth = 1;
     for (s++; s < m->end; s++) {
         if (*s == pair[1]) {
-            open--;
-            if (open == 0)
+            depth--;
+            if (depth == 0)
                 return s + 1;
         } else if (*s == pair[0]) {
-            open++;
+            depth++;
         }
         charge(m, 1);
     }
     return NULL;
 }
 
-/* Matches a back-reference, %1 to %9. */
+/* Matches a back-reference, %1 to %9, at `s`. Returns the end of the match, or NULL. */
 static const char *match_repeated_capture(matcher *m, const char *s, int index)
 {
     if (index < 0 || index >= m->count || m->captures[index].n == OPEN)
@@ -215,6 +215,7 @@ static const char *match_from_repetition(matcher *m, const char *s, fc_slice cla
                 return end;
         }
     }
+    /* The longest repetition wins, so take as many characters as possible and then back off one at a time. */
     ptrdiff_t least = quantifier == '+' ? 1 : 0;
     ptrdiff_t count = 0;
     while (accepts(m, s + count, class))
@@ -240,6 +241,8 @@ static const char *match_frontier(matcher *m, const char *s, const char **p)
     return enters_set ? s : NULL;
 }
 
+/* Matches the pattern `p` against the subject at `s`, and returns the end of the match, or NULL. Items that may need
+ * backtracking recurse through `match`. */
 static const char *match_items(matcher *m, const char *s, const char *p)
 {
     while (s && *p) {
@@ -270,6 +273,7 @@ static const char *match_items(matcher *m, const char *s, const char *p)
                 continue;
             }
             p++;
+            /* For "?", first try with the character. If that fails, the loop continues without it. */
             const char *end = accepted ? match(m, s + 1, p) : NULL;
             if (end)
                 return end;
@@ -278,6 +282,7 @@ static const char *match_items(matcher *m, const char *s, const char *p)
     return s;
 }
 
+/* Matches the pattern `p` at `s` within the limit on recursion. Returns the end of the match, or NULL. */
 static const char *match(matcher *m, const char *s, const char *p)
 {
     m->depth++;
@@ -352,6 +357,8 @@ static const char *locate(const matcher *m, lua_Integer position)
     return offset > length ? m->end : m->begin + offset;
 }
 
+/* Implements string.find if `find` is set, and otherwise string.match. A pattern without special characters lets
+ * string.find use a plain search. */
 static int find_or_match(lua_State *L, bool find)
 {
     matcher m;
@@ -397,6 +404,7 @@ static int next_match(lua_State *L)
     return push_captures(&m, found, 1);
 }
 
+/* Implements string.gmatch, which returns next_match as a closure over the subject, the pattern and the offset 0. */
 static int string_gmatch(lua_State *L)
 {
     luaL_checkstring(L, 1);
@@ -452,13 +460,15 @@ static void add_looked_up(matcher *m, luaL_Buffer *result, fc_slice whole)
     }
 }
 
+/* Implements string.gsub(subject, pattern, replacement [, limit]), which returns the new string and the number of
+ * matches. */
 static int string_gsub(lua_State *L)
 {
     matcher m;
     luaL_Buffer result;
     begin(&m, L, 1);
     const char *pattern = luaL_checkstring(L, 2);
-    const char *copied = m.begin;
+    const char *copied_to = m.begin;
     const char *from = m.begin;
     lua_Integer count = 0;
     lua_Integer limit = lua_isnoneornil(L, 4) ? PTRDIFF_MAX : luaL_checkint(L, 4);
@@ -472,15 +482,15 @@ static int string_gsub(lua_State *L)
         fc_slice found = search(&m, from, pattern + anchored, anchored);
         if (!found.p)
             break;
-        luaL_addlstring(&result, copied, (size_t)(found.p - copied));
+        luaL_addlstring(&result, copied_to, (size_t)(found.p - copied_to));
         if (is_template)
             add_template(&m, &result, found);
         else
             add_looked_up(&m, &result, found);
-        copied = found.p + found.n;
-        from = found.n ? copied : copied + 1; /* An empty match must not be found again. */
+        copied_to = found.p + found.n;
+        from = found.n ? copied_to : copied_to + 1; /* An empty match must not be found again. */
     }
-    luaL_addlstring(&result, copied, (size_t)(m.end - copied));
+    luaL_addlstring(&result, copied_to, (size_t)(m.end - copied_to));
     luaL_pushresult(&result);
     lua_pushinteger(L, count);
     return 2;

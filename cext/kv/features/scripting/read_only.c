@@ -16,6 +16,8 @@ static int refuse_read(lua_State *L)
     return luaL_error(L, "Script attempted to access nonexistent global variable '%s'", lua_tostring(L, 2));
 }
 
+/* Implements read_only(table, strict), which returns an empty table that reads from `table` and refuses writes, and its
+ * hidden metatable. With `strict`, reading a missing field is an error. */
 int kvs_script_new_view(lua_State *L)
 {
     if (lua_toboolean(L, 2)) {
@@ -37,6 +39,7 @@ int kvs_script_new_view(lua_State *L)
     return 2;
 }
 
+/* Returns whether the value at `index` is a read-only view, which its __newindex function identifies. */
 static bool is_view(lua_State *L, int index)
 {
     if (!lua_istable(L, index) || !luaL_getmetafield(L, index, "__newindex"))

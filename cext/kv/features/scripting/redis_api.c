@@ -18,49 +18,50 @@
 enum { LOG_NOTICE = 2, LOG_WARNING = 3 };
 
 /* Returns the error for a keyspace command that the topology does not allow in this script, or NULL. */
-static const char *find_placement_error(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+static const char *find_placement_error(const scripts *engine, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    const topology *t = x->s->topology;
+    const topology *t = engine->s->topology;
     if (!t->script_command_error)
         return NULL;
-    return t->script_command_error(x->s, x->slot, x->flags & SCRIPT_CROSS_SLOT, c, args, argc);
+    return t->script_command_error(engine->s, engine->slot, engine->flags & SCRIPT_CROSS_SLOT, c, args, argc);
 }
 
 /* Replies to WAIT or WAITAOF. They cannot block, and no node has the script's writes before it ends. */
-static void reply_to_wait(scripts *x, const fc_command *c)
+static void reply_to_wait(scripts *engine, const fc_command *c)
 {
     if (!strcmp(c->name, "waitaof")) {
-        fc_resp_put_aggregate(&x->reply, FC_RESP_ARRAY, 2);
-        fc_resp_put_integer(&x->reply, 0);
+        fc_resp_put_aggregate(&engine->reply, FC_RESP_ARRAY, 2);
+        fc_resp_put_integer(&engine->reply, 0);
     }
-    fc_resp_put_integer(&x->reply, 0);
+    fc_resp_put_integer(&engine->reply, 0);
 }
 
 /* Runs a server command such as PING or PUBLISH for a script. As in Redis, TIME returns the current
  * time, although key expiry uses the script's start time. */
-static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+static void run_server_command(scripts *engine, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     if (!strcmp(c->name, "select")) {
-        kvs_select_database(x->s, args[1], &x->db, &x->reply);
+        kvs_select_database(engine->s, args[1], &engine->db, &engine->reply);
         return;
     }
     if (!strcmp(c->name, "wait") || !strcmp(c->name, "waitaof")) {
-        reply_to_wait(x, c);
+        reply_to_wait(engine, c);
         return;
     }
     bool sharded = !strcmp(c->name, "spublish");
     if (sharded || !strcmp(c->name, "publish")) {
-        kvs_script_publish(x, args);
-        fc_resp_put_integer(&x->reply, x->s->pubsub->count_receivers(x->s, sharded, args[1]));
+        kvs_script_publish(engine, args);
+        fc_resp_put_integer(&engine->reply, engine->s->pubsub->count_receivers(engine->s, sharded, args[1]));
         return;
     }
-    fc_resp_out outer = x->s->out;
-    bool readonly = x->client->readonly; /* A script's READONLY must not affect its client. */
-    x->s->out = x->reply;
-    kvs_run_handler(x->client, as_server_command(c), args, argc);
-    x->reply = x->s->out;
-    x->s->out = outer;
-    x->client->readonly = readonly;
+    /* Handlers write to the server's buffer, so put the script's reply buffer in its place for the call. */
+    fc_resp_out outer = engine->s->out;
+    bool readonly = engine->client->readonly; /* A script's READONLY must not affect its client. */
+    engine->s->out = engine->reply;
+    kvs_run_handler(engine->client, as_server_command(c), args, argc);
+    engine->reply = engine->s->out;
+    engine->s->out = outer;
+    engine->client->readonly = readonly;
 }
 
 /* As in Redis, a read-only script may not publish or call PFCOUNT either. */
@@ -92,21 +93,23 @@ static const char *find_refusal(scripts *x, const fc_command *c, const fc_comman
     return as_server_command(c) ? NULL : find_placement_error(x, c, args, argc);
 }
 
-static void run(scripts *x, const fc_slice *args, uint32_t argc)
+/* Executes one command of a script, and leaves its reply or its refusal in engine->reply. */
+static void run(scripts *engine, const fc_slice *args, uint32_t argc)
 {
     const fc_command *c = kvs_command_find(args[0]);
+    /* A request without a key, such as MEMORY STATS, goes to the server's handler of the same name. */
     if (c && fc_command_first_key(c) >= argc && kvs_find_keyless(c))
         c = &kvs_find_keyless(c)->c;
-    const char *refusal = find_refusal(x, c, kvs_spec_of(args, argc), args, argc);
+    const char *refusal = find_refusal(engine, c, kvs_spec_of(args, argc), args, argc);
     if (refusal) {
-        fc_resp_put_error(&x->reply, refusal, strlen(refusal));
+        fc_resp_put_error(&engine->reply, refusal, strlen(refusal));
         return;
     }
-    RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
+    RUN_REQUEST_HOOK(engine->s, nested_command, engine->client, engine->db, true, args, argc);
     if (as_server_command(c))
-        run_server_command(x, c, args, argc);
+        run_server_command(engine, c, args, argc);
     else
-        kvs_script_execute(x, c, args, argc, &x->reply);
+        kvs_script_execute(engine, c, args, argc, &engine->reply);
 }
 
 /* Raises the table {err = message} as a failed redis.call does, or returns it as redis.pcall does. */
@@ -128,11 +131,11 @@ static void replace_number_with_text(lua_State *L, int index)
 }
 
 /* Returns the Lua arguments as the words of a command, or NULL after setting *error. More than ARGS_ON_STACK arguments
- * go into Lua userdata instead of `few`, which does not leak if a Lua error unwinds the caller. */
-static const fc_slice *read_arguments(lua_State *L, fc_slice *few, const char **error)
+ * go into Lua userdata instead of `stack_args`, which does not leak if a Lua error unwinds the caller. */
+static const fc_slice *read_arguments(lua_State *L, fc_slice *stack_args, const char **error)
 {
     int argc = lua_gettop(L);
-    fc_slice *args = argc <= ARGS_ON_STACK ? few : lua_newuserdata(L, (size_t)argc * sizeof *args);
+    fc_slice *args = argc <= ARGS_ON_STACK ? stack_args : lua_newuserdata(L, (size_t)argc * sizeof *args);
     *error = argc ? NULL : "ERR Please specify at least one argument for this redis lib call";
     for (int i = 0; i < argc; i++) {
         if (lua_type(L, i + 1) == LUA_TNUMBER)
@@ -146,25 +149,26 @@ static const fc_slice *read_arguments(lua_State *L, fc_slice *few, const char **
     return *error ? NULL : args;
 }
 
+/* Implements redis.call, which raises an error reply (`raise`), and redis.pcall, which returns it. */
 static int call(lua_State *L, bool raise)
 {
-    scripts *x = kvs_script_context(L);
-    fc_slice few[ARGS_ON_STACK];
+    scripts *engine = kvs_script_context(L);
+    fc_slice stack_args[ARGS_ON_STACK];
     uint32_t argc = (uint32_t)lua_gettop(L);
     const char *error;
-    const fc_slice *args = read_arguments(L, few, &error);
+    const fc_slice *args = read_arguments(L, stack_args, &error);
     if (!args)
         return fail(L, error, raise);
-    x->reply.n = 0;
-    x->reply.failed = false;
-    x->reply.protocol = x->protocol;
-    run(x, args, argc);
+    engine->reply.n = 0;
+    engine->reply.failed = false;
+    engine->reply.protocol = engine->protocol;
+    run(engine, args, argc);
     kvs_script_check(L);
-    if (x->reply.failed)
+    if (engine->reply.failed)
         return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
     lua_settop(L, 0); /* The arguments may have filled the stack. */
-    kvs_script_push_reply(L, x->reply.p);
-    if (raise && x->reply.p[0] == FC_RESP_ERROR)
+    kvs_script_push_reply(L, engine->reply.p);
+    if (raise && engine->reply.p[0] == FC_RESP_ERROR)
         return lua_error(L);
     return 1;
 }
@@ -172,12 +176,14 @@ static int call(lua_State *L, bool raise)
 static int redis_call(lua_State *L) { return call(L, true); }
 static int redis_pcall(lua_State *L) { return call(L, false); }
 
+/* Implements redis.acl_check_cmd. The keys of an incomplete command cannot be checked, so only an unrestricted user
+ * passes then. */
 static int redis_acl_check_cmd(lua_State *L)
 {
-    fc_slice few[ARGS_ON_STACK];
+    fc_slice stack_args[ARGS_ON_STACK];
     uint32_t argc = (uint32_t)lua_gettop(L);
     const char *error;
-    const fc_slice *args = read_arguments(L, few, &error);
+    const fc_slice *args = read_arguments(L, stack_args, &error);
     if (!args)
         return fail(L, error, true);
     const fc_command *c = kvs_command_find(args[0]);
@@ -229,20 +235,21 @@ static int redis_set_repl(lua_State *L)
 }
 
 /* Returns whether the rate limit allows another message, and warns once per second if it does not. */
-static bool may_log(scripts *x)
+static bool may_log(scripts *engine)
 {
-    if (kvs_coarse_ns() - x->log_since_ns >= FC_NS_PER_S) {
-        x->log_since_ns = kvs_coarse_ns();
-        x->log_count = 0;
+    if (kvs_coarse_ns() - engine->log_since_ns >= FC_NS_PER_S) {
+        engine->log_since_ns = kvs_coarse_ns();
+        engine->log_count = 0;
     }
-    x->log_count++;
-    if (x->log_count == LOG_PER_SECOND + 1)
+    engine->log_count++;
+    if (engine->log_count == LOG_PER_SECOND + 1)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "scripts called redis.log more than %u times in a second; further messages are dropped",
                      LOG_PER_SECOND);
-    return x->log_count <= LOG_PER_SECOND;
+    return engine->log_count <= LOG_PER_SECOND;
 }
 
+/* Implements redis.log(level, ...). Messages below LOG_NOTICE are dropped, as are those beyond the rate limit. */
 static int redis_log(lua_State *L)
 {
     if (lua_gettop(L) < 2)

@@ -24,6 +24,8 @@ static int read_cpu_clock(lua_State *L)
     return 1;
 }
 
+/* Runs one of the server's Lua files. Its argument is the registry, to which the C functions `natives` are added
+ * first. */
 static void run_file(lua_State *L, const char *text, const luaL_Reg *natives)
 {
     if (luaL_loadbuffer(L, text, strlen(text), OWN_CHUNK))
@@ -50,6 +52,7 @@ void kvs_script_open_sandbox(lua_State *L)
     run_file(L, kvs_functions_lua, kvs_function_natives);
 }
 
+/* Pops two values, and stores them as KEYS and ARGV in the real table behind the read-only globals. */
 void kvs_script_set_arguments(lua_State *L)
 {
     lua_getfield(L, LUA_REGISTRYINDEX, GLOBALS);

@@ -22,6 +22,8 @@ static void wrap_in_table(lua_State *L, const char *name)
     lua_setfield(L, -2, name);
 }
 
+/* Converts the `count` elements at `next` to a Lua array, or to {map = ...} or {set = ...}, and pushes it. Returns the
+ * end of the elements. */
 static const char *push_aggregate(lua_State *L, char type, int count, const char *next)
 {
     bool is_array = type != FC_RESP_MAP && type != FC_RESP_SET;
@@ -46,7 +48,8 @@ static const char *push_aggregate(lua_State *L, char type, int count, const char
     return next;
 }
 
-/* The reply is not validated, because this server produced it. No command replies with a boolean or a big number. */
+/* Pushes the RESP reply at `p` as a Lua value, and returns its end. The reply is not validated, because this server
+ * produced it. No command replies with a boolean or a big number. */
 const char *kvs_script_push_reply(lua_State *L, const char *p)
 {
     const char *line_end = rawmemchr(p, '\r');
@@ -75,6 +78,7 @@ const char *kvs_script_push_reply(lua_State *L, const char *p)
         wrap_in_table(L, "verbatim_string");
         return next + number + 2;
     }
+    /* In RESP2, a negative size means null, which scripts see as false. */
     if (number < 0) {
         lua_pushboolean(L, false);
         return next;
@@ -203,6 +207,7 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
 /* Casting an out-of-range double is undefined in C, so this returns INT64_MIN for one, as Redis does on x86-64. */
 static int64_t truncate_number(lua_Number number) { return fabs(number) < 0x1p63 ? (int64_t)number : INT64_MIN; }
 
+/* Pops a Lua value and writes it as a RESP reply, by the conversion rules of Redis. `depth` is its nesting level. */
 void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
 {
     size_t n;

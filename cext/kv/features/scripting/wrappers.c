@@ -77,7 +77,7 @@ static int base_xpcall(lua_State *L)
 {
     luaL_checkany(L, 2);
     lua_settop(L, 2);
-    lua_insert(L, 1);
+    lua_insert(L, 1); /* The handler now lies below the function. */
     bool ok = lua_pcall(L, 0, LUA_MULTRET, 0) == 0;
     if (ok) {
         lua_remove(L, 1);
@@ -138,6 +138,7 @@ static void move_element(lua_State *L, int from, int to)
     lua_rawseti(L, 1, to);
 }
 
+/* Replaces table.insert, so that it refuses read-only views and can be interrupted while it shifts elements. */
 static int table_insert(lua_State *L)
 {
     int end = check_writable_array(L) + 1;
@@ -151,6 +152,7 @@ static int table_insert(lua_State *L)
     return 0;
 }
 
+/* Replaces table.remove, so that it refuses read-only views and can be interrupted while it shifts elements. */
 static int table_remove(lua_State *L)
 {
     int length = check_writable_array(L);
@@ -190,6 +192,7 @@ static int table_foreach(lua_State *L)
     return call_original(L);
 }
 
+/* Wraps table.sort. Without a comparison written in Lua the hook would never run, so run_callback checks instead. */
 static int table_sort(lua_State *L)
 {
     check_writable_array(L);
@@ -213,6 +216,7 @@ static int string_rep(lua_State *L)
     char *p = lua_newuserdata(L, total);
     if (total)
         memcpy(p, text, length);
+    /* Each copy doubles the part that is filled. */
     for (size_t filled = length; filled < total; filled *= 2) {
         size_t missing = total - filled;
         memcpy(p + filled, p, filled < missing ? filled : missing);
