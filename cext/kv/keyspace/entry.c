@@ -312,7 +312,7 @@ void ks_after_change(entry *e, const fc_call *call) { e->version = call->index; 
 /* Maximum bytes of spare capacity for a growing string. The logical size ignores it, so it must stay small. */
 #define STRING_SLACK_MAX (1u << 20)
 
-/* Resizes a string that is allocated separately from its entry to n bytes, and sets *data to its data. If
+/* Resizes a string that is allocated separately from its entry to n bytes, and points *data at them. If
  * `keeps_contents` is set (for APPEND and SETRANGE), keeps the old contents and reserves capacity for growth. */
 static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool keeps_contents, char **data)
 {
@@ -363,7 +363,7 @@ static inline bool must_drop_value(const entry *e, size_t n, bool keeps_contents
     return n <= INLINE_MAX || ((e->flags & BORROWED) && !keeps_contents);
 }
 
-/* Resizes the string at `key` to n bytes and sets *data to its data. A missing key is created, and a value of another
+/* Resizes the string at `key` to n bytes and points *data at them. A missing key is created, and a value of another
  * type is replaced. If `keeps_contents` is set, the old contents are kept. The caller must pass the returned entry to
  * ks_count_entry.
  */
