@@ -35,6 +35,7 @@ class DemandEstimator:
             previous = self._samples.get(queue.name, sample)
             load = self._loads.setdefault(queue.name, Load())
             ended = sample.ended - previous.ended
+            # The active and leased counts are gauges, so the jobs that have left them must be added back.
             arrived = sample.active - previous.active + ended
             if arrived > 0:
                 load.arrived(now, arrived)

@@ -114,6 +114,7 @@ class Tasks(ProcessSettings):
 
 
 def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield the path and the message of each problem that involves several settings or the file system."""
     has_token = settings.control_token is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     has_password = settings.password is not None

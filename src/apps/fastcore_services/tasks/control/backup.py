@@ -40,7 +40,9 @@ class BackupViews:
             raise falcon.HTTPConflict(
                 description="this broker stores its jobs in PostgreSQL; back them up with pg_dump"
             )
-        if any(not snapshot.is_closed for snapshot in self._snapshots) or not self._creating.acquire(blocking=False):
+        is_streaming = any(not snapshot.is_closed for snapshot in self._snapshots)
+        # The lock covers only the creation of a snapshot, during which it is not in `_snapshots` yet.
+        if is_streaming or not self._creating.acquire(blocking=False):
             raise falcon.HTTPConflict(description="another backup of this broker is running; wait until it is done")
         try:
             snapshot = store.snapshot()

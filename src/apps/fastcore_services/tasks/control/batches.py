@@ -73,6 +73,7 @@ class BatchViews:
         )
 
     def open(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Create a batch with the callback jobs in the request body, and respond with its status."""
         request = decode_body(req, _StrictBatch)
 
         def update(store: JobStore, now: int) -> Group:

@@ -118,6 +118,7 @@ class TaskHistory(Recorder[TaskTotals]):
         self._record(self._clock(), totals)
 
     def _make_rows(self, previous: TaskTotals, current: TaskTotals, seconds: float) -> Rows:
+        """Return each task's rates and mean run time over the last `seconds`. There is no row for all tasks."""
         rows = {}
         for name, totals in current.items():
             earlier = previous.get(name, (0, 0, 0, 0))

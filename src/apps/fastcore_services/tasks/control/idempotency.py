@@ -91,6 +91,7 @@ class Idempotency:
         key = quoted_key or bare_key
         fingerprint = hashlib.sha256(to_json(req.relative_uri) + read_body(req)).digest()
         record = self._lock(key, fingerprint)
+        # A nonzero status means that an earlier attempt has stored its response.
         if record.status:
             resp.set_header("Idempotent-Replayed", "true")
             if record.status >= 400:
@@ -98,8 +99,9 @@ class Idempotency:
             resp.status = record.status
             resp.media = Raw(record.response)
             return
+        # `identify_job` derives the job ids from this seed.
         req.context.idempotency = record.seed, math.ceil(TTL_MS / 1000)
-        finish = functools.partial(msgspec.structs.replace, record, locked_until=0)
+        unlocked_record = functools.partial(msgspec.structs.replace, record, locked_until=0)
         try:
             handler(req, resp, **names)
         except falcon.HTTPError as error:
@@ -107,12 +109,12 @@ class Idempotency:
                 self._swap(key, record, None)
             elif error.status_code >= 500:
                 # After a server error, unlock the key without storing the response, so that a retry is executed again.
-                self._swap(key, record, finish())
+                self._swap(key, record, unlocked_record())
             else:
                 description = (error.description or "").encode()
-                self._swap(key, record, finish(status=error.status_code, response=description))
+                self._swap(key, record, unlocked_record(status=error.status_code, response=description))
             raise
-        self._swap(key, record, finish(status=resp.status_code, response=to_json(resp.media)))
+        self._swap(key, record, unlocked_record(status=resp.status_code, response=to_json(resp.media)))
 
     def _lock(self, key: str, fingerprint: bytes) -> Record:
         """Lock an idempotency key for this request, unless it has a stored response, and return the key's record.
@@ -121,7 +123,7 @@ class Idempotency:
         (`fingerprint`).
         """
         now = self._access.server.clock()
-        wanted = Record(fingerprint, new_jid(), now + LOCK_MS, new_jid())
+        wanted = Record(fingerprint, seed=new_jid(), locked_until=now + LOCK_MS, owner=new_jid())
         current = self._swap(key, None, wanted)
         if current is not None and current.fingerprint != fingerprint:
             raise falcon.HTTPError(422, description=f"this {HEADER} was used for a different request; use a new key")
@@ -129,6 +131,7 @@ class Idempotency:
             # An earlier attempt has ended without a response. Its seed makes this one choose the same job ids.
             wanted.seed = current.seed
             current = self._swap(key, current, wanted)
+        # The request may go on only if the key has a response to replay, or if it holds this request's lock.
         if current is None or (not current.status and current != wanted):
             description = f"a request with this {HEADER} is in progress; retry later"
             raise falcon.HTTPConflict(description=description, headers={"Retry-After": "1"})
@@ -155,13 +158,14 @@ def identify_job(req: falcon.Request, text: bytes, index: int) -> bytes:
         if "idempotency" not in req.context:
             return text if "jid" in members else to_json({"jid": new_jid(), **members})
         seed, ttl = req.context.idempotency
+        # The first half of the digest becomes the job's id, and the second half its token.
         digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
         custom = bytes(members.get("custom", b"null"))
         # Add a token to the job's `custom` options, by which the store recognizes a retry of this request. An invalid
         # `custom` value is left unchanged, so that `read_job` rejects it later.
         if custom == b"null" or custom.startswith(b"{"):
-            own = {} if custom == b"null" else _members(custom)
-            members["custom"] = {"enqueue_token": digest[32:], "enqueue_token_ttl": ttl, **own}
+            client_options = {} if custom == b"null" else _members(custom)
+            members["custom"] = {"enqueue_token": digest[32:], "enqueue_token_ttl": ttl, **client_options}
     except (msgspec.DecodeError, RecursionError):
         return text  # Pass malformed JSON through; `read_job` reports the error later.
     return to_json({"jid": str(UUID(digest[:32], version=4)), **members})

@@ -121,7 +121,10 @@ class JobActionViews:
         resp.media = NewState(jid, "dead" if is_dead else "leased")
 
     def _change(self, jid: str, change: Callable[[JobStore, int], bool], or_cancel: bool = False) -> bool:
-        """Apply `change`, and return False if it does not apply because the job is running."""
+        """Apply `change` to a job, and return False if it does not apply because the job is running.
+
+        With `or_cancel`, such a running job is cancelled instead.
+        """
 
         def update(store: JobStore, now: int) -> bool:
             _require_enqueued(store, now, jid)
@@ -133,6 +136,8 @@ class JobActionViews:
         return self._access.change(update)
 
     def cancel(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
+        """Cancel a job. Respond with 202 if its worker has yet to stop it, and with 409 if it is dead."""
+
         def update(store: JobStore, now: int) -> str:
             outcome = store.cancel([jid], now)[jid]
             if outcome == "unknown":
@@ -150,6 +155,11 @@ class JobActionViews:
             resp.media = NewState(jid, "cancelled")
 
     def bulk(self, req: falcon.Request, resp: falcon.Response, action: str) -> None:
+        """Apply `action` to the matching jobs, page by page, until none remain or the time budget is spent.
+
+        The response's cursor includes the time at which the action started, so that a continuation selects the same
+        jobs.
+        """
         request = decode_body(req, BulkRequest)
         job_filter = build_filter(request.queue, request.jobtype, request.text, request.jids)
         started, after = self._read_cursor(request.after)

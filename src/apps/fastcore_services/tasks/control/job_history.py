@@ -97,6 +97,7 @@ class JobHistoryViews:
 
 
 def _inspect(store: JobStore, now: int, jid: str) -> JobDetails:
+    """Return the details of a job from the store or, if it has finished, from the job history. Raise 404 if unknown."""
     job = store.job(jid)
     track = store.track(jid, now)
     # With PostgreSQL, the job can be enqueued or finish between these reads.
@@ -136,6 +137,7 @@ def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
 
 
 def _summarize(job: FinishedJob) -> FinishedSummary:
+    """Build the list entry of a job in the history."""
     args = _member(job.members, job.members_truncated, "args", ARGS_PREVIEW_CHARS)
     kwargs = _member(job.custom, job.custom_truncated, "kwargs", ARGS_PREVIEW_CHARS)
     return FinishedSummary(
@@ -156,7 +158,9 @@ def _summarize(job: FinishedJob) -> FinishedSummary:
 def _member(members: str, is_truncated: bool, name: str, max_chars: int | None = None) -> str:
     """Return the JSON of the array or object `name` among an object's `members`, or as much of it as was kept."""
     if not is_truncated:
-        return bytes(msgspec.json.decode("{" + members + "}", type=dict[str, Raw]).get(name, b"")).decode()[:max_chars]
+        values = msgspec.json.decode("{" + members + "}", type=dict[str, Raw])
+        return bytes(values.get(name, b"")).decode()[:max_chars]
+    # Truncated text is not valid JSON, so it is scanned for the member's name and the end of its value.
     for token in _top_level_tokens(members):
         if token["colon"] and msgspec.json.decode(token["string"]) == name:
             text = members[token.end() :][:max_chars]
@@ -175,6 +179,7 @@ def _top_level_tokens(text: str) -> Iterator[re.Match[str]]:
 
 
 def _describe_failure(job: FinishedJob, with_backtrace: bool) -> dict[str, Any] | UnsetType:
+    """Return a finished job's last failure as the API shows it, or UNSET to omit the field if it has none."""
     failure = job.failure
     if failure is None:
         return UNSET

@@ -67,6 +67,7 @@ def check_job_request(text: bytes) -> None:
                 "`priority`) and your own data in `custom`"
             )
         if job.get("jobtype") == WORKFLOW_JOBTYPE and isinstance(job.get("args"), list):
+            # A workflow carries its steps in `args`, and their jobs need the same check.
             pending += [step.get("job") for step in job["args"] if isinstance(step, dict)]
 
 
@@ -248,12 +249,19 @@ def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | Non
     for name in ("jobtype", "queue", "priority", "retry", "failures", "crashes"):
         setattr(details, name, getattr(job, name))
     details.reserve_for = job.reserve
-    details.attempts = job.failures + job.crashes + (track.state == "working")
+    running_attempts = 1 if track.state == "working" else 0
+    details.attempts = job.failures + job.crashes + running_attempts
     details.run_seconds = run_seconds(job.failure.run_ms if job.failure else None)
     if explanation and explanation.get("held_back"):
         details.state = "held_back"
-    times = {"created_at": job.created, "enqueued_at": job.enqueued, "run_at": job.run_at}
-    for name, ms in (times | {"expires_at": job.expires, "died_at": job.died}).items():
+    times = {
+        "created_at": job.created,
+        "enqueued_at": job.enqueued,
+        "run_at": job.run_at,
+        "expires_at": job.expires,
+        "died_at": job.died,
+    }
+    for name, ms in times.items():
         if ms:
             setattr(details, name, format_time(ms))
     return details

@@ -96,6 +96,7 @@ class JobViews:
     def list_all(
         self, req: falcon.Request, resp: falcon.Response, state: State, limit: int, after: str | None, **query: Any
     ) -> None:
+        """Respond with one page of the jobs in `state`. A leased job is listed with the id of its worker."""
         if query["order"] and state != "dead":
             raise falcon.HTTPBadRequest(description="order=newest requires state=dead")
         job_filter = build_filter(query["queue"], query["jobtype"], query["text"], newest_first=bool(query["order"]))
@@ -105,11 +106,11 @@ class JobViews:
             return page.jobs, page.after
 
         found = self._access.read_pages(req, resp, read, limit, after)
-        holders: dict[str, str] = {}
+        wid_by_jid: dict[str, str] = {}
         if state == "leased":
             for worker in self._access.read(lambda store, now: store.list_workers(now, True)):
-                holders |= dict.fromkeys(worker.jobs, worker.wid)
-        resp.media = [job_summary(job, holders.get(job.jid)) for job in found]
+                wid_by_jid |= dict.fromkeys(worker.jobs, worker.wid)
+        resp.media = [job_summary(job, wid_by_jid.get(job.jid)) for job in found]
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         # Applications expose this route to clients that poll for a result. It must not reveal the arguments of a
@@ -134,16 +135,21 @@ class JobViews:
     # --- enqueueing ---
 
     def push(self, req: falcon.Request, resp: falcon.Response) -> None:
-        text = read_body(req)
-        is_single = text.lstrip()[:1] != b"["
-        texts = [Raw(text)] if is_single else decode_body(req, list[Raw])
-        if len(texts) > JOBS_MAX:
+        """Enqueue one job or an array of jobs.
+
+        A single job that is rejected fails the request. In an array, it is reported by its index, and the others are
+        enqueued.
+        """
+        body = read_body(req)
+        is_single = body.lstrip()[:1] != b"["
+        job_jsons = [Raw(body)] if is_single else decode_body(req, list[Raw])
+        if len(job_jsons) > JOBS_MAX:
             raise falcon.HTTPBadRequest(description=f"the array in the request body must have at most {JOBS_MAX} jobs")
         now = self._access.server.clock()
         trace = read_trace_context(req.get_header)
         errors: dict[str, str] = {}
         jobs: dict[int, Job] = {}
-        for index, job_json in enumerate(texts):
+        for index, job_json in enumerate(job_jsons):
             try:
                 job_text = bytes(job_json)
                 self._access.check_size(job_text)
@@ -156,17 +162,17 @@ class JobViews:
                 errors[str(index)] = str(error)
         rejections = self._access.change(lambda store, now: store.push(list(jobs.values()), now))
         duplicates = []
-        for index, refused in zip(list(jobs), rejections, strict=True):
-            if refused is None:
+        for index, rejection in zip(list(jobs), rejections, strict=True):
+            if rejection is None:
                 continue
-            if refused.code == DUPLICATE:
+            if rejection.code == DUPLICATE:
                 duplicates.append(index)
             elif is_single:
-                raise to_http_error(refused)
+                raise to_http_error(rejection)
             else:
-                errors[str(index)] = str(refused)
+                errors[str(index)] = str(rejection)
                 del jobs[index]
-        jids = [jobs[index].jid if index in jobs else None for index in range(len(texts))]
+        jids = [jobs[index].jid if index in jobs else None for index in range(len(job_jsons))]
         resp.media = EnqueueResponse(len(jobs) - len(duplicates), jids, errors, duplicates)
 
 

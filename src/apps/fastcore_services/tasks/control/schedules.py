@@ -74,6 +74,7 @@ class ScheduleViews:
         resp.media = self._access.read(lambda store, now: _to_response(_find(store, name), now))
 
     def put(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        """Create or replace the schedule `name`. The body may be a GET response, with its masked secrets."""
         request = decode_body(req, Schedule)
         members = {}
         for member, value in msgspec.structs.asdict(request).items():
@@ -84,9 +85,9 @@ class ScheduleViews:
         def update(store: JobStore, now: int) -> None:
             schedule = msgspec.convert(members | {"name": name}, StoredSchedule)
             schedule.check(now)
-            stored = _stored_job_if_unchanged(store, schedule)
-            if stored is not None:
-                schedule.job = stored
+            unmasked_job = _stored_job_if_unchanged(store, schedule)
+            if unmasked_job is not None:
+                schedule.job = unmasked_job
             else:
                 self._access.check_size(bytes(schedule.job))
                 check_job_request(bytes(schedule.job))
@@ -117,6 +118,8 @@ class ScheduleViews:
         self._access.change(update)
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        """Enqueue the schedule's job once, outside its timetable, and respond with the job's id."""
+
         def update(store: JobStore, now: int) -> str:
             text = to_json(_find(store, name).job_members(now))
             job = read_job(identify_job(req, text, 0), now)
@@ -148,7 +151,8 @@ def _stored_job_if_unchanged(store: JobStore, sent: StoredSchedule) -> Raw | Non
         if stored.name == sent.name and MASKED.encode() in bytes(sent.job):
             shown = msgspec.json.decode(mask_secrets(bytes(stored.job).decode()))
             # Compare the encoded JSON, because Python's == treats 1, 1.0 and True as equal.
-            if len({msgspec.json.encode(job, order="sorted") for job in (shown, msgspec.json.decode(sent.job))}) == 1:
+            received = msgspec.json.decode(sent.job)
+            if msgspec.json.encode(shown, order="sorted") == msgspec.json.encode(received, order="sorted"):
                 return stored.job
     return None
 

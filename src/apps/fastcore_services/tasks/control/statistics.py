@@ -77,6 +77,7 @@ class StatisticsViews:
         resp.media = series.to_columns(Columns.__struct_fields__, digits=3, label=queue)
 
     def tasks(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Respond with a summary of each task's attempts. A lost attempt counts as a failure in `last_failed_at`."""
         tasks = StoreAccess(self._service).read(lambda store, _: store.counters.tasks)
         summaries = []
         for name, task in sorted(tasks.items()):
@@ -98,6 +99,7 @@ class StatisticsViews:
         resp.media = series.to_columns(TASK_COLUMNS, digits=6, label=name)
 
     def depths(self, req: falcon.Request, resp: falcon.Response, span: str) -> None:
+        """Respond with each queue's number of ready jobs over `span`, thinned out to about DEPTH_POINTS points."""
         series = requested_span(span, self._service.history)
         stride = max(1, (series.times.maxlen or 0) // DEPTH_POINTS)
         # Select points by timestamp instead of by list position, so that each chart refresh keeps the same points.

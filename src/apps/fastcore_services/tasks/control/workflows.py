@@ -147,6 +147,7 @@ class WorkflowViews:
         resp.media = self._access.read_pages(req, resp, read, limit, after)
 
     def show(self, req: falcon.Request, resp: falcon.Response, id: str, start: int, limit: int) -> None:
+        """Respond with a workflow and one page of its steps, whose states are given their names in the HTTP API."""
         workflow = require_found(
             self._access.read(lambda store, now: store.workflow(id, now, start, limit)), "workflow"
         )
@@ -159,23 +160,28 @@ class WorkflowViews:
     # --- changes ---
 
     def submit(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Start a workflow by pushing its envelope: a job of a reserved type whose arguments are the steps."""
         request = decode_body(req, _RawRequest)
         fields = {"jid": request.id, "at": request.at, "args": request.steps, "custom": request.custom}
-        text = to_json({"jobtype": WORKFLOW_JOBTYPE} | {name: one for name, one in fields.items() if one is not UNSET})
+        given_fields = {name: value for name, value in fields.items() if value is not UNSET}
+        envelope_json = to_json({"jobtype": WORKFLOW_JOBTYPE} | given_fields)
         try:
-            check_job_request(text)
-            text = with_trace_context(identify_job(req, text, 0), read_trace_context(req.get_header))
-            envelope = read_job(text, self._access.server.clock())
+            check_job_request(envelope_json)
+            envelope_json = with_trace_context(identify_job(req, envelope_json, 0), read_trace_context(req.get_header))
+            envelope = read_job(envelope_json, self._access.server.clock())
         except InvalidJobError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         [refused] = self._access.change(lambda store, now: store.push([envelope], now))
         if refused is not None and refused.code == "ERR":
+            # The error names the envelope's `args`, which the client has sent as `steps`.
             raise falcon.HTTPBadRequest(description=str(refused).replace("`$.args[", "`$.steps[", 1))
         if refused is not None and refused.code != DUPLICATE:
             raise to_http_error(refused)
-        resp.media = SubmitResponse(envelope.jid, refused is not None)
+        resp.media = SubmitResponse(envelope.jid, duplicate=refused is not None)
 
     def cancel(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
+        """Cancel a workflow, unless it has succeeded. Respond with 202 while some of its jobs still run."""
+
         def update(store: JobStore, now: int) -> WorkflowInfo:
             if _summarize(store, now, id).state != "success":
                 store.cancel_workflow(id, now)
@@ -189,7 +195,7 @@ class WorkflowViews:
 
     def resume(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
         def update(store: JobStore, now: int) -> int:
-            _summarize(store, now, id)
+            _summarize(store, now, id)  # This raises 404 for an unknown workflow.
             return store.resume_workflow(id, now)
 
         resumed = self._access.change(update)

@@ -16,8 +16,9 @@ def encode_step(members: dict[str, Raw], custom: dict[str, Raw], result: bytes) 
     """
     members.setdefault("jid", Raw(_encode(new_jid())))
     if bytes(custom.get("takes_result", b"")) == b"true":
-        args = bytes(members["args"]).strip()[1:-1].strip()
-        members["args"] = Raw(b"[%b%b%b]" % (result, b"," if args else b"", args))
+        own_args = bytes(members["args"]).strip()[1:-1].strip()  # The array without its brackets.
+        separator = b"," if own_args else b""
+        members["args"] = Raw(b"[%b%b%b]" % (result, separator, own_args))
     return _encode(members)
 
 

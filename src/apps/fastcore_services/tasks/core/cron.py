@@ -100,7 +100,7 @@ class Schedule(Struct, omit_defaults=True):
                 "start time for each run"
             )
         _check_repeatable(read_job(to_json({**members, "jid": run_id(self.name, now)}), now))
-        self.job_members(now)
+        self.job_members(now)  # This validates `custom.expires_in`.
 
     def next(self, after: int) -> int | None:
         """Return the schedule's first run time after `after`, or None if there is none. Times are Unix milliseconds."""
@@ -134,6 +134,7 @@ class Schedule(Struct, omit_defaults=True):
             while tick is not None and tick <= now:
                 found.append(tick)
                 tick = self.next(tick)
+            # Stop once the period reaches back to the last run, or holds as many runs as can be returned.
             if start == self.last or len(found) > self.missed:
                 return list(found)
             period *= 4
@@ -182,10 +183,11 @@ def _with_expiry(job: Raw, now: int) -> dict[str, Any]:
     members = _members(job)
     template = msgspec.json.decode(job, type=_Template)
 
-    seconds = template.custom.expires_in if template.custom is not None else None
-    if seconds is not None:
-        expires_at = format_time(now + round(seconds * 1000))
+    expires_in = template.custom.expires_in if template.custom is not None else None
+    if expires_in is not None:
+        expires_at = format_time(now + round(expires_in * 1000))
         members["custom"] = _members(members["custom"]) | {"expires_at": expires_at}
+    # The steps of a workflow are jobs too, each with its own expiry.
     if template.jobtype == WORKFLOW_JOBTYPE and "args" in members:
         steps: list[dict[str, Any]] = msgspec.json.decode(members["args"], type=list[dict[str, Raw]])
         for step in steps:
@@ -243,6 +245,7 @@ def earliest_run(schedules: Iterable[Schedule]) -> int | None:
 # Cache the results: computing a next run time takes 0.3 ms, and is repeated for all schedules whenever one is due.
 @lru_cache(maxsize=10_000)
 def _tick(cron: str, tz: str, after: int) -> int | None:
+    """Return the first run time of `cron` after `after`, in Unix milliseconds, or None if there is none."""
     runs = run_times(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))
     # From within a repeated hour, cronsim also yields the runs of that hour's first occurrence, which are in the past.
     for run in runs:

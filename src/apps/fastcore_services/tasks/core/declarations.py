@@ -80,7 +80,8 @@ def reconcile(table: ScheduleTable, manifest: Manifest, now: int) -> None:
     for declared in manifest.schedules:
         version = Declaration(manifest.app, declared.job, declared.cron, declared.tz, declared.every, declared.missed)
         try:
-            confirmed[_declare(table, declared.name, version, manifest, now)] = version
+            stored_name = _declare(table, declared.name, version, manifest, now)
+            confirmed[stored_name] = version
         except InvalidJobError as error:
             raise InvalidJobError(f"schedule {declared.name!r}: {error}") from None
     for schedule in list(table.values()):
@@ -92,6 +93,7 @@ def reconcile(table: ScheduleTable, manifest: Manifest, now: int) -> None:
 
 def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Manifest, now: int) -> str:
     """Record that a running worker declares `version`, and return the name under which the schedule is stored."""
+    # If an unrelated schedule has the plain name, this one is stored with the application's name as a prefix.
     qualified = f"{manifest.app}:{name}"
     if qualified in table and table[qualified].declared_by == manifest.app:
         name = qualified
@@ -106,6 +108,7 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
         stored = None
     stored = stored or Schedule(name, version.job)
     versions = [] if stored.retired else list(stored.declarations)
+    # A known version is updated in its place, and a new one is appended, which makes it the one in effect.
     index = next((index for index, known in enumerate(versions) if version.matches(known)), len(versions))
     known = versions[index] if index < len(versions) else version
     versions[index : index + 1] = [
@@ -123,24 +126,28 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
 def _challenge(
     table: ScheduleTable, schedule: Schedule, confirmed: Declaration | None, manifest: Manifest, now: int
 ) -> None:
-    """Challenge the versions of `schedule` that this worker replaces. `confirmed` is the version that it declares."""
-    versions = []
+    """Challenge the versions of `schedule` that this worker replaces, and drop those challenged for GRACE_MS.
+
+    `confirmed` is the version that the worker declares, if any. A schedule without versions is deleted, but a paused
+    one is only retired, so that its pause is remembered.
+    """
+    kept = []
     for version in schedule.declarations:
         is_replaced = _succeeds(manifest, version) if confirmed is None else not confirmed.matches(version)
         if not is_replaced:
-            versions.append(version)
+            kept.append(version)
             continue
-        first, latest = version.challenged or (now, now)
-        if now - latest > CHALLENGE_GAP_MS:
-            first = now
-            latest = now
-        if now - first < GRACE_MS:
+        first_challenge, latest_challenge = version.challenged or (now, now)
+        if now - latest_challenge > CHALLENGE_GAP_MS:
+            first_challenge = now
+            latest_challenge = now
+        if now - first_challenge < GRACE_MS:
             # Many workers may repeat a challenge. Record it at most once per second.
-            if now - latest >= 1000:
-                latest = now
-            versions.append(replace(version, challenged=(first, latest)))
-    if versions:
-        _follow(table, schedule, versions, now)
+            if now - latest_challenge >= 1000:
+                latest_challenge = now
+            kept.append(replace(version, challenged=(first_challenge, latest_challenge)))
+    if kept:
+        _follow(table, schedule, kept, now)
     elif schedule.paused:
         table[schedule.name] = replace(schedule, retired=now)
     else:

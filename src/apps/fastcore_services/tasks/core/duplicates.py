@@ -76,17 +76,17 @@ def resolve_id_conflict(job: Job, existing: IdHolder | None, is_running: bool = 
             ID_IN_USE, f"the id {job.jid} belongs to a workflow that runs or can be resumed; use another id"
         )
     options = job.options
-    stored = existing.options if isinstance(existing, Job) else None
-    token = None
+    existing_options = existing.options if isinstance(existing, Job) else None
+    existing_token = None
     if isinstance(existing, Receipt):
-        token = existing.token
-    elif stored is not None:
-        token = stored.enqueue_token
-    if token and token == options.enqueue_token:
+        existing_token = existing.token
+    elif existing_options is not None:
+        existing_token = existing_options.enqueue_token
+    if existing_token and existing_token == options.enqueue_token:
         return None
     if isinstance(existing, Job) and existing.died:
         return RejectedError(ID_IN_USE, f"job {job.jid} is dead; retry it, or delete it before you reuse its id")
-    if options.bid and (stored is None or stored.bid != options.bid):
+    if options.bid and (existing_options is None or existing_options.bid != options.bid):
         return RejectedError(
             ID_IN_USE, f"the id {job.jid} belongs to a job outside batch {options.bid}; use another id"
         )
@@ -120,10 +120,10 @@ def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:
     error to.
     """
     members = msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
-    wanted = job.jid
+    original_jid = job.jid
     job.jid = new_jid()
-    job.members = to_json(members | {"jid": job.jid})[1:-1]
-    message = f"could not be enqueued as {wanted}: {reason}"
+    job.members = to_json(members | {"jid": job.jid})[1:-1]  # `members` is stored without its braces.
+    message = f"could not be enqueued as {original_jid}: {reason}"
     log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, message)
     job.failure = Failure.truncated(now, "IdInUse", message)
     job.died = now

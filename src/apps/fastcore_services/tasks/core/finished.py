@@ -87,6 +87,7 @@ class Ending(Struct, gc=False):
     """The `id` of the job's row in the PostgreSQL store."""
 
     def describe(self, text_bytes: int = TEXT_BYTES_MAX) -> FinishedJob:
+        """Return the record of the ended job, with its JSON truncated to `text_bytes` and its secrets masked."""
         job = self.job
         attempts = job.failures + job.crashes
         run_ms = self.run_ms
@@ -95,23 +96,23 @@ class Ending(Struct, gc=False):
         elif job.failure:
             run_ms = job.failure.run_ms
         return FinishedJob(
-            job.jid,
-            job.jobtype,
-            job.queue,
-            self.outcome,
-            job.created,
-            self.started,
-            self.at,
-            attempts,
-            run_ms,
-            self.wid,
-            job.failure,
-            job.workflow,
-            mask_secrets(job.members[:text_bytes].decode(errors="ignore")),
-            mask_secrets(job.custom[:text_bytes].decode(errors="ignore")),
-            len(job.members) > text_bytes,
-            len(job.custom) > text_bytes,
-            _without_results(job.checkpoints),
+            jid=job.jid,
+            jobtype=job.jobtype,
+            queue=job.queue,
+            outcome=self.outcome,
+            created=job.created,
+            started=self.started,
+            finished=self.at,
+            attempts=attempts,
+            run_ms=run_ms,
+            wid=self.wid,
+            failure=job.failure,
+            workflow=job.workflow,
+            members=mask_secrets(job.members[:text_bytes].decode(errors="ignore")),
+            custom=mask_secrets(job.custom[:text_bytes].decode(errors="ignore")),
+            members_truncated=len(job.members) > text_bytes,
+            custom_truncated=len(job.custom) > text_bytes,
+            checkpoints=_without_results(job.checkpoints),
         )
 
     def describe_step(self) -> FinishedJob:

@@ -7,6 +7,10 @@ from msgspec import Struct
 from fastcore_services.tasks.core.callbacks import callback_id
 from fastcore_services.tasks.core.timestamps import format_time
 
+# The states of a callback job, in Faktory's encoding.
+NOT_ENQUEUED = ""
+ENQUEUED = "1"
+
 
 class Group(Struct, array_like=True):
     """A batch: a set of jobs whose progress is tracked together, with callback jobs to run when all have ended."""
@@ -37,27 +41,26 @@ class Group(Struct, array_like=True):
         have succeeded.
         """
         due = []
-        if self.committed and self.ended >= self.total and not self.complete_state:
-            self.complete_state = "1"
+        if self.committed and self.ended >= self.total and self.complete_state == NOT_ENQUEUED:
+            self.complete_state = ENQUEUED
             due.append(self.complete)
-        if self.committed and self.done >= self.total and not self.success_state:
-            self.success_state = "1"
+        if self.committed and self.done >= self.total and self.success_state == NOT_ENQUEUED:
+            self.success_state = ENQUEUED
             due.append(self.success)
-        return [text for text in due if text]
+        return [job_json for job_json in due if job_json]  # A callback that the batch does not define is empty.
 
     def pending_callbacks(self) -> dict[str, bool]:
         """Return the IDs of the batch's callback jobs that have not been enqueued yet.
 
         An ID maps to True if that job requires every job in the batch to succeed, and to False if it runs regardless.
         """
-        callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
-        pending = {}
-        for text, state, needs_success in callbacks:
-            if not text or state:
-                continue
-            if jid := callback_id(text):
-                pending[jid] = needs_success
-        return pending
+        needs_success_by_jid = {}
+        if self.complete and self.complete_state == NOT_ENQUEUED:
+            needs_success_by_jid[callback_id(self.complete)] = False
+        if self.success and self.success_state == NOT_ENQUEUED:
+            needs_success_by_jid[callback_id(self.success)] = True
+        needs_success_by_jid.pop("", None)  # Omit a callback that gets its ID only when it is enqueued.
+        return needs_success_by_jid
 
     def status(self) -> dict[str, Any]:
         """Return the batch's progress, in the format of Faktory's BATCH STATUS command."""

@@ -171,21 +171,22 @@ class Job(Struct, array_like=True, gc=False):
         """The number of lines to keep of a failure's backtrace. Faktory's `backtrace` field can lower it."""
         if b'"backtrace"' not in self.members:
             return BACKTRACE_MAX
-        text = bytes(_MEMBERS.decode(b"{%b}" % self.members).get("backtrace", b""))
-        if not text.isdigit() or len(text) > 2:
+        lines_json = bytes(_MEMBERS.decode(b"{%b}" % self.members).get("backtrace", b""))
+        if not lines_json.isdigit() or len(lines_json) > 2:
             return BACKTRACE_MAX
-        lines = int(text)
+        lines = int(lines_json)
         return lines if 0 < lines < BACKTRACE_MAX else BACKTRACE_MAX
 
     def to_wire(self, token: int) -> bytes:
         """Return the JSON to send to a worker, including the lease's fencing `token`."""
-        attempts = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
+        # The JSON is assembled by hand, so that the producer's fields reach the worker byte for byte.
+        retry_fields = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
         if self.checkpoints:
-            attempts += b',"checkpoints":' + to_json([checkpoint.to_wire() for checkpoint in self.checkpoints])
+            retry_fields += b',"checkpoints":' + to_json([checkpoint.to_wire() for checkpoint in self.checkpoints])
         return b'{%b,%b%b,"custom":{%b%b%b"fencing_token":%d}}' % (
             self.members,
             _encode_times(self.created, self.enqueued),
-            attempts,
+            retry_fields,
             self.custom,
             b"," if self.custom else b"",
             b'"redelivered":true,' if self.redelivered else b"",
@@ -267,6 +268,7 @@ def read_job(text: bytes, now: int) -> Job:
         raise InvalidJobError(TOO_DEEP)
     try:
         job = build_job(text, now)
+        # Decoding the fields that workers read also rejects the numbers in them that are out of range.
         priority = _READ_BY_WORKERS.decode(text).priority
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
@@ -346,6 +348,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         custom = _CUSTOM.decode(text)
     except msgspec.DecodeError as error:
         message = str(error)
+        # msgspec's error paths start at the decoded object, but the client needs them to start at the job.
         if "`$" in message:
             raise InvalidJobError(message.replace("`$", "`$.custom")) from None
         raise InvalidJobError(f"{message} - at `$.custom`") from None

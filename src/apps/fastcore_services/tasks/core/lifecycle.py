@@ -185,6 +185,7 @@ class Lifecycle(ABC, Generic[S]):
             self.release(stored, report.delay, report.interrupted)
             return None
         if job.linked and isinstance(report, Done):
+            # A result that cannot be passed on turns the success into a failure. Only a linked job keeps its result.
             report = reject_result(report) or report
         run_ms = run_time_ms(report, stored.claimed, self.now)
         if isinstance(report, Failed):
@@ -215,9 +216,15 @@ class Lifecycle(ABC, Generic[S]):
     def lose_worker(self, stored: S) -> None:
         """End the lease of a job whose worker has disconnected or timed out."""
         failure = stored.job.failure
-        lost_at = failure.at if failure is not None and failure.errtype == WORKER_LOST else -1
+        was_just_lost = (
+            failure is not None
+            and failure.errtype == WORKER_LOST
+            and failure.at >= stored.job.enqueued
+            and failure.at > self.now - SAME_LOSS_MS
+        )
         # When a worker with several processes is killed, the job of one can be sent to the next before that one ends.
-        if stored.state == TAKEN or stored.job.enqueued <= lost_at > self.now - SAME_LOSS_MS:
+        # That is the same loss, and a TAKEN job was never sent, so neither counts as a crash.
+        if stored.state == TAKEN or was_just_lost:
             self.release(stored)
             return
         self.attempts.append((stored.job, "lost", None))
@@ -241,18 +248,19 @@ class Lifecycle(ABC, Generic[S]):
         failure.isolate = report.isolate
         failure.run_ms = run_time_ms(report, stored.claimed, self.now)
         job.ended_token = stored.token
+        # Both calls return None if the job must not be retried.
         if report.crash:
-            run_at = self._count_crash(job, report, failure, previous)
+            retry_at = self._count_crash(job, report, failure, previous)
         else:
-            run_at = self._count_failure(job, report, has_progressed=job.progress_token == stored.token)
+            retry_at = self._count_failure(job, report, has_progressed=job.progress_token == stored.token)
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled")
         elif self.kill_if_unreadable(stored):
             self._notify_of_death(job, stored.worker)
-        elif run_at is not None:
-            self._requeue(stored, run_at)
+        elif retry_at is not None:
+            self._requeue(stored, retry_at)
         elif job.retry == 0 and not report.final and not report.crash:
-            self._drop(stored, "failed")
+            self._drop(stored, "failed")  # As in Faktory, `retry: 0` discards a failed job instead of keeping it.
         else:
             self.kill(stored)
             self._notify_of_death(job, stored.worker)
@@ -336,7 +344,7 @@ class Lifecycle(ABC, Generic[S]):
             job.failures = 0
             job.crashes = 0
             if job.linked:
-                self._end_in_batch(stored, job.options, ended=-1)
+                self._end_in_batch(stored, job.options, ended=-1)  # The job is pending in its batch again.
             if job.workflow:
                 self.step_events.append(StepEvent(job, "active"))
         job.enqueued = self.now
@@ -358,7 +366,10 @@ class Lifecycle(ABC, Generic[S]):
     # --- requests of workflows and batches; see `StepJobs` ---
 
     def enqueue_step(self, job: Job) -> None:
-        # No client could receive an error, so a job that cannot be enqueued is stored as dead.
+        """Enqueue a workflow step or a batch's callback, unless it is a copy of a stored job.
+
+        No client could receive an error, so a job that cannot be enqueued is stored as dead.
+        """
         existing = self._holder_of_id(job)
         if existing is not None:
             if duplicates.is_repeated_step(job, existing):
@@ -382,7 +393,10 @@ class Lifecycle(ABC, Generic[S]):
     def cancel_steps(self, jids: list[str], workflow_id: str) -> None:
         for stored in self.load(jids).values():
             if stored.job.workflow == workflow_id:
-                (self.delete if stored.state == DEAD else self.cancel)(stored)
+                if stored.state == DEAD:
+                    self.delete(stored)
+                else:
+                    self.cancel(stored)
 
     # --- consequences ---
 
@@ -399,6 +413,7 @@ class Lifecycle(ABC, Generic[S]):
         ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
         self.endings.append(ending)
         self.delete(stored)
+        # A dead job's links were already updated when it died.
         if not job.linked or job.died:
             return
         options = job.options
@@ -409,12 +424,12 @@ class Lifecycle(ABC, Generic[S]):
         receipt = duplicates.make_receipt(options, succeeded, self.now)
         if receipt is not None:
             self._save_receipt(job.jid, receipt)
-        if seconds := options.track_seconds:
+        if track_seconds := options.track_seconds:
             failure = b"" if job.failure is None or succeeded else to_json(job.failure_info())
             percent = 100 if succeeded else None
-            status = Tracked(self.now, TRACK_STATES[outcome], percent, None, result, failure)
+            status = Tracked(self.now, TRACK_STATES[outcome], percent, desc=None, result=result, failure=failure)
             status.details = self._details.encode(ending.describe())
-            self._save_status(job.jid, status, seconds)
+            self._save_status(job.jid, status, track_seconds)
             self.ended.append(job.jid)
 
     def _unlink(self, stored: S, options: Custom, result: bytes = b"", succeeded: bool = False) -> None:

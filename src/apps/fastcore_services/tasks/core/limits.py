@@ -26,12 +26,13 @@ class Usage(Struct):
 
 def available(limit: Limit, usage: Usage, now: int) -> int:
     """Return how many more jobs the limit allows to start now."""
-    permits = 1 << 30
+    permits = 1 << 30  # In effect, this is unlimited.
     if limit.concurrency is not None:
         permits = max(0, limit.concurrency - usage.running)
     if limit.rate is not None:
         since = now - _window(limit)
-        permits = min(permits, max(0, limit.rate - sum(n for at, n in usage.starts if at > since)))
+        recent_starts = sum(count for at, count in usage.starts if at > since)
+        permits = min(permits, max(0, limit.rate - recent_starts))
     return permits
 
 
@@ -41,13 +42,13 @@ def start(limit: Limit, usage: Usage, now: int) -> None:
     if limit.rate is None:
         return
     window = _window(limit)
-    last, last_count = usage.starts[-1] if usage.starts else (0, 0)
+    last_at, last_count = usage.starts[-1] if usage.starts else (0, 0)
     # Keep `usage.starts` sorted by time. Its last entry may come from another broker whose clock is ahead.
-    now = max(now, last)
+    now = max(now, last_at)
     # The starts within one slice of the window share an entry, which bounds the length of the list.
     slice_ms = 1 if limit.rate <= SLICES else math.ceil(window / SLICES)
     usage.starts = [(at, count) for at, count in usage.starts if at > now - window]
-    if usage.starts and last // slice_ms == now // slice_ms:
+    if usage.starts and last_at // slice_ms == now // slice_ms:
         usage.starts[-1] = (now, last_count + 1)
     else:
         usage.starts.append((now, 1))
@@ -59,11 +60,12 @@ def next_available_at(limit: Limit, usage: Usage, now: int) -> int | None:
         return None
     if limit.rate is None:
         return now
-    remaining = sum(n for _, n in usage.starts)
-    for at, n in usage.starts:
-        if remaining < limit.rate:
+    # Let the oldest starts leave the window, one entry at a time, until there is room for another.
+    starts_in_window = sum(count for _, count in usage.starts)
+    for at, count in usage.starts:
+        if starts_in_window < limit.rate:
             break
-        remaining -= n
+        starts_in_window -= count
         now = max(now, at + _window(limit))
     return now
 

@@ -19,6 +19,8 @@ def is_too_deep(text: bytes) -> bool:
     """Return whether the JSON `text` is nested more than NESTING_MAX levels deep. Malformed JSON is tolerated."""
     if len(text) <= NESTING_MAX or text.count(b"[") + text.count(b"{") <= NESTING_MAX:
         return False
+    # Reduce the text to quotes and to the signed bytes +1 and -1 for its brackets. Every other piece between quotes is
+    # outside a string, and the running sum of those pieces is the depth.
     steps_and_quotes = _ESCAPE.sub(b"", text).translate(_STEPS, _OTHER_BYTES)
     steps = b"".join(steps_and_quotes.split(b'"')[::2])
     return max(accumulate(memoryview(steps).cast("b")), default=0) > NESTING_MAX
