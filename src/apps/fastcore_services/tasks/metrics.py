@@ -48,29 +48,30 @@ class MetricsPublisher:
     def publish(self, now: int, failed: bool) -> None:
         """Update all metrics from the store. `failed` is whether the store is unusable."""
         label_of = self._store.counters.labels
-        queues: dict[str, list[QueueStats]] = {label: [] for label in self._labels}
+        queues_by_label: dict[str, list[QueueStats]] = {label: [] for label in self._labels}
         for queue in self._store.queues(now):
-            queues.setdefault(label_of(queue.name), []).append(queue)
-        self._labels |= queues.keys()
+            queues_by_label.setdefault(label_of(queue.name), []).append(queue)
+        self._labels |= queues_by_label.keys()
         for name, text in COUNTERS.items():
             self._count(name, text)
-        alive = self._store.list_workers(now)
-        workers: Counter[str] = Counter()
-        for worker in alive:
+        live_workers = self._store.list_workers(now)
+        workers_by_label: Counter[str] = Counter()
+        for worker in live_workers:
             if not worker.quiet:
-                workers.update({label_of(queue) for queue in worker.queues})
-        for label, stats in queues.items():
-            self._publish(label, stats, workers[label], now)
+                workers_by_label.update({label_of(queue) for queue in worker.queues})
+        for label, stats in queues_by_label.items():
+            self._publish(label, stats, workers_by_label[label], now)
         for state, number in self._store.counts(now).items():
             self._states[state].set(number)
         for name, task in self._store.counters.tasks.items():
             if task.last["done"]:
                 text = "Unix time at which a job of the task last succeeded"
                 self._set("last_success_timestamp_seconds", text, task.last["done"] // 1000, task=name)
-        self._workers.set(len(alive))
+        self._workers.set(len(live_workers))
         self._read_only.set(int(failed))
 
     def _count(self, name: str, text: str) -> None:
+        """Raise the Prometheus counter `name` of each queue label to the store's total. `text` is its help text."""
         counts = dict.fromkeys(self._labels, 0)
         for queue, value in getattr(self._store.counters, name).items():
             label = self._store.counters.labels(queue)
@@ -85,15 +86,15 @@ class MetricsPublisher:
         Several queues share one label when there are too many queues to give each its own.
         """
         for state in ("ready", "delayed", "held_back", "leased"):
-            text = "Number of jobs in the queue by state: ready, delayed, held_back (by custom.limit) or leased"
-            self._set("queue_jobs", text, sum(getattr(queue, state) for queue in queues), queue=label, state=state)
+            help_text = "Number of jobs in the queue by state: ready, delayed, held_back (by custom.limit) or leased"
+            self._set("queue_jobs", help_text, sum(getattr(queue, state) for queue in queues), queue=label, state=state)
         oldest = min((queue.oldest for queue in queues if queue.oldest is not None), default=now)
-        text = "Time that the oldest ready job has waited"
-        self._set("queue_oldest_seconds", text, max(0, now - oldest) // 1000, queue=label)
+        help_text = "Time that the oldest ready job has waited"
+        self._set("queue_oldest_seconds", help_text, max(0, now - oldest) // 1000, queue=label)
         self._set("queue_paused", "1 if the queue is paused", sum(queue.paused for queue in queues), queue=label)
         wanted = math.ceil(self._demand.slots(queues, now, self.wait))
-        text = "Concurrency that the queue needs to meet target_wait"
-        self._set("wanted_slots", text, wanted, queue=label)
+        help_text = "Concurrency that the queue needs to meet target_wait"
+        self._set("wanted_slots", help_text, wanted, queue=label)
         self._set("queue_workers", "Number of workers that fetch from the queue", workers, queue=label)
 
     def _set(self, name: str, text: str, value: int, **labels: str) -> None:

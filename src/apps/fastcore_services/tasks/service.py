@@ -189,6 +189,7 @@ class TaskService:
         return True
 
     def stop(self) -> None:
+        """Stop serving and close the store. The gRPC process stops last, so that its workers keep their jobs."""
         if self._disk_logger is not None:
             self._disk_logger.kill()
         if self.history is not None:

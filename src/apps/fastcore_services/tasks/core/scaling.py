@@ -84,6 +84,8 @@ class Load:
         """Record that `n` jobs finished, each after executing for `seconds`. Time spent waiting to start is
         excluded.
         """
+        # `_ended` counts recent jobs and `_seconds` sums their run times. Both decay per finished job, not with time,
+        # so their ratio is the mean of about the last SERVICE_WINDOW_JOBS jobs.
         decay = math.exp(-n / SERVICE_WINDOW_JOBS)
         self._ended = self._ended * decay + SERVICE_WINDOW_JOBS * (1 - decay)
         self._seconds = self._seconds * decay + SERVICE_WINDOW_JOBS * (1 - decay) * seconds
@@ -117,22 +119,31 @@ def wanted(loads: Iterable[tuple[Load, int]], now: int, oldest_wait: float, targ
         target: Target for the 95th percentile of wait time, in seconds.
     """
     arrivals = 0.0
-    busy = 0.0
-    backlog = 0.0
-    work = 0.0
-    for load, waiting in loads:
+    busy_slots = 0.0
+    ready_jobs = 0.0
+    backlog_seconds = 0.0
+    for load, ready in loads:
         service = load.service(now)
         arrivals += load.arrivals(now)
-        busy += load.arrivals(now) * service
-        backlog += waiting
-        work += waiting * service
-    drain = max(target, DRAIN_SECONDS)
-    steady = busy + (work - busy * STANDING_BACKLOG_FRACTION * target) / drain
-    headroom = min(HEADROOM_LATE * busy / arrivals / target, HEADROOM_QUEUED * math.sqrt(busy)) if arrivals else 0.0
+        busy_slots += load.arrivals(now) * service
+        ready_jobs += ready
+        backlog_seconds += ready * service
+    drain_seconds = max(target, DRAIN_SECONDS)
+    # Keep up with the arrivals, and drain the part of the backlog that exceeds the standing one.
+    standing_seconds = busy_slots * STANDING_BACKLOG_FRACTION * target
+    steady = busy_slots + (backlog_seconds - standing_seconds) / drain_seconds
+    # Keep idle slots for random bursts.
+    headroom = 0.0
+    if arrivals:
+        headroom = min(HEADROOM_LATE * busy_slots / arrivals / target, HEADROOM_QUEUED * math.sqrt(busy_slots))
     if headroom >= 1:
-        steady = max(steady, busy + headroom)
-    in_time = work / max(DEADLINE_FRACTION * target - oldest_wait, DEADLINE_FRACTION * target / 2)
-    return max(steady, in_time, float(backlog > 0))
+        steady = max(steady, busy_slots + headroom)
+    # Start the whole backlog before its oldest job is late. The floor bounds the demand once that job is overdue.
+    deadline = DEADLINE_FRACTION * target
+    seconds_left = max(deadline - oldest_wait, deadline / 2)
+    in_time = backlog_seconds / seconds_left
+    minimum = 1.0 if ready_jobs > 0 else 0.0
+    return max(steady, in_time, minimum)
 
 
 def workers(wanted: float, slots: int) -> int:

@@ -25,6 +25,7 @@ def read_trace_context(header: Callable[[str], str | None]) -> dict[str, str]:
         value = header(name)
         if value and len(value) <= FIELD_BYTES_MAX[name] and value.isascii():
             fields[name] = value
+    # `tracestate` has no meaning without a valid `traceparent`, but baggage is independent of both.
     if parse_trace_id(fields.get("traceparent")) is None:
         return {name: value for name, value in fields.items() if name == "baggage"}
     return fields

@@ -47,7 +47,19 @@ def decode_job(jid: str, record: bytes) -> Job:
     try:
         job = _decode_record(record)
     except _READ_ERRORS as error:
-        job = Job(jid, JOBTYPE, "default", DEFAULT_PRIORITY, 0, -1, RESERVE_SECONDS, 0, 0, b"", fault=str(error))
+        job = Job(
+            jid=jid,
+            jobtype=JOBTYPE,
+            queue="default",
+            priority=DEFAULT_PRIORITY,
+            run_at=0,
+            retry=-1,
+            reserve=RESERVE_SECONDS,
+            created=0,
+            enqueued=0,
+            members=b"",
+            fault=str(error),
+        )
         _replace_json(job, record)
         return job
     try:
@@ -67,7 +79,8 @@ def _repair_json(job: Job) -> None:
         job.custom = b""
         _replace_json(job, damaged)
         return
-    job.custom = to_json({name: value for name, value in options.items() if _is_valid_option(name, value)})[1:-1]
+    valid_options = {name: value for name, value in options.items() if _is_valid_option(name, value)}
+    job.custom = to_json(valid_options)[1:-1]  # `custom` is stored without its braces.
     try:
         _check_json(b'{%b,"custom":{}}' % job.members)
     except _READ_ERRORS:
@@ -112,6 +125,7 @@ def build_dead_job(jid: str | None, text: str, error: str, now: int) -> Job:
         with contextlib.suppress(InvalidJobError, KeyError):
             return mark_dead(read_job(to_json({**kept, "queue": members["queue"]}), now), error, now)
         return mark_dead(read_job(to_json(kept), now), error, now)
+    # Not even the id, type and arguments are usable, so the whole text becomes the argument of a substitute.
     wrapped = {"jobtype": JOBTYPE, "args": [text]}
     if jid is not None:
         with contextlib.suppress(InvalidJobError):

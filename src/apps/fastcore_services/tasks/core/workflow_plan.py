@@ -66,24 +66,33 @@ def read_plan(envelope: Job) -> Plan:
         raise InvalidJobError(f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
     try:
         steps = _read_steps(b"{%b}" % envelope.members).args
-        wire = _read_wire_options(b"{%b}" % envelope.custom)
+        wire_options = _read_wire_options(b"{%b}" % envelope.custom)
     except msgspec.DecodeError as error:
         raise InvalidJobError(f"invalid workflow: {error}") from None
     if not 1 <= len(steps) <= WORKFLOW_STEPS_MAX:
         raise InvalidJobError(f"a workflow must have 1 to {WORKFLOW_STEPS_MAX} steps, not {len(steps)}")
-    result = len(steps) - 1 if wire.result is None else wire.result
-    if result >= len(steps):
-        raise InvalidJobError(f"custom.result must be the number of a step, from 0 to {len(steps) - 1}, not {result}")
+    result_step = len(steps) - 1 if wire_options.result is None else wire_options.result
+    if result_step >= len(steps):
+        raise InvalidJobError(
+            f"custom.result must be the number of a step, from 0 to {len(steps) - 1}, not {result_step}"
+        )
     options = _read_options(envelope)
-    dedupe = options.dedupe_for or 0
+    dedupe_seconds = options.dedupe_for or 0
     token_ttl = options.enqueue_token_ttl if options.enqueue_token else 0
-    keep = max(options.track_seconds or KEEP_SECONDS, dedupe, token_ttl)
+    keep_seconds = max(options.track_seconds or KEEP_SECONDS, dedupe_seconds, token_ttl)
     _check_joins(steps)
-    jobs = sum(step.job is not None for step in steps)
+    job_count = sum(step.job is not None for step in steps)
     workflow = Workflow(
-        envelope.jid, wire.name, envelope.enqueued, envelope.run_at, len(steps), result, jobs, keep * 1000
+        id=envelope.jid,
+        name=wire_options.name,
+        created=envelope.enqueued,
+        starts=envelope.run_at,
+        size=len(steps),
+        result_step=result_step,
+        jobs=job_count,
+        keep=keep_seconds * 1000,
     )
-    workflow.dedupe = dedupe * 1000
+    workflow.dedupe = dedupe_seconds * 1000
     workflow.token = options.enqueue_token or ""
     plan = Plan(workflow)
     for number, step in enumerate(steps):
@@ -94,7 +103,7 @@ def read_plan(envelope: Job) -> Plan:
     [(jid, count)] = Counter([workflow.id, *plan.chosen_ids]).most_common(1)
     if count > 1:
         raise InvalidJobError(f"a workflow and its jobs must have distinct ids, but {count} have the id {jid!r}")
-    plan.steps[result].is_required = True
+    plan.steps[result_step].is_required = True
     required = _mark_required(plan)
     if any(plan.definitions[number].watches is not None for number in required):
         raise InvalidJobError("a workflow's result step must not be, or come after, a step with on_end or on_failure")
@@ -126,10 +135,13 @@ def _check_joins(steps: list[_WireStep]) -> None:
 
 
 def _read_options(envelope: Job) -> Custom:
-    given = _members(b"{%b}" % envelope.custom).keys() & set(Custom.__struct_fields__).difference(_WORKFLOW_OPTIONS)
+    """Return a workflow's options. Raise InvalidJobError if it sets one that applies only to a job."""
+    job_options = _members(b"{%b}" % envelope.custom).keys() & set(Custom.__struct_fields__).difference(
+        _WORKFLOW_OPTIONS
+    )
     fields = envelope.queue, envelope.retry, envelope.priority, envelope.reserve
-    if given or fields != ("default", DEFAULT_RETRIES, DEFAULT_PRIORITY, RESERVE_SECONDS):
-        field = f"custom.{min(given)}" if given else "queue, retry, priority or reserve_for"
+    if job_options or fields != ("default", DEFAULT_RETRIES, DEFAULT_PRIORITY, RESERVE_SECONDS):
+        field = f"custom.{min(job_options)}" if job_options else "queue, retry, priority or reserve_for"
         raise InvalidJobError(f"a workflow must not set {field}; set it on the jobs of its steps")
     return envelope.options
 
@@ -146,14 +158,14 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
             "empty must be the only field"
         )
     watches = watched[0] if watched else None
-    definition = Definition(b"", wire.join or after, watches, wire.on_failure is not None)
+    definition = Definition(job=b"", after=wire.join or after, watches=watches, on_failure=wire.on_failure is not None)
     definition.is_empty_join = wire.join == []
     predecessors = [*definition.after, *watched]
     if any(other >= number for other in predecessors):
         raise InvalidJobError(f"a step must refer only to earlier steps, not to step {max(predecessors)}")
     for other in predecessors:
         plan.definitions[other].successors.append(number)
-    step = Step("", "", len(predecessors), plan.workflow.created)
+    step = Step(jid="", jobtype="", waits=len(predecessors), updated=plan.workflow.created)
     if wire.job is not None:
         job = read_job(to_json({"jid": new_jid(), **wire.job}), plan.workflow.created)
         options = job.options
@@ -176,6 +188,7 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
 def _mark_required(plan: Plan) -> list[int]:
     """Mark the predecessors of required steps as required, and return the numbers of all required steps."""
     required = []
+    # Steps refer only to earlier ones, so one pass from the end reaches all indirect predecessors.
     for number in reversed(range(len(plan.steps))):
         if plan.steps[number].is_required:
             required.append(number)

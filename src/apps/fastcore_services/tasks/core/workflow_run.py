@@ -101,6 +101,7 @@ class WorkflowRun:
             if step.jid != event.job.jid:  # The job belongs to an earlier workflow with the same id.
                 continue
             if event.state == "active":
+                # An operator has retried the step's dead job, so the steps that it has blocked can run again.
                 if step.state in BROKEN and not self.workflow.is_cancelled:
                     self._reopen(number)
                 if step.state == "pending":
@@ -141,7 +142,9 @@ class WorkflowRun:
     def advance(self, budget: int) -> int:
         """Start the steps of the backlog until about `budget` bytes are written. Return the remaining budget."""
         while self._backlog and budget > 0 and not self.workflow.is_cancelled:
-            numbers = [self._backlog.popleft() for _ in range(min(len(self._backlog), 1 + budget // START_COST))]
+            # Load at once as many steps as the budget could pay for. Those that it does not reach are put back.
+            count = min(len(self._backlog), 1 + budget // START_COST)
+            numbers = [self._backlog.popleft() for _ in range(count)]
             self._load_definitions(numbers)
             for index, step in enumerate(self._load(numbers)):
                 if budget <= 0:
@@ -176,12 +179,14 @@ class WorkflowRun:
         inputs = self._load(definition.after)
         unsuccessful = [other for other, step in zip(definition.after, inputs, strict=True) if step.state != "success"]
         if unsuccessful:
+            # The step is blocked if a failure or cancellation lies behind it, and skipped if only skipped steps do.
             causes = [cause for cause in map(self._cause, unsuccessful) if cause is not None]
             self._end(number, "blocked" if causes else "skipped", cause=min(causes, default=None))
             return 0
         cause = None
         if definition.on_failure and definition.watches is not None:
             cause = self._cause(definition.watches)
+        # A failure callback has nothing to handle if the step that it watches has not failed.
         if definition.on_failure and cause is None:
             self._end(number, "skipped")
             return 0
@@ -191,6 +196,7 @@ class WorkflowRun:
         return self._enqueue(number, error_argument)
 
     def _join(self, number: int, members: list[int]) -> int:
+        """End the join `number` with the array of its members' results. Return the number of bytes that this writes."""
         size = sum(step.output_bytes for step in self._load(members))
         if size > WORKFLOW_BYTES_MAX:
             message = f"the results of a group must have at most {WORKFLOW_BYTES_MAX} bytes in total, not {size}"
@@ -206,6 +212,7 @@ class WorkflowRun:
         workflow = self.workflow
         step = self._steps[number]
         definition = self._definitions[number]
+        # When a workflow is resumed, the step's dead job is retried if it still exists.
         if step.was_enqueued:
             retried = self._jobs.retry_step(step.jid, workflow.id)
             if retried is not None:
@@ -231,10 +238,11 @@ class WorkflowRun:
         job.step = number
         job.linked = True
         job.run_at = max(job.run_at, workflow.starts)
+        # An expiry time that had passed before the workflow was resumed would make resuming it futile.
         if job.expires is not None and job.expires <= workflow.resumed:
             job.expires = None
         self._jobs.enqueue_step(job)
-        if job.jid != step.jid:
+        if job.jid != step.jid:  # The id was in use, so the job was stored as dead under a new one.
             self.renamed[number] = step.jid
         step.jid = job.jid
         step.was_enqueued = True
@@ -269,16 +277,16 @@ class WorkflowRun:
 
     def _reopen(self, number: int) -> None:
         """Make an unsuccessful step pending again, together with the steps that it has blocked."""
-        reopened = [number]
+        to_visit = [number]
         self._set_state(number, "pending")
-        while reopened:
-            successors = self._load_definitions([reopened.pop()])[0].successors
+        while to_visit:
+            successors = self._load_definitions([to_visit.pop()])[0].successors
             for other, successor in zip(successors, self._load(successors), strict=True):
                 self.changed_steps[other] = successor
                 successor.waits += 1
                 if successor.state in ("blocked", "skipped"):
                     self._set_state(other, "pending")
-                    reopened.append(other)
+                    to_visit.append(other)
 
     def _count(self, step: Step, state: StepState, change: int) -> None:
         """Add `change` to the workflow's counter that includes `step` while it is in `state`, if there is one."""
@@ -314,6 +322,7 @@ class WorkflowRun:
         return number if step.state in BROKEN else step.cause
 
     def _describe_failure(self, event: StepEvent) -> bytes:
+        """Return the JSON output of a step whose job did not succeed. It is empty for a plain cancellation."""
         job = event.job
         if event.state == "cancelled":
             has_expired = job.expires is not None and job.expires <= self._now

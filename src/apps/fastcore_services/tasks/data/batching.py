@@ -20,17 +20,17 @@ Requests = Sequence[tuple["ClientConnection", bytes]]
 def push(store: JobStore, requests: Requests, now: int) -> list[Reply]:
     """Execute a batch of PUSH requests and return their replies in order."""
     replies: list[Reply] = [OK] * len(requests)
-    texts: list[bytes] = []
-    indexes: list[int] = []
+    valid_texts: list[bytes] = []
+    valid_indexes: list[int] = []
     for index, (_, text) in enumerate(requests):
         try:
-            texts.append(protocol.utf8(text))
-            indexes.append(index)
+            valid_texts.append(protocol.utf8(text))
+            valid_indexes.append(index)
         except BadRequestError as error:
             replies[index] = error_reply(error)
-    for index, cause in zip(indexes, store.push_texts(texts, now), strict=True):
-        if cause is not None:
-            replies[index] = faktory_commands.push_reply(requests[index][0], cause)
+    for index, rejection in zip(valid_indexes, store.push_texts(valid_texts, now), strict=True):
+        if rejection is not None:
+            replies[index] = faktory_commands.push_reply(requests[index][0], rejection)
     return replies
 
 
@@ -38,14 +38,14 @@ def ack(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
     """Execute a batch of ACK requests and return their replies in order."""
     replies: list[Reply] = [OK] * len(requests)
     reports: list[tuple[Worker | None, Report]] = []
-    indexes: list[int] = []
+    valid_indexes: list[int] = []
     for index, (client, text) in enumerate(requests):
         try:
             reports.append((client.worker, Report(done=[faktory_commands.read_ack(text)])))
-            indexes.append(index)
+            valid_indexes.append(index)
         except BadRequestError as error:
             replies[index] = error_reply(error)
-    for index, refused in zip(indexes, store.report_each(reports, now), strict=True):
+    for index, refused in zip(valid_indexes, store.report_each(reports, now), strict=True):
         for rejection in refused.values():
             replies[index] = error_reply(rejection)
     return replies
@@ -55,17 +55,17 @@ def fetch(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
     """Execute several FETCH requests and return their replies. A request that must wait gets a `DeferredReply`."""
     replies: list[Reply] = [protocol.bulk(None)] * len(requests)
     claims: list[tuple[Worker, tuple[str, ...]]] = []
-    indexes: list[int] = []
+    valid_indexes: list[int] = []
     for index, (client, text) in enumerate(requests):
         try:
             queues = read_queues_cached(text)
             claims.append((fetching_worker(client, queues), queues))
-            indexes.append(index)
+            valid_indexes.append(index)
         except BadRequestError as error:
             replies[index] = error_reply(error)
-    for index, (worker, queues), found in zip(indexes, claims, store.claim_each(claims, now), strict=True):
-        if found is not None:
-            replies[index] = protocol.bulk(found)
+    for index, (worker, queues), job_json in zip(valid_indexes, claims, store.claim_each(claims, now), strict=True):
+        if job_json is not None:
+            replies[index] = protocol.bulk(job_json)
         elif not worker.quiet:
             replies[index] = faktory_commands.deferred_fetch(store, worker, queues)
     return replies

@@ -72,8 +72,11 @@ class ClientConnection(Protocol):
         """The input that is charged to the address, or None if the connection does not wait for a password."""
 
     def connection_made(self, connection: Connection) -> None:
+        """Send the HI greeting, with a password challenge if one is required, and start the deadline for HELLO."""
         super().connection_made(connection)
         if self.salt:
+            # Until it has sent the password, the connection is charged to its address, so that one host cannot exhaust
+            # the broker.
             self._account = account_of(connection.peername[0] if connection.peername else "")
             if not self._server.logins.acquire(self._account):
                 self._reject()
@@ -109,6 +112,11 @@ class ClientConnection(Protocol):
             self._lines.long_requests[b"REPORT "] = self._server.line_bytes + self._server.result_bytes
 
     def data_received(self, data: bytes) -> None:
+        """Split the input into requests, and pass them to the executor.
+
+        Before the login, the input is charged to the client's address, and the first request waits until the password
+        hashes are computed.
+        """
         if self.ended:
             return
         if self._login_bytes is not None:
@@ -139,7 +147,9 @@ class ClientConnection(Protocol):
         try:
             if self.ended:
                 return
-            self.password_hashes = [protocol.password_hash(p, self.salt, self.rounds) for p in self._server.passwords]
+            self.password_hashes = [
+                protocol.password_hash(password, self.salt, self.rounds) for password in self._server.passwords
+            ]
             self._server.executor.on_requests(self)
             yield_to_loop()
         finally:
@@ -174,6 +184,7 @@ class ClientConnection(Protocol):
         if self.authenticated and not self.supports_extensions:
             replies = [protocol.for_faktory(reply) if reply[:1] == b"-" else reply for reply in replies]
         self._unsent += replies
+        # If the output buffer is full, hide the queued requests from the executor until `drained` calls this again.
         if self.connection.write(b"".join(self._unsent)) is WriteState.FULL:
             self._postponed += self.requests
             self.requests.clear()

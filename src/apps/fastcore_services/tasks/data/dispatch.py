@@ -94,6 +94,7 @@ class Dispatcher:
             return [INTERNAL_ERROR] * len(requests)
 
     def _dispatch(self, client: "ClientConnection", request: bytes, now: int) -> Reply:
+        """Run the handler of the request's command. Until the client is authenticated, only HELLO is accepted."""
         command, _, rest = request.partition(b" ")
         self.command_count += 1
         if request == protocol.TOO_LONG:

@@ -146,8 +146,9 @@ def report(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     worker = require_worker(client)
     outcomes = read_report(rest)
     limit = context.server.result_bytes
-    if len(rest) > limit:
-        for done in [done for done in outcomes.done if len(done.result) > limit]:
+    if len(rest) > limit:  # Only then can a result be too large, which turns its job's success into a failure.
+        oversized = [done for done in outcomes.done if len(done.result) > limit]
+        for done in oversized:
             reason = f"the result has {len(done.result)} bytes, but the broker accepts at most {limit}"
             outcomes.done.remove(done)
             outcomes.failed.append(result_too_large(done, f"{reason} (limits.result_bytes)"))
@@ -163,6 +164,7 @@ def _store_report(store: JobStore, worker: Worker, outcomes: Report, now: int) -
         if error.code != "TOOLARGE" or not outcomes.done:
             raise
         parts = [Report(done=[done]) for done in outcomes.done]
+        # A result that does not fit even on its own fails its job, which ends the recursion.
         if len(parts) == 1 and not outcomes.failed and not outcomes.released:
             parts = [Report(failed=[result_too_large(outcomes.done[0], str(error))])]
     parts.append(Report(failed=outcomes.failed, released=outcomes.released))
@@ -192,8 +194,8 @@ def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, no
     worker = require_worker(client)
 
     def poll(now: int) -> bytes | None:
-        found = context.store.beat(worker, now, worker.rss_kb)
-        return None if request.known.issuperset(found) else protocol.bulk(to_json(found))
+        cancelled_jids = context.store.beat(worker, now, worker.rss_kb)
+        return None if request.known.issuperset(cancelled_jids) else protocol.bulk(to_json(cancelled_jids))
 
     jids = context.store.beat(worker, now, worker.rss_kb)
     reply = protocol.bulk(to_json(jids))
@@ -251,8 +253,10 @@ def _get_status(store: JobStore, client: "ClientConnection", jid: str, now: int)
         client.statuses.clear()
         queued = takewhile(_is_status_request, islice(client.requests, LOOKUPS_MAX - 1))
         jids = [jid, *(request.removeprefix(TRACK_GET).decode() for request in queued)]
-        client.statuses += zip(jids, map(protocol.bulk, _encode_statuses(store, jids, now)), strict=False)
-    return client.statuses.popleft()[1]
+        replies = map(protocol.bulk, _encode_statuses(store, jids, now))
+        client.statuses += zip(jids, replies, strict=False)  # The size limit can leave the last ids without a reply.
+    _, reply = client.statuses.popleft()
+    return reply
 
 
 def _encode_statuses(store: JobStore, jids: list[str], now: int) -> list[bytes]:
@@ -269,15 +273,18 @@ def _encode_statuses(store: JobStore, jids: list[str], now: int) -> list[bytes]:
 
 
 def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
+    """Handle TRACK WAIT: reply with the job's status once it is final, or with the current one after TRACK_SECONDS."""
+
     def poll(now: int) -> bytes | None:
         found = context.store.track(jid, now)
         return protocol.bulk(to_json(found)) if found.is_final else None
 
     track = context.store.track(jid, now)
     reply = protocol.bulk(to_json(track))
-    return (
-        reply if track.is_final else DeferredReply(TRACK_SECONDS, poll, reply, ids=tuple({jid, track.waits_for or jid}))
-    )
+    if track.is_final:
+        return reply
+    # A job that is not enqueued yet can also end through the job or batch that it waits for.
+    return DeferredReply(TRACK_SECONDS, poll, reply, ids=tuple({jid, track.waits_for or jid}))
 
 
 def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
@@ -386,10 +393,9 @@ def scale(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     request = read_scale(rest)
     queues = [queue for queue in context.store.queues(now) if queue.name in request.queues]
     workers = context.store.list_workers(now)
-    active = sum(not worker.quiet and not worker.queues.isdisjoint(request.queues) for worker in workers)
-    return protocol.bulk(
-        to_json({"there": active, **context.server.demand.scale_reply(queues, now, request.wait, request.slots)})
-    )
+    active_workers = sum(not worker.quiet and not worker.queues.isdisjoint(request.queues) for worker in workers)
+    recommendation = context.server.demand.scale_reply(queues, now, request.wait, request.slots)
+    return protocol.bulk(to_json({"there": active_workers, **recommendation}))
 
 
 HANDLERS: dict[bytes, CommandHandler] = {

@@ -200,7 +200,12 @@ def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     queues = context.store.queues(now)
     counters = context.store.counters
     counts = count_states(queues, context.store.counts(now)["dead"])
-    sizes: dict[str, State] = {"Scheduled": "scheduled", "Retries": "retries", "Dead": "dead", "Working": "leased"}
+    states_by_set_name: dict[str, State] = {
+        "Scheduled": "scheduled",
+        "Retries": "retries",
+        "Dead": "dead",
+        "Working": "leased",
+    }
     done = counters.done.total()
     failed = counters.failed.total()
     stats = {
@@ -212,8 +217,8 @@ def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
             "total_processed": done + failed,
             "total_failures": failed,
             "total_queues": len(queues),
-            "tasks": {name: {"size": counts[state]} for name, state in sizes.items()},
-            "sets": {name.lower(): counts[state] for name, state in sizes.items()},
+            "tasks": {name: {"size": counts[state]} for name, state in states_by_set_name.items()},
+            "sets": {name.lower(): counts[state] for name, state in states_by_set_name.items()},
             "total_held_back": counts["held_back"],
         },
         "server": {
@@ -267,12 +272,12 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
 
 def _latencies(context: "Dispatcher", names: list[str], now: int) -> dict[str, float]:
     """Return the seconds for which the oldest ready job of each queue has waited. The name `*` selects all queues."""
-    oldest = {queue.name: queue.oldest for queue in context.store.queues(now)}
+    oldest_by_queue = {queue.name: queue.oldest for queue in context.store.queues(now)}
     if "*" in names:
-        names = list(oldest)
+        names = list(oldest_by_queue)
     latencies = {}
     for name in names:
-        since = oldest.get(name) or now
+        since = oldest_by_queue.get(name) or now
         latencies[name] = (now - since) / 1000
     return latencies
 
@@ -293,8 +298,9 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
         case "LATENCY":
             return protocol.bulk(to_json(_latencies(context, names, now)))
         case "LIMIT":
-            _, brace, members = rest.partition(b"{")
-            context.store.limit_queue(names[0], read_limit(brace + members).to_limit(names[0]))
+            _, brace, members = rest.partition(b"{")  # The queue's name is followed by a JSON object.
+            limit = read_limit(brace + members).to_limit(names[0])
+            context.store.limit_queue(names[0], limit)
         case _:
             raise BadRequestError("QUEUE subcommand must be PAUSE, RESUME, REMOVE, LATENCY or LIMIT")
     return OK

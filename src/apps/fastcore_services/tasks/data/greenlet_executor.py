@@ -123,6 +123,7 @@ class GreenletExecutor:
         gevent.spawn_raw(self._run, client, function, arguments)
 
     def _run(self, client: ClientConnection | None, function: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+        """Call `function` in the greenlet that `_spawn` has started, and tell `stop` when the last one ends."""
         try:
             function(*arguments)
         except BaseException:
@@ -144,7 +145,7 @@ class GreenletExecutor:
                 replies = self._call_store(
                     self._dispatcher.execute_batch, batching.push, self._store, pushes, self._clock()
                 )
-                client.send_replies(replies or [UNAVAILABLE] * len(pushes))
+                client.send_replies(replies or [UNAVAILABLE] * len(pushes))  # None means that the store is unavailable.
                 time_slice.charge(began)
                 time_slice.yield_if_used_up()
                 continue
@@ -161,9 +162,9 @@ class GreenletExecutor:
                     if reply.ids:
                         self._start_poll(waiter)
                     self._wakeup.set()
-                return
+                return  # The client stays busy until `_resume` continues with its requests.
             self._reply(client, reply or UNAVAILABLE)
-            if not client.authenticated:
+            if not client.authenticated:  # The login has failed, or the command ends the session.
                 client.close()
             # Yield between pipelined requests. Those that need no database access would otherwise starve other clients.
             if client.requests:
@@ -183,6 +184,7 @@ class GreenletExecutor:
         client.send_replies([reply])
 
     def _tick_forever(self) -> None:
+        """Run the store's maintenance whenever it is due, until the executor stops."""
         while not self._stopping:
             due = self._store.next_at()
             now = self._clock()
@@ -192,6 +194,7 @@ class GreenletExecutor:
             gevent.sleep(min(TICK_SECONDS, max(0.001, pause)))
 
     def _tick(self, now: int) -> None:
+        """Run the store's maintenance. Its success is also what ends an outage."""
         try:
             self._store.tick(now)
         except StoreUnavailableError as failure:
@@ -212,6 +215,7 @@ class GreenletExecutor:
             for jid in list(self._store.ended):
                 self._store.ended.discard(jid)
                 for waiter in self._waiters.for_job(jid):
+                    # A poll that is in progress may have read the job before it ended, so it must be repeated.
                     waiter.is_outdated = waiter.is_polling
                     self._start_poll(waiter)
             for queue in self._waiters.queues():
@@ -245,6 +249,7 @@ class GreenletExecutor:
             self._spawn(waiter.client, self._poll, waiter)
 
     def _poll(self, waiter: Waiter) -> None:
+        """Retry a blocked request once, and resume its client if there is a reply or the request has timed out."""
         if not self._waiters.has(waiter):  # The client has disconnected, so do not lease a job to it.
             return
         reply = self._call_store(waiter.deferred.poll, self._clock())
@@ -262,13 +267,14 @@ class GreenletExecutor:
 
 
 def _take_pushes(client: ClientConnection) -> batching.Requests:
-    """Remove the PUSH requests from the head of the client's queue, and return them."""
+    """Remove the PUSH requests that fit into one store call from the head of the client's queue, and return them."""
     pushes: list[tuple[ClientConnection, bytes]] = []
     requests = client.requests
     size = 0
     while client.authenticated and requests and requests[0].startswith(PUSH):
-        pushes.append((client, requests.popleft().removeprefix(PUSH)))
-        size += len(pushes[-1][1])
+        job_json = requests.popleft().removeprefix(PUSH)
+        pushes.append((client, job_json))
+        size += len(job_json)
         if len(pushes) == PUSHES_MAX or size >= PUSH_BYTES_MAX:
             break
     return pushes

@@ -132,7 +132,7 @@ class InlineExecutor:
         """Make sure that an iteration starts when the next work is due. A timer that fires too early is harmless."""
         seconds = self._seconds_to_next()
         at = time.monotonic() + seconds
-        if at < self._timer_at - 0.001:
+        if at < self._timer_at - 0.001:  # A gain of less than a millisecond is not worth a new timer.
             self._cancel_timer()
             self._timer = gevent.get_hub().loop.timer(seconds)
             self._timer_at = at
@@ -151,14 +151,14 @@ class InlineExecutor:
     def _seconds_to_next(self) -> float:
         """Return the time until a waiting request or the store needs the next iteration, at most IDLE_SECONDS."""
         now = self._clock()
-        due = None
+        job_due_ms = None
         if self._waiters and not self.failed:
-            due = self._store.next_due(self._waiters.queues(), now)
-        at = self._waiters.next_wakeup(due, self._checked_at)
-        tick = None if self.failed else self._next_tick()
-        if tick is not None:
-            at = min(at, tick / 1000)
-        return min(max(0.0, at - now / 1000), IDLE_SECONDS)
+            job_due_ms = self._store.next_due(self._waiters.queues(), now)
+        wakeup_seconds = self._waiters.next_wakeup(job_due_ms, self._checked_at)
+        tick_ms = None if self.failed else self._next_tick()
+        if tick_ms is not None:
+            wakeup_seconds = min(wakeup_seconds, tick_ms / 1000)
+        return min(max(0.0, wakeup_seconds - now / 1000), IDLE_SECONDS)
 
     def _check_for_stall(self, now: int) -> None:
         """Give the workers time to report back if the broker could not hear them, as when its machine was paused."""
@@ -196,6 +196,7 @@ class InlineExecutor:
         self._store.ended.clear()
 
     def _disconnect_worker(self, client: ClientConnection, worker: Worker, now: int) -> None:
+        """Record that one of a worker's connections has closed."""
         # If a full disk prevents recording the disconnect, the worker is removed later, when its heartbeat times out.
         with contextlib.suppress(RejectedError):
             self._store.disconnect(worker, now)
@@ -241,11 +242,12 @@ class InlineExecutor:
         Stops after CLIENT_SLICE_MS, or when the next request must wait for the reply to an earlier one.
         """
         began = 0
-        last: list[tuple[ClientConnection, bytes]] | None = None
+        joined_batch: list[tuple[ClientConnection, bytes]] | None = None
         while client.requests and not client.busy and not client.ended:
             command, _, rest = client.requests[0].partition(b" ")
             batch = batches.get(command) if client.authenticated else None
-            if last is not None and batch is not last:
+            # Batches run later. To keep the replies in order, only requests for the same batch may follow one.
+            if joined_batch is not None and batch is not joined_batch:
                 return
             request = client.requests.popleft()
             client.last_reply = b""
@@ -258,7 +260,7 @@ class InlineExecutor:
             batch.append((client, rest))
             if command == FETCH:  # FETCH may block, so later requests must wait.
                 return
-            last = batch
+            joined_batch = batch
 
     def _execute(self, client: ClientConnection, request: bytes, now: int) -> Reply:
         if not self.failed:
@@ -269,6 +271,7 @@ class InlineExecutor:
         return self._read_only()
 
     def _execute_batch(self, command: bytes, requests: list[tuple[ClientConnection, bytes]], now: int) -> None:
+        """Execute requests for one command in a single store call, and queue the reply to each."""
         replies: list[Reply] | None = None
         # Serve the FETCH requests that are already waiting first, so that new requests cannot take their jobs.
         if command == FETCH and self._waiters:
@@ -278,28 +281,34 @@ class InlineExecutor:
                 replies = self._dispatcher.execute_batch(BATCH_HANDLERS[command], self._store, requests, now)
             except StoreUnavailableError as failure:
                 self.fail(str(failure))
-        for (client, _), reply in zip(requests, replies or [self._read_only()] * len(requests), strict=True):
+        replies = replies or [self._read_only()] * len(requests)
+        for (client, _), reply in zip(requests, replies, strict=True):
             self._reply_or_block(client, reply, now)
 
     def _read_only(self) -> bytes:
         return protocol.error(f"the store is read-only: {self.failed}", "READONLY")
 
     def _reply_or_block(self, client: ClientConnection, reply: Reply, now: int) -> None:
+        """Queue a reply, or make the client wait if the reply is deferred."""
         if isinstance(reply, DeferredReply):
             client.busy = True
             self._waiters.add(client, reply, now)
             return
         self._reply(client, reply)
-        if not client.authenticated:
+        if not client.authenticated:  # The login has failed, or the command ends the session.
             client.end()
-            self._reply(client, None)
+            self._reply(client, None)  # This closes the connection after the reply.
 
     def _serve_waiters(self, now: int) -> None:
+        """Answer the blocked requests whose queue has a job, whose awaited job has ended, or whose time is up."""
         if not self.failed:
             for queue in self._waiters.queues():
                 for waiter in self._waiters.for_queue(queue):
                     due = self._store.next_due([queue], now)
-                    if due is None or due > now or not self._poll(waiter, now):
+                    if due is None or due > now:
+                        break
+                    was_served = self._poll(waiter, now)
+                    if not was_served:
                         break
             while self._store.ended:  # This comes second, because a fetch ends the expired jobs that it finds.
                 for waiter in self._waiters.for_job(self._store.ended.pop()):
@@ -332,10 +341,10 @@ class InlineExecutor:
 
         If clients take turns, this does nothing, because one client's request can execute during the other's sync.
         """
-        client, data = self._unsynced_replies[-1]
+        client, reply = self._unsynced_replies[-1]
         is_sole = client is self._last_client and len(self._unsynced_replies) == 1
         self._last_client = client
-        if not is_sole or data is None or self._is_syncing or self._ready or self.failed:
+        if not is_sole or reply is None or self._is_syncing or self._ready or self.failed:
             return False
         try:
             if not self._store.try_sync(SOLE_CLIENT_WAIT_SECONDS):
@@ -344,7 +353,7 @@ class InlineExecutor:
             self.fail(str(failure))
             return False
         self._unsynced_replies.clear()
-        client.send_replies([data])
+        client.send_replies([reply])
         return True
 
     def _sync_and_reply_forever(self) -> None:
@@ -369,6 +378,7 @@ class InlineExecutor:
                     client.send_replies(by_client.pop(client, []))
                     client.close()
                 else:
+                    # After a failed sync, no reply may report success, because its change may not be on disk.
                     is_error = data.startswith(b"-")
                     reply = self._read_only() if self.failed and not is_error else data
                     by_client.setdefault(client, []).append(reply)

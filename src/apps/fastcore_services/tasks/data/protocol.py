@@ -43,10 +43,11 @@ class LineSplitter:
         """
         if self._ended:
             return []
-        last = len(data) - 1
-        is_one_line = data.endswith(b"\r\n") and data.find(b"\n") == last
-        if is_one_line and not self._pieces and last <= self.bytes_max:
+        last_index = len(data) - 1
+        is_one_line = data.endswith(b"\r\n") and data.find(b"\n") == last_index
+        if is_one_line and not self._pieces and last_index <= self.bytes_max:
             return [data[:-2]]  # Fast path: exactly one complete request.
+        # The first part continues the incomplete line, and the last part begins the next one.
         first, *others = data.split(b"\n")
         self._size += len(first)
         if self._size > self.bytes_max and self._is_too_long(self._size, [*self._pieces[:_PREFIX_MAX], first]):
@@ -60,9 +61,9 @@ class LineSplitter:
         for index, line in enumerate(lines):
             if len(line) > self.bytes_max and self._is_too_long(len(line), [line]):
                 return self._end(lines[:index])
-        rest = lines.pop()
-        self._pieces = [rest] if rest else []
-        self._size = len(rest)
+        incomplete_line = lines.pop()
+        self._pieces = [incomplete_line] if incomplete_line else []
+        self._size = len(incomplete_line)
         return [line.removesuffix(b"\r") for line in lines]
 
     def _is_too_long(self, size: int, pieces: list[bytes]) -> bool:
@@ -159,7 +160,7 @@ def match_password(hello: Hello, passwords: Sequence[str], salt: str, expected: 
     `expected` has the precomputed hashes for current clients. Clients of protocol version 1 use a single hash round, so
     their hash is computed here from `passwords` and `salt`.
     """
-    wanted = expected if hello.v is not None else [password_hash(password, salt, 1) for password in passwords]
+    hashes = expected if hello.v is not None else [password_hash(password, salt, 1) for password in passwords]
     sent = hello.pwdhash.encode() if isinstance(hello.pwdhash, str) else b""
-    matches = [password for password, text in zip(passwords, wanted, strict=False) if is_accepted(sent, [text])]
+    matches = [password for password, digest in zip(passwords, hashes, strict=False) if is_accepted(sent, [digest])]
     return matches[0] if matches else None

@@ -107,6 +107,7 @@ class TaskServer:
             server.close()
 
     def _new_client(self, siblings: set[ClientConnection]) -> ClientConnection:
+        # The connections that are free for logins are those that this listener can still accept.
         self.logins.total = self.logins.used + self._connections - len(siblings)
         client = ClientConnection(self)
         self.clients.add(client)

@@ -38,6 +38,7 @@ class WaiterRegistry:
         return len(self._by_client)
 
     def add(self, client: ClientConnection, deferred: DeferredReply, now: int) -> Waiter:
+        """Register the client's blocked request under its deadline, and under the queues and ids that it awaits."""
         waiter = Waiter(client, deferred)
         self._by_client[client] = waiter
         waiter.timer = self._wheel.set(now / 1000 + deferred.seconds, waiter)
@@ -47,6 +48,7 @@ class WaiterRegistry:
         return waiter
 
     def remove(self, client: ClientConnection) -> None:
+        """Remove the client's blocked request, if it has one, from the timer wheel and from all indexes."""
         waiter = self._by_client.pop(client, None)
         if waiter is None:
             return

@@ -98,7 +98,10 @@ class Watches:
         return {watch.client for watch, _ in affected}
 
     def collect(self, watch: Watch, store: JobStore, now: int, audited: Iterable[str] = ()) -> bytes | None:
-        """Look up changed jobs, and stop watching those that have ended. Return the reply, or None if it must wait."""
+        """Look up changed jobs, and stop watching those that have ended. Return the reply, or None if it must wait.
+
+        The jobs in `audited` are looked up too, in case the store did not report their end.
+        """
         unreported = {jid for jid in audited if jid not in watch.changed}
         watch.changed |= dict.fromkeys(unreported)
         ended: dict[str, Raw] = {}
@@ -108,16 +111,17 @@ class Watches:
             del watch.changed[jid]
         try:
             statuses = zip(jids, store.track_many(jids, now), strict=True)
-            for count, (jid, status) in enumerate(statuses, 1):
+            for looked_up, (jid, status) in enumerate(statuses, 1):
                 if jid not in watch.jobs:  # The connection has closed.
                     return None
                 if status.is_final:
                     ended[jid] = Raw(to_json(status))
                     size += len(ended[jid])
                     if size > REPLY_BYTES:
-                        watch.changed |= dict.fromkeys(jids[count:])
+                        watch.changed |= dict.fromkeys(jids[looked_up:])  # The next reply continues with these.
                         break
                     continue
+                # A job that is not enqueued yet can also end through the job or batch that it waits for.
                 parent = status.waits_for or jid
                 if parent != watch.jobs[jid]:
                     self._unlink(watch, jid)
@@ -160,9 +164,9 @@ def watch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, n
         watch.audited_at = now
         audited = list(islice(watch.jobs, AUDIT_JOBS))
         for jid in audited:
-            watch.jobs[jid] = watch.jobs.pop(jid)
+            watch.jobs[jid] = watch.jobs.pop(jid)  # Move it to the end, so that the next audit takes other jobs.
     reply = watches.collect(watch, context.store, now, audited)
-    if reply is not None or not request.wait or client.requests:
+    if reply is not None or not request.wait or client.requests:  # Waiting would delay the requests queued behind.
         return reply or EMPTY
     return DeferredReply(request.wait, lambda now: watches.collect(watch, context.store, now), EMPTY, is_watch=True)
 

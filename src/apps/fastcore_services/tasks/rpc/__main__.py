@@ -16,6 +16,7 @@ from fastcore_services.tasks.rpc.server import Server, ServerSettings
 
 
 async def serve(settings: ServerSettings) -> None:
+    """Run the gRPC server until standard input ends, which means that the broker has exited."""
     stopping = asyncio.Event()
 
     def stop_at_end_of_input() -> None:
@@ -30,17 +31,18 @@ async def serve(settings: ServerSettings) -> None:
 
 
 def main() -> None:
+    """Read the settings and the TLS files from standard input, one line of JSON each, and serve gRPC."""
     # Ignore the shutdown signals, which reach the whole process group. This process must exit only after the broker.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     configure_helper_logging()
-    settings = sys.stdin.buffer.readline()
-    files = sys.stdin.buffer.readline()
-    if not files.endswith(b"\n"):
+    settings_line = sys.stdin.buffer.readline()
+    files_line = sys.stdin.buffer.readline()
+    if not files_line.endswith(b"\n"):
         return  # The broker stopped before it sent the settings.
-    root_only_files.update({file: bytes.fromhex(data) for file, data in json.loads(files).items()})
+    root_only_files.update({file: bytes.fromhex(data) for file, data in json.loads(files_line).items()})
     try:
-        asyncio.run(serve(ServerSettings.model_validate_json(settings)))
+        asyncio.run(serve(ServerSettings.model_validate_json(settings_line)))
     except OSError as error:
         sys.exit(f"gRPC: {error}")
 

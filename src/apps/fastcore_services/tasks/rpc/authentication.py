@@ -32,6 +32,7 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
         self._public_calls: set[asyncio.Task[Any]] = set()
 
     async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: Any) -> Any:
+        """Return the call's handler, or one that rejects it. Public calls need no password, but are capped."""
         if self._passwords and not _has_bearer_token(handler_call_details.invocation_metadata, self._passwords):
             if not handler_call_details.method.startswith(PUBLIC_PREFIXES):
                 return grpc.stream_stream_rpc_method_handler(self._reject_unauthenticated)

@@ -55,6 +55,7 @@ async def abort(context: "grpc.aio.ServicerContext", error: CallError) -> NoRetu
     text = str(error)
     detail = any_pb2.Any()
     detail.Pack(error_details_pb2.ErrorInfo(reason=NAMES[error.reason], domain=DOMAIN))
-    status = status_pb2.Status(code=code.value[0], message=text, details=[detail])
+    code_number, _ = code.value
+    status = status_pb2.Status(code=code_number, message=text, details=[detail])
     await context.abort(code, text, (("grpc-status-details-bin", status.SerializeToString()),))
-    raise AssertionError
+    raise AssertionError  # `context.abort` always raises.

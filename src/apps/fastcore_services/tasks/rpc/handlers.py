@@ -28,10 +28,11 @@ def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHan
     """
     handlers = {}
     for method in service.methods:
-        call = getattr(implementation, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", method.name).lower())
+        snake_case_name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", method.name).lower()
+        call = getattr(implementation, snake_case_name)
         is_stream = method.client_streaming
-        make = grpc.stream_stream_rpc_method_handler if is_stream else grpc.unary_unary_rpc_method_handler
-        handlers[method.name] = make(
+        make_handler = grpc.stream_stream_rpc_method_handler if is_stream else grpc.unary_unary_rpc_method_handler
+        handlers[method.name] = make_handler(
             _with_error_handling(call, is_stream),
             request_deserializer=GetMessageClass(method.input_type).FromString,
             response_serializer=GetMessageClass(method.output_type).SerializeToString,

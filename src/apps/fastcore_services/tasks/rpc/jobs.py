@@ -103,7 +103,7 @@ def _backoff(backoff: Any) -> dict[str, Any]:
             fields["delay"] = to_seconds(policy)
         case "delays":
             fields |= {"kind": "list", "delays": [to_seconds(delay) for delay in policy.delays]}
-        case _:
+        case _:  # The exponential and linear policies each have only some of these durations.
             for name in ("first", "cap", "step"):
                 if name in policy.DESCRIPTOR.fields_by_name and policy.HasField(name):
                     fields[name] = to_seconds(getattr(policy, name))

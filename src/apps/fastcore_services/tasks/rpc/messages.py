@@ -21,6 +21,8 @@ from fastcore_services.tasks.rpc import DESCRIPTORS
 
 
 def _load() -> Any:
+    """Return a namespace with the message classes, enum values and services of the checked-in descriptor set."""
+    # protoc lists a file's imports first, so the service's own file is the last.
     *_, descriptor = descriptor_pb2.FileDescriptorSet.FromString(DESCRIPTORS.read_bytes()).file
     pool = descriptor_pool.Default()
     pool.AddSerializedFile(descriptor.SerializeToString())

@@ -63,6 +63,7 @@ class GrpcProcess:
             self._process.stop(STOP_SECONDS)
 
     def _supervise(self) -> None:
+        """Run the gRPC server whenever this process is the leader, and restart it after it exits."""
         while True:
             while not self._metrics.is_leader():
                 gevent.sleep(LEADER_POLL_SECONDS)
@@ -80,6 +81,7 @@ class GrpcProcess:
         )
         self._process.send_settings(server_settings(self._settings, self.socket.getsockname()))
         tls = self._settings.grpc.tls
+        # The child has no privileges, so it is sent the contents of the TLS files that only root can read.
         files = root_only_files.keys() & (tls.files() if tls else ())
         self._process.send_settings({file: root_only_files[file].hex() for file in files})
         background.spawn(_record_failed_logins, self._process.stdout)

@@ -80,33 +80,35 @@ class QueueService(WorkflowCalls):
         return pb.EnqueueResponse(id=jid, duplicate=reply == b"DUPLICATE" and bool(request.job.id))
 
     async def enqueue_many(self, request: Any) -> Any:
+        """Enqueue jobs in as few PUSHB requests as fit. Respond with all ids, the refusals and the duplicates."""
         ids = [job.id or new_jid() for job in request.jobs]
         # Maps each job id to its first index in the request. Later jobs with the same id are not sent, because the
         # broker reports errors by job id and could not tell them apart.
-        first: dict[str, int] = {}
-        texts: list[bytes] = []
+        first_index_by_id: dict[str, int] = {}
+        job_jsons: list[bytes] = []
         refusals: dict[str, CallError] = {}
-        existing: set[str] = set()
+        existing_ids: set[str] = set()
         for index, (job, jid) in enumerate(zip(request.jobs, ids, strict=True)):
-            if jid in first:
+            if jid in first_index_by_id:
                 continue
-            first[jid] = index
+            first_index_by_id[jid] = index
             try:
-                texts.append(self._broker.endpoint.check_size(_push_text(job, jid)))
+                job_jsons.append(self._broker.endpoint.check_size(_push_text(job, jid)))
             except CallError as error:
                 refusals[jid] = error
-        for chunk in split_by_size(texts, self._broker.endpoint.payload_max, len):
+        for chunk in split_by_size(job_jsons, self._broker.endpoint.payload_max, len):
             replies = await self._broker.request_json(dict[str, str], "PUSHB", b"[%b]" % b",".join(chunk))
             for jid, reply in replies.items():
                 if reply.startswith("DUPLICATE "):
-                    existing.add(jid)
+                    existing_ids.add(jid)
                 else:
                     refusals[jid] = CallError.from_rejection(RejectedError.from_reply(reply))
+        # Only a job whose id the caller chose is reported as a duplicate. A generated id exists only after a resend.
         duplicates = []
         for index, job in enumerate(request.jobs):
             if not job.id or job.id in refusals:
                 continue
-            if job.id in existing or first[job.id] != index:
+            if job.id in existing_ids or first_index_by_id[job.id] != index:
                 duplicates.append(index)
         messages = [error.to_proto(jid) for jid, error in refusals.items()]
         return pb.EnqueueManyResponse(ids=ids, refused=messages, duplicates=duplicates)
@@ -116,6 +118,7 @@ class QueueService(WorkflowCalls):
         return pb.CancelResponse(outcomes={jid: OUTCOMES[outcome] for jid, outcome in done.items()})
 
     async def get_job(self, request: Any) -> Any:
+        """Respond with a job's status. With `wait`, first wait up to that long for the job to end."""
         jid = request.id
         track = await self._broker.request_json(Track, "TRACK", b"GET " + jid.encode())
         if request.HasField("wait") and track.state not in ENDED:
@@ -161,7 +164,7 @@ class QueueService(WorkflowCalls):
         return pb.CreateBatchResponse(id=bid.decode())
 
     async def open_batch(self, request: Any) -> Any:
-        await self._status(request.id)
+        await self._status(request.id)  # This raises NOT_FOUND, so an error of OPEN means that the batch is over.
         await self._broker.request("BATCH", b"OPEN " + request.id.encode(), default_reason=pb.REASON_OVER)
         return pb.OpenBatchResponse()
 

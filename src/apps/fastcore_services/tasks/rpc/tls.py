@@ -28,12 +28,13 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         pairs = [(key, chain) for chain, key in arguments["certificates"]]
         return grpc.ssl_server_certificate_configuration(pairs, arguments["client_ca_certs"])
 
-    used = list(map(file_version, tls.files()))
+    loaded_versions = list(map(file_version, tls.files()))
 
     def reload_if_changed() -> "grpc.ServerCertificateConfiguration | None":
-        nonlocal used
-        found = list(map(file_version, tls.files()))
-        if found == used:
+        """Return the new certificates, or None to make gRPC keep those that it has."""
+        nonlocal loaded_versions
+        versions = list(map(file_version, tls.files()))
+        if versions == loaded_versions:
             return None
         try:
             configuration = read()
@@ -43,7 +44,7 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
                 describe_error(error),
             )
             return None
-        used = found
+        loaded_versions = versions
         return configuration
 
     return grpc.dynamic_ssl_server_credentials(read(), reload_if_changed, tls.ca_file is not None)

@@ -104,7 +104,7 @@ class WorkStream:
             tasks = [fetching, *map(asyncio.create_task, others)]
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
-                task.result()
+                task.result()  # Only `_read` ends without an error, when the worker has stopped sending.
             fetching.cancel()
             self._fetch_client.close()
             await self._inbox.all_done()
@@ -146,8 +146,8 @@ class WorkStream:
                 self._changed.clear()
                 await self._changed.wait()
                 continue
-            wanted = to_json({"n": min(free_slots, FETCH_MAX), "wait": FETCH_SECONDS, **self._selection})
-            jobs = decode_leased_jobs(await self._fetch_client.request_with_retry("FETCHB", wanted))
+            fetch_request = to_json({"n": min(free_slots, FETCH_MAX), "wait": FETCH_SECONDS, **self._selection})
+            jobs = decode_leased_jobs(await self._fetch_client.request_with_retry("FETCHB", fetch_request))
             if jobs:
                 self._held.update(job.id for job in jobs)
                 await self._respond(jobs=jobs)
@@ -179,6 +179,7 @@ class WorkStream:
             await self._send_directive(DIRECTIVES[beat.state])
 
     async def _send_directive(self, directive: int) -> None:
+        # The directives are numbered by severity, so each is sent once, and TERMINATE is never downgraded.
         if directive > self._directive:
             self._directive = directive
             await self._respond(directive=directive)
@@ -186,6 +187,7 @@ class WorkStream:
     # --- reports ---
 
     async def _read(self, first: Any, requests: AsyncIterator[Any]) -> None:
+        """Queue the worker's messages for `_report` until the stream ends. A new capacity applies at once."""
         request = first
         while request is not None:
             if request.HasField("capacity"):
@@ -212,6 +214,7 @@ class WorkStream:
             for chunk in split_by_size(reports, self._endpoint.payload_max, lambda report: len(report.text)):
                 refusals += await self._send(chunk)
             self._changed.set()
+            # `confirmed` tells the worker how many of its messages have been processed in total.
             self._confirmed += len(requests)
             await self._respond(confirmed=self._confirmed, refused=refusals)
             self._inbox.done(requests)
@@ -237,12 +240,12 @@ class WorkStream:
 
     async def _send(self, reports: list[Report]) -> list[Any]:
         """Send job outcomes to the broker in one request. Return a `Refusal` message for each rejected one."""
-        lists = []
+        outcome_arrays = []
         for member in CONVERTERS:
             texts = [report.text for report in reports if report.member == member]
-            lists.append(b'"%b":[%b]' % (member.encode(), b",".join(texts)))
+            outcome_arrays.append(b'"%b":[%b]' % (member.encode(), b",".join(texts)))
         try:
-            reply = await self._command_client.request_with_retry("REPORT", b"{%b}" % b",".join(lists))
+            reply = await self._command_client.request_with_retry("REPORT", b"{%b}" % b",".join(outcome_arrays))
         except CallError as error:  # The whole report was rejected, for example because the disk is full.
             return [error.to_proto(report.jid) for report in reports]
         self._held.difference_update(report.jid for report in reports)

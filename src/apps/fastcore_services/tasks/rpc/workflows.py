@@ -76,6 +76,7 @@ class WorkflowCalls:
     _broker: BrokerClient
 
     async def enqueue_workflow(self, request: Any) -> Any:
+        """Start a workflow by pushing its envelope: a job of a reserved type whose arguments are the steps."""
         id = request.id or new_jid()
         options = {name: getattr(request, name) for name in ("run_at", "track", "dedupe_for") if request.HasField(name)}
         fields = job_to_fields(pb.Job(job_type=WORKFLOW_JOBTYPE, **options), id)

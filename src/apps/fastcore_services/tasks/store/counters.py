@@ -61,6 +61,7 @@ class TaskCounters:
         )
 
     def record(self, end: str, run_ms: float | None, now: int) -> None:
+        """Count an attempt whose `end` is one of ENDS. `run_ms` is None if its run time is unknown."""
         self.attempts[end] += 1
         self.last[end] = now
         self._counters[end].inc()
@@ -120,8 +121,8 @@ class QueueCounters:
             if run_ms is not None:
                 seconds = run_ms / 1000
                 self.runs[queue].observe(seconds)
-                before = self.service_seconds.get(queue, seconds)
-                self.service_seconds[queue] = before + (seconds - before) * EWMA_WEIGHT
+                average = self.service_seconds.get(queue, seconds)
+                self.service_seconds[queue] = average + (seconds - average) * EWMA_WEIGHT
 
     def _add_task(self, name: str) -> TaskCounters:
         name = name if len(self.tasks) < TASKS_MAX else OTHERS

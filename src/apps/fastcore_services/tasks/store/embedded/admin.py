@@ -95,6 +95,7 @@ class AdminMixin(JobsMixin):
         return self._memory.load(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
+        """Return a page of the jobs in `state`. It can be short and still have a cursor, as it scans SCAN_MAX jobs."""
         self._memory.waiting.wake(now)
         found: list[Job] = []
         for scanned, (jid, cursor) in enumerate(self._in_state(state, job_filter, now, after or ""), 1):
@@ -106,6 +107,7 @@ class AdminMixin(JobsMixin):
         return Page(found, None)
 
     def _has_state(self, job: Job, state: State, now: int) -> bool:
+        """Return whether `job` is in `state` at the time `now`."""
         if job.died:
             return state == "dead"
         if job.jid in self._memory.leases:
@@ -115,6 +117,7 @@ class AdminMixin(JobsMixin):
         waiting = self._memory.waiting
         if job.jid in waiting.throttled:
             return state == "held_back"
+        # A bulk action lists jobs as of its start, and must not see those that their limit has admitted since.
         return state == "ready" and waiting.admitted_at.get(job.jid, now) <= now
 
     def _in_state(self, state: State, job_filter: Filter, now: int, after: str) -> Iterator[tuple[str, str]]:
@@ -132,7 +135,7 @@ class AdminMixin(JobsMixin):
             elif cursor:
                 start = cursor + b"\0"  # The first possible key after the cursor.
             for key in self._db.dead.scan(start, stop, reverse=newest, include_value=False):
-                yield key[8:].decode(), key.hex()
+                yield key[8:].decode(), key.hex()  # The key is the time of death, followed by the job's id.
         elif state == "leased":
             leases = sorted(self._memory.leases.values(), key=lambda lease: lease.token)
             for lease in leases:
@@ -163,19 +166,21 @@ class AdminMixin(JobsMixin):
         A cursor refers to a queue by its position in `sources`. Jobs can therefore be repeated or skipped if queues are
         added or removed between pages.
         """
-        number, _, text = after.partition(":")
-        position = bytes.fromhex(text) if text else None
-        first = int(number or 0)
-        for at, (index, queue) in enumerate(sources[first:], first):
+        source_text, _, position_hex = after.partition(":")
+        position = bytes.fromhex(position_hex) if position_hex else None
+        first_source = int(source_text or 0)
+        for source_number, (index, queue) in enumerate(sources[first_source:], first_source):
             while True:
                 page, position = index.page(queue, position, 1, **when)
-                cursor = f"{at + 1}:" if position is None else f"{at}:{position.hex()}"
-                for found in page:
-                    yield str(found.id), cursor
+                # A position of None means that this source is exhausted, so the cursor points to the next one.
+                cursor = f"{source_number + 1}:" if position is None else f"{source_number}:{position.hex()}"
+                for entry in page:
+                    yield str(entry.id), cursor
                 if position is None:
                     break
 
     def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
+        """Apply `change` to a waiting or dead job, and commit. Return False if the job is unknown or leased."""
         stored = self._find(jid)
         if stored is None or stored.is_leased:
             return False
@@ -200,6 +205,7 @@ class AdminMixin(JobsMixin):
         self._memory.apply_queue_settings(queue, settings)
 
     def remove_queues(self, queues: Iterable[str], wildcard: bool = True) -> None:
+        """Delete queues with their settings and waiting jobs. A long backlog is hidden now and deleted by `tick`."""
         memory = self._memory
         names = set(self._resolve_queues(queues, wildcard))
         # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
@@ -237,13 +243,14 @@ class AdminMixin(JobsMixin):
             self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
 
     def _continue_purges(self, now: int) -> None:
-        """Search the next part of the stored jobs for purged ones."""
+        """Discard the purged jobs among the next PURGE_CHUNK stored ones. The purges end when the scan does."""
         records = list(self._db.jobs.scan(self._purge_cursor, limit=PURGE_CHUNK, fill_cache=False))
         jobs = (self._db.decode_job(key, packed) for key, packed in records)
         self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
         self._memory.waiting.ready.unkeyed.purge()
         if records:
-            self._purge_cursor = records[-1][0] + b"\0"
+            last_key, _ = records[-1]
+            self._purge_cursor = last_key + b"\0"  # The first possible key after it.
             return
         batch = self._db.purges.write_batch()
         batch.delete_range()
@@ -266,11 +273,12 @@ class AdminMixin(JobsMixin):
         return result
 
     def _check_capacity(self, jobs: Collection[Job], now: int) -> RejectedError | None:
+        """Return the error for adding `jobs` if that exceeds the limit on jobs or on queues, or else None."""
         memory = self._memory
         if len(memory.waiting) + len(memory.leases) + len(jobs) > memory.rules.jobs_max:
             return too_many_jobs(memory.rules.jobs_max)
-        queues = {job.queue for job in jobs if job.queue not in self.counters.pushed}
-        if queues and len(self.counters.pushed) + len(queues) > QUEUES_MAX:
+        new_queues = {job.queue for job in jobs if job.queue not in self.counters.pushed}
+        if new_queues and len(self.counters.pushed) + len(new_queues) > QUEUES_MAX:
             return too_many_queues()
         return None
 
@@ -281,6 +289,7 @@ class AdminMixin(JobsMixin):
         return None if packed is None else decode_group(packed)
 
     def track(self, jid: str, now: int) -> Track:
+        """Return the status of an id, which may belong to a job, a batch's pending callback, a step or a workflow."""
         self._now = now
         stored = self._find(jid)
         packed = self._db.tracks.get(jid.encode())
@@ -291,8 +300,8 @@ class AdminMixin(JobsMixin):
         if status is None or not status.is_final:  # A job that is not tracked can leave a progress record behind.
             status = Track(jid, "unknown")
         bid = self._db.callbacks.get(jid.encode())
-        parent = self.group(bid.decode()) if bid else None
-        return self._track_in_workflows(Track.of_callback(jid, parent) or status)
+        batch = self.group(bid.decode()) if bid else None
+        return self._track_in_workflows(Track.of_callback(jid, batch) or status)
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         return (self.track(jid, now) for jid in jids)

@@ -24,10 +24,10 @@ class ChangedLimits:
         limit = None if job.died else job.limit
         if limit is None:
             return
-        enqueued, known = self._newest.get(limit.key, (0, limit))
-        if known != limit:
+        newest_enqueued, newest_limit = self._newest.get(limit.key, (0, limit))
+        if newest_limit != limit:
             self._disputed.add(limit.key)
-        if job.enqueued >= enqueued:
+        if job.enqueued >= newest_enqueued:
             self._newest[limit.key] = job.enqueued, limit
 
     def current(self) -> list[Limit]:

@@ -18,7 +18,8 @@ class ExpiryCounter:
         self._total = 0
 
     def add(self, until: int, now: int) -> None:
-        end = until + -until % BUCKET_MS
+        """Count a record that expires at the time `until`."""
+        end = until + -until % BUCKET_MS  # Round up to the end of the bucket.
         if end not in self._counts:
             # Called only for its side effect of removing the counts of expired records, which bounds memory use.
             self.count(now)

@@ -55,6 +55,7 @@ class FairIndex:
         self.keyed.add(jid, queue, priority, run_at)
         self._shares.add(jid, share, 0, run_at)
         turn = self._turns.get(share)
+        # The share has one turn, which must come no later than its first job is due.
         if turn is None or turn.run_at > due:
             self._turns.discard(share)
             self._turns.add(share, queue, priority, due)
@@ -78,15 +79,16 @@ class FairIndex:
         if self.unkeyed.discard(jid):
             return True
         entry = self.keyed.get(jid)
-        member = self._shares.get(jid)
-        if entry is None or member is None:
+        share_entry = self._shares.get(jid)
+        if entry is None or share_entry is None:
             return False
         self.keyed.remove(jid)
         self._shares.remove(jid)
         # If the share has other jobs, its turn may now come too early. `_take_turn` then postpones it.
-        if self._shares.next_run_at(member.queue) is None:
-            self._shares.drop(member.queue)
-            self._turns.discard(member.queue)
+        # In `_shares`, an entry's `queue` is the name of its share.
+        if self._shares.next_run_at(share_entry.queue) is None:
+            self._shares.drop(share_entry.queue)
+            self._turns.discard(share_entry.queue)
             if not self.has_keys(entry.queue):
                 self.keyed.drop(entry.queue)
         return True
@@ -113,13 +115,13 @@ class FairIndex:
 
     def _take_turn(self, queue: str, now: int) -> IndexEntry | None:
         """Remove and return the next job of the first share in line that has a due job."""
-        unkeyed = self._unkeyed_heads(queue, now)
-        for head in unkeyed.values():
+        unkeyed_heads = self._unkeyed_heads(queue, now)
+        for head in unkeyed_heads.values():
             self.add_unkeyed_turn(queue, head.priority, now)
         while turns := self._turns.claim(queue, now):
             share = str(turns[0].id)
             priority = turns[0].priority
-            entry = unkeyed.get(share)
+            entry = unkeyed_heads.get(share)
             if entry is None:
                 member = self._shares.peek(share, now)
                 if member is not None:
@@ -128,6 +130,7 @@ class FairIndex:
                 self._turns.add(share, queue, priority, now)  # The share goes to the end of the line.
                 self.discard(str(entry.id))
                 return entry
+            # The share has no due job, so its turn is postponed until it has one, or dropped if it is empty.
             due = self._shares.next_run_at(share)
             if due is not None:
                 self._turns.add(share, queue, priority, due)
@@ -140,6 +143,7 @@ class FairIndex:
             return {}
         heads = {}
         for due in (now, oldest):
+            # A page is in order of priority, so this is the most urgent job that was due by then.
             page, _ = self.unkeyed.page(queue, None, 1, due=due)
             head = page[0]
             heads[share_name(queue, head.priority, "")] = head
@@ -168,7 +172,8 @@ class FairIndex:
     def drop(self, queue: str) -> None:
         """Remove a queue and its jobs, in a time that depends only on its number of shares."""
         if self.keyed.drop(queue):
-            for turn in self._turns.page(queue, None, len(self._turns))[0]:
+            turns, _ = self._turns.page(queue, None, len(self._turns))
+            for turn in turns:
                 self._shares.drop(str(turn.id))
         self.unkeyed.drop(queue)
         self._turns.drop(queue)

@@ -17,6 +17,7 @@ class HistoryKeyspace:
     """Implements `HistoryRecords`, with an index in memory."""
 
     def __init__(self, db: Database, size: int, now: int):
+        """Index the stored records, and evict the oldest if there are more than `size`."""
         self._db = db
         self._size = size
         keys = []
@@ -31,6 +32,7 @@ class HistoryKeyspace:
                 self.write([], now)
 
     def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
+        """Store `records`, and evict the oldest ones beyond the size of the history."""
         batch = self._db.history.write_batch()
         positions = self._positions
         added = {jid: position for (position, jid), *_ in records}
@@ -42,6 +44,7 @@ class HistoryKeyspace:
         for jid in evicted:
             batch.delete(jid.encode())
         self._db.write(batch, urgent=not records)  # If this fails, the index must not change.
+        # A rewritten job is removed too, so that adding it again moves it to the end of the order.
         for jid in (*evicted, *added):
             positions.pop(jid, None)
         positions.update(added)
@@ -51,6 +54,7 @@ class HistoryKeyspace:
         return None if value is None else split_record(value)[1]
 
     def page(self, before: Key | None, limit: int) -> list[tuple[Key, bytes]]:
+        """Return up to `limit` unexpired records whose keys are below `before`, newest first."""
         keys = sorted(((position, jid) for jid, position in self._positions.items()), reverse=True)
         page: list[tuple[Key, bytes]] = []
         for key in keys:

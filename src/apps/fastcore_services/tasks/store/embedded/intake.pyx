@@ -111,7 +111,7 @@ cdef class Intake:
             end = p + PyBytes_GET_SIZE(text)
             p = self.read(fc_json_skip_space(p, end), end)
             if p == NULL or fc_json_skip_space(p, end) != end:
-                self.n = index
+                self.n = index  # Forget this job if it was parsed but is followed by other text.
                 slow_path.extend(range(index, len(texts)))
                 break
         cdef dict added = self.enqueue(now)
@@ -135,7 +135,9 @@ cdef class Intake:
         if p == end or p[0] != c"[":
             return None
         p = fc_json_skip_space(p + 1, end)
+        # Only an empty array may close here. After a comma, "]" must fail to parse as a value.
         while p != end and (index > 0 or p[0] != c"]"):
+            # Once a job is left to the caller, so are all later ones, which would otherwise overtake it.
             next = <const char *>NULL if slow_path else self.read(p, end)
             if next == NULL:
                 next = fc_json_value(p, end, &other)
@@ -194,6 +196,7 @@ cdef class Intake:
         cdef fc_read r
         cdef fc_value v
         cdef size_t i
+        # A read returns a positive status if the key exists, 0 if it does not, and a negative one on an error.
         cdef int status = 0
         if fc_read_begin(keyspace.core.use(), keyspace.id, NULL, &r) < 0:
             return True
@@ -207,6 +210,7 @@ cdef class Intake:
         return status != 0
 
     cdef int put(self, WriteBatch batch, const fc_jobtext *job, uint64_t now) except -1:
+        """Encode `job` as a stored record in the reused buffer `packed`, and add it to `batch`."""
         cdef size_t max_size = fc_jobtext_packed_max(job)
         cdef void *resized
         cdef fc_slice value
@@ -222,6 +226,10 @@ cdef class Intake:
         return batch.check()
 
     cdef dict add_to_index(self, size_t n, uint64_t now):
+        """Add the first `n` parsed jobs to the ready index, and return the number added per queue.
+
+        A queue's name is decoded and looked up once for each `run` of consecutive jobs that share it.
+        """
         cdef dict added = {}
         cdef fc_jobtext *job
         cdef fc_job_id id

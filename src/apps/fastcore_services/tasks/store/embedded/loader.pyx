@@ -43,6 +43,7 @@ def index_simple_jobs(JobIndex ready not None, records, excluded, progress):
     cdef size_t count = 0
     for key, record in records:
         is_indexed = read_job(record, fields) and is_simple(fields)
+        # Look the queue up only if its name differs from the previous one. The number -1 marks an excluded queue.
         if is_indexed and (fields[QUEUE].n != <size_t>len(name) or memcmp(fields[QUEUE].p, <char *>name, len(name))):
             name = fields[QUEUE].p[: fields[QUEUE].n]
             queue = -1 if name.decode() in excluded else <int64_t>ready.ensure_queue(name.decode())
@@ -60,6 +61,7 @@ def index_simple_jobs(JobIndex ready not None, records, excluded, progress):
 
 
 cdef bint is_simple(const Field *fields) noexcept:
+    """Return whether the job is well formed, and needs nothing but an entry in the ready index."""
     if fields[JID].p == NULL or fields[QUEUE].p == NULL or fields[QUEUE].n == 0 or fields[CUSTOM].p == NULL:
         return False
     if fields[PRIORITY].n > 255 or fields[FAILURES].n or fields[DIED].n or fields[FAIRNESS_KEY].n:
@@ -81,6 +83,7 @@ cdef bint read_job(bytes record, Field *fields) noexcept:
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(record)
     cdef const uint8_t *end = p + PyBytes_GET_SIZE(record)
     cdef size_t i, count
+    # The header is either 0xDC with a 16-bit length, or 0x9N for an array of N elements.
     if end - p < 3 or (p[0] != 0xDC and p[0] >> 4 != 9):
         return False
     count = <size_t>(p[1] << 8 | p[2] if p[0] == 0xDC else p[0] & 15)
@@ -100,11 +103,11 @@ cdef const uint8_t *read_scalar(const uint8_t *p, const uint8_t *end, Field *fie
     cdef uint8_t tag = p[0]
     cdef size_t i, width = 0
     cdef bint is_string = tag >> 5 == 5 or 0xC4 <= tag <= 0xC6 or 0xD9 <= tag <= 0xDB
-    if tag < 0x80 or tag >= 0xE0 or tag >> 5 == 5:
+    if tag < 0x80 or tag >= 0xE0 or tag >> 5 == 5:  # A fixint or a fixstr has its value or length in the tag.
         field.n = tag & 31 if is_string else tag
-    elif tag == 0xC0 or tag == 0xC2 or tag == 0xC3:
+    elif tag == 0xC0 or tag == 0xC2 or tag == 0xC3:  # These are nil, false and true.
         field.n = tag == 0xC3
-    elif is_string or 0xCC <= tag <= 0xCF:
+    elif is_string or 0xCC <= tag <= 0xCF:  # A length or an unsigned integer follows, in 1, 2, 4 or 8 bytes.
         width = <size_t>1 << (tag - 0xD9 if tag >= 0xD9 else tag & 3)
     else:
         return NULL

@@ -117,13 +117,13 @@ class QueueIndex:
     def count(self, queue: str, now: int) -> QueueStats:
         """Return statistics in which only the numbers of waiting jobs are set."""
         depth = self.ready.depth(queue, now)
-        delayed = self._delayed_throttled.depth(queue, now).delayed
+        delayed_throttled = self._delayed_throttled.depth(queue, now).delayed
         return QueueStats(
             name=queue,
             ready=depth.ready,
-            delayed=depth.delayed + delayed,
+            delayed=depth.delayed + delayed_throttled,
             retries=self._retries_by_queue.depth(queue, now).delayed,
-            held_back=self.held_back[queue] - delayed,
+            held_back=self.held_back[queue] - delayed_throttled,
         )
 
     def _limit_state(self, limit: Limit) -> LimitState:
@@ -139,7 +139,7 @@ class QueueIndex:
         if is_new:
             self.redefine(limit, now)
         elif not limit_state.is_saved:
-            self.redefine(limit_state.limit, now)
+            self.redefine(limit_state.limit, now)  # Save the current values, so that a restart does not take the job's.
 
     def redefine(self, limit: Limit, now: int) -> None:
         """Change the values of a limit, and save them until no job uses it."""
@@ -158,8 +158,10 @@ class QueueIndex:
             index.discard(job.jid)
         if not self.ready.discard(job.jid):
             was_throttled = self.throttled.discard(job.jid)
-            self.held_back[job.queue] -= was_throttled
+            if was_throttled:
+                self.held_back[job.queue] -= 1
             return
+        # A ready job with a limit has reserved some of its capacity, which another job can now have.
         limit = job.limit
         if limit is not None:
             limited = self.key_limits[limit.key].queues[job.queue]
@@ -169,12 +171,12 @@ class QueueIndex:
 
     def job_ids(self, queues: Collection[str], n: int) -> list[str]:
         """Return the ids of up to `n` waiting jobs of `queues`."""
-        names = [limited.name for limited in self._limited_queues.values() if limited.queue in queues]
+        throttled_names = [limited.name for limited in self._limited_queues.values() if limited.queue in queues]
 
         def entries() -> Iterator[IndexEntry]:
-            for fair, wanted in ((self.ready, queues), (self.throttled, names)):
-                for name in wanted:
-                    for index in (fair.unkeyed, fair.keyed):
+            for fair_index, index_queues in ((self.ready, queues), (self.throttled, throttled_names)):
+                for name in index_queues:
+                    for index in (fair_index.unkeyed, fair_index.keyed):
                         page, _ = index.page(name, None, n)
                         yield from page
 
@@ -221,6 +223,7 @@ class QueueIndex:
         """
         if self._wakes:
             self.wake(now)
+        # Without queue limits and fairness keys, one call to the index serves all queues.
         if not self.queue_limits and not self.ready.keyed:
             entries = self.ready.unkeyed.claim(queues, now, n, "strict")
             if entries:
@@ -251,6 +254,7 @@ class QueueIndex:
             limited = limit_state.queues[job.queue]
             limited.admitted -= 1
             self.admitted_at.pop(job.jid, None)
+            # Every queue that shares the limit was offered its whole capacity, so another may have used it up.
             if limit_state.available(now) < 1:
                 self.throttled.add_first(job.jid, limited.name, job.priority, job.run_at, job.fairness_key)
                 self.held_back[job.queue] += 1
@@ -280,7 +284,8 @@ class QueueIndex:
         if limit_state is not None:
             limit_state.usage.running -= 1
             limited = self._limited_queue(key, queue)
-            if limit_state.usage.running + 1 == limit_state.limit.concurrency:  # Other queues may be waiting for this.
+            was_exhausted = limit_state.usage.running + 1 == limit_state.limit.concurrency
+            if was_exhausted:  # Other queues may be waiting for this.
                 self.recheck(key, now)
             else:
                 self._admit(limited, now)
@@ -368,9 +373,9 @@ class QueueIndex:
         if due is None:
             if not limited.admitted:
                 self._drop(limited, now)
-        elif free > 0:
+        elif free > 0:  # There is capacity, but the next job is not due yet.
             self._wakes.add(name, SINGLE_QUEUE, 0, due)
-        elif not limited.admitted:
+        elif not limited.admitted:  # Otherwise, the start of an admitted job causes the next check.
             available_at = limits.next_available_at(limit_state.limit, limit_state.usage, now)
             if available_at is not None:
                 self._wakes.add(name, SINGLE_QUEUE, 0, max(due, available_at))

@@ -65,6 +65,7 @@ class Snapshot:
         """The length of the stream in bytes."""
 
     def _open_checkpoint(self, store: lsm.Store, directory: Path) -> None:
+        """Write a checkpoint to `directory`, open its files, and delete them, so that only the open files remain."""
         shutil.rmtree(directory, ignore_errors=True)  # A crash may have left one.
         try:
             store.checkpoint(directory)
@@ -73,7 +74,7 @@ class Snapshot:
                     status = path.stat()
                     entry = _File(path.name, status.st_size, status.st_mtime_ns)
                     self._files.append((entry, stack.enter_context(path.open("rb"))))
-                stack.pop_all()
+                stack.pop_all()  # The files stay open, unless opening one of them has failed.
         finally:
             shutil.rmtree(directory, ignore_errors=True)
 
@@ -103,7 +104,7 @@ def receive(stream: _Reader, directory: Path, progress: Callable[[int, int], obj
         files = msgspec.json.decode(stream.readline(LISTING_BYTES_MAX), type=list[_File])
     except msgspec.DecodeError as error:
         raise _damaged(f"its list of files is invalid: {error}") from None
-    done = 0
+    received_bytes = 0
     total = sum(entry.bytes for entry in files)
     for entry in files:
         digest = hashlib.sha256()
@@ -116,13 +117,13 @@ def receive(stream: _Reader, directory: Path, progress: Callable[[int, int], obj
                     break
                 file.write(chunk)
                 digest.update(chunk)
-                done += len(chunk)
+                received_bytes += len(chunk)
                 remaining -= len(chunk)
-                progress(done, total)
-        expected = b"" if remaining else stream.read(DIGEST_BYTES)
-        if len(expected) < DIGEST_BYTES:
+                progress(received_bytes, total)
+        sent_digest = b"" if remaining else stream.read(DIGEST_BYTES)
+        if len(sent_digest) < DIGEST_BYTES:
             raise _damaged(f"the connection closed in the middle of {entry.name}")
-        if expected != digest.digest():
+        if sent_digest != digest.digest():
             raise _damaged(f"the checksum of {entry.name} does not match")
         os.utime(directory / entry.name, ns=(entry.modified_ns, entry.modified_ns))
 

@@ -167,6 +167,7 @@ class MemoryState:
                     self.unreadable.append(job.jid)
             if job.linked:
                 changed_limits.note(job)
+        # `index_simple_jobs` does not know the leases, so it has also indexed the running jobs.
         for jid in self.leases:
             ready.discard(jid)
         for limit in changed_limits.current():
@@ -179,6 +180,7 @@ class MemoryState:
             self.db.delete(space, key)
 
     def _save_limit(self, key: str, limit: Limit | None) -> None:
+        """Store the changed values of the limit `key`, or delete its record if `limit` is None."""
         batch = self.db.limits.write_batch()
         if limit is None:
             batch.delete(key.encode())

@@ -115,9 +115,11 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
+        """Enqueue jobs in one transaction. Return, for each, None if it was accepted or else the error."""
         if any(job.is_workflow for job in jobs):
             return self._push_with_workflows(jobs, now)
         if self._memory.purges:
+            # A purged job that is still on disk must not keep a new job from its id or its uniqueness key.
             holders = [self._db.unique.get(job.unique, b"").decode() for job in jobs if job.unique]
             self._discard_purged([job.jid for job in jobs] + holders, now)
         txn = self._begin(now)
@@ -127,15 +129,17 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return results
 
     def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
-        results: list[InvalidJobError | RejectedError | None] = [None] * len(texts)
-        result = None
+        """Enqueue JSON jobs, through the compiled fast path if possible. Return None or the error for each."""
+        errors: list[InvalidJobError | RejectedError | None] = [None] * len(texts)
+        fast_result = None
         if self._fast_path_capacity() >= len(texts):
             try:
                 with self._db.errors():
-                    result = self._intake.push(texts, now)
+                    fast_result = self._intake.push(texts, now)
             except RejectedError as full:
                 return [full] * len(texts)
-        added, slow_path = result or ({}, range(len(texts)))
+        # The fast path returns its counts per queue and the indexes that it has left, or None if it has left all.
+        added, slow_path = fast_result or ({}, range(len(texts)))
         for queue, count in added.items():
             self.counters.pushed[queue] += count
         if added and TRACE_MARKER in b"".join(texts):
@@ -144,15 +148,16 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             try:
                 self.push_text(texts[index], now)
             except (InvalidJobError, RejectedError) as error:
-                results[index] = error
-        return results
+                errors[index] = error
+        return errors
 
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
+        """Enqueue a JSON array of jobs, through the compiled fast path if possible. Return the errors by job id."""
         with self._db.errors():
-            result = self._intake.push_array(text, now, max(0, self._fast_path_capacity()))
-        if result is None:
+            fast_result = self._intake.push_array(text, now, max(0, self._fast_path_capacity()))
+        if fast_result is None:
             return super().push_array(text, now)
-        added, slow_path = result
+        added, slow_path = fast_result
         self.counters.pushed.update(added)
         if added and TRACE_MARKER in text:
             with contextlib.suppress(ValueError, RecursionError):  # A job that was left out may be nested too deeply.
@@ -179,6 +184,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:
+        """Replace the key's record if it is `expected`, and return the record that the key has afterwards."""
         self._now = now
         current = self._db.idempotency.get(key.encode())
         if current != expected:
@@ -218,34 +224,40 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def claim_shares(
         self, worker: Worker, queues: Sequence[str], shares: Mapping[str, int], now: int
     ) -> dict[str, list[bytes]]:
+        """Lease up to `shares[queue]` jobs from each queue, and return their JSON by queue."""
         worker = self._touch_worker(worker, queues, now)
         found: dict[str, list[bytes]] = {queue: [] for queue in shares}
-        size = 0
+        leased_bytes = 0
         for queue, share in shares.items():
-            if worker.quiet or size > CLAIM_BYTES_MAX:
+            if worker.quiet or leased_bytes > CLAIM_BYTES_MAX:
                 break
             try:
                 found[queue] = self._claim([worker] * share, (queue,), now)
             except RejectedError:  # The disk is full. The jobs that are already leased must reach the worker.
-                if not size:
+                if not leased_bytes:
                     raise
-            size += sum(map(len, found[queue]))
+            leased_bytes += sum(map(len, found[queue]))
         return found
 
     def claim_each(self, requests: Sequence[tuple[Worker, tuple[str, ...]]], now: int) -> list[bytes | None]:
-        results: list[bytes | None] = [None] * len(requests)
+        """Lease one job for each (worker, queues) request, and return its JSON or None.
+
+        Requests for the same queues share one claim, and therefore one write.
+        """
+        payload_by_request: list[bytes | None] = [None] * len(requests)
         by_queues: dict[tuple[str, ...], list[tuple[int, Worker]]] = {}
         for index, (worker, queues) in enumerate(requests):
             worker = self._touch_worker(worker, queues, now)
             if not worker.quiet:
                 by_queues.setdefault(queues, []).append((index, worker))
-        for queues, workers in by_queues.items():
-            payloads = self._claim([worker for _, worker in workers], queues, now)
-            for (index, _), text in zip(workers, payloads, strict=False):
-                results[index] = text
-        return results
+        for queues, claimants in by_queues.items():
+            payloads = self._claim([worker for _, worker in claimants], queues, now)
+            for (index, _), payload in zip(claimants, payloads, strict=False):
+                payload_by_request[index] = payload
+        return payload_by_request
 
     def _touch_worker(self, worker: Worker, queues: Sequence[str], now: int) -> Worker:
+        """Record that `worker` is alive and fetches from `queues`, and return its entry in the registry."""
         if worker is ANONYMOUS:
             return worker
         worker = self.workers.ensure_registered(worker)
@@ -264,9 +276,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             first = next(batches, None)
             if first is None:
                 break
-            leased, taken = self._lease(chain([first], batches), workers[len(payloads) :], now)
+            leased, examined = self._lease(chain([first], batches), workers[len(payloads) :], now)
             payloads += leased
-            if taken < wanted or sum(map(len, payloads)) > CLAIM_BYTES_MAX:
+            # Go round again only if the index had enough jobs, but some of them could not be leased.
+            if examined < wanted or sum(map(len, payloads)) > CLAIM_BYTES_MAX:
                 break
         return payloads
 
@@ -284,18 +297,18 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         payloads: list[bytes] = []
         leases: list[tuple[Lease, Job, Worker]] = []
         not_started: list[IndexEntry] = []
-        size = 0
-        taken = 0
+        reply_bytes = 0
+        examined = 0
 
         def entries() -> Iterator[IndexEntry]:
             for batch in batches:
                 yield from batch
-                if size > CLAIM_BYTES_MAX:
+                if reply_bytes > CLAIM_BYTES_MAX:
                     return
 
         for entry in entries():
-            taken += 1
-            if size > CLAIM_BYTES_MAX:
+            examined += 1
+            if reply_bytes > CLAIM_BYTES_MAX:
                 not_started.append(entry)
                 continue
             job = memory.job(str(entry.id))
@@ -305,18 +318,19 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             if job.fault:
                 txn.kill_if_unreadable(StoredJob(job, WAITING, job.run_at))
                 not_started.append(entry)
-                size += job.size
+                reply_bytes += job.size
                 continue
-            limit = waiting.start(job, now)
-            if limit is None:
+            limit_key = waiting.start(job, now)
+            if limit_key is None:  # The job's limit is exhausted, and `start` has put it back.
                 continue
             token = memory.next_token()
             worker = workers[len(payloads)]
-            lease = Lease(job.jid, job.queue, worker.wid, token, now, now + job.reserve * 1000, job.linked, limit)
+            lease = Lease(job.jid, job.queue, worker.wid, token, now, now + job.reserve * 1000, job.linked, limit_key)
             txn.lease(lease, job)
             leases.append((lease, job, worker))
             payloads.append(job.to_wire(token))
-            size += len(payloads[-1])
+            reply_bytes += len(payloads[-1])
+        # Expired and unreadable jobs go back too. The commit removes them, and if it fails, they are still indexed.
         for entry in not_started:
             waiting.put_back(entry)
         try:
@@ -329,6 +343,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         for lease, job, worker in leases:
             memory.add_lease(lease)
             if len(memory.leased_jobs) < LEASED_JOBS_MAX:
+                # Cache the job to save a read when it succeeds. Ending a linked job needs all of it, not a trimmed
+                # copy.
                 kept = trimmed(job)
                 if kept is job or not job.linked:
                     memory.leased_jobs[lease.jid] = kept
@@ -336,7 +352,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 worker.jobs.add(lease.jid)
             waited_ms = now - job.run_at if job.run_at < now else 0
             self.counters.started(lease.queue, waited_ms)
-        return payloads, taken
+        return payloads, examined
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
         [refused] = self.report_each([(worker, report)], now)
@@ -358,6 +374,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             jid = outcome.jid
             cached = memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None
             stored = memory.load(jid, cached)
+            # The job has already ended, so this outcome is a repetition and not an error.
             if stored is None or jid in txn.ended_leases:
                 continue
             if error := txn.report(stored, worker, outcome):
@@ -404,6 +421,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- timers and periodic maintenance ---
 
     def next_at(self) -> int | None:
+        """Return the earliest time at which `tick` has work to do."""
         times = (
             self.workers.next_expiry(),
             self._memory.lease_expiries.next_run_at(SINGLE_QUEUE),
@@ -415,19 +433,20 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return min(time for time in times if time is not None)
 
     def tick(self, now: int) -> None:
+        """Run the maintenance that is due: worker timeouts, lease expiries, schedules, retention and purges."""
         self._history.flush_if_due(now)
         while dead := self.workers.dead(now):
             for worker in dead:
                 self._remove_worker(worker, now)
         self._expire_leases(now)
         txn = self._begin(now)
-        is_ticking = self._next_tick is not None and self._next_tick <= now
-        if is_ticking:
+        is_schedule_due = self._next_tick is not None and self._next_tick <= now
+        if is_schedule_due:
             txn.push_scheduled()
         if self._purge_at <= now:
             self._purge_dead(txn, now)
         txn.commit()
-        if is_ticking:
+        if is_schedule_due:
             self._next_tick = earliest_run(self._memory.schedules.values())
         if self._memory.workflows_at is not None and self._memory.workflows_at <= now:
             self._maintain_workflows(now)
@@ -435,6 +454,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._continue_purges(now)
 
     def _expire_leases(self, now: int) -> None:
+        """End up to CHUNK_SIZE expired leases. A job that may never have reached its worker counts no failure."""
+
         def end(txn: Transaction, stored: StoredJob) -> None:
             if self._memory.leases[stored.job.jid].unconfirmed:
                 txn.take_back(stored)
@@ -481,6 +502,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- schedules ---
 
     def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
+        """Apply `edit` to a copy of the schedules, and store the differences. Return the schedules as they were."""
         before = self._memory.schedules
         after = dict(self._memory.schedules)
         edit(after)
@@ -501,10 +523,11 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
     ) -> None:
+        """Store a running job's progress, and extend its lease to `reserve_until`. Any other job is ignored."""
         lease = self._memory.leases.get(jid)
         if lease is None:
             return
-        self._memory.confirm(lease)
+        self._memory.confirm(lease)  # The report proves that the worker has received the job.
         self._now = now
         if percent is not None or desc is not None:
             self._db.put(self._db.tracks, jid.encode(), encode(Tracked(now, "", percent, desc)), PROGRESS_SECONDS)
@@ -521,6 +544,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return jid in self._memory.leases
 
     def open_group(self, group: Group, now: int) -> None:
+        """Create a batch, or reopen the one with this id. Raise RejectedError if its callbacks have been enqueued."""
         old = self.group(group.bid)
         if old is not None:
             if old.complete_state or old.success_state:
