@@ -104,10 +104,13 @@ class JobHistory:
         return finished if finished is not None and finished.finished > now - RETENTION_MS else None
 
     def page(self, job_filter: Filter, outcome: Outcome | None, now: int, after: str | None, limit: int) -> HistoryPage:
-        """Implement `JobStore.history`."""
+        """Return a page of the matching finished jobs, newest first. Raise ValueError if `after` is malformed.
+
+        The cursor `after` is "position:jid" of the last record that the previous page examined.
+        """
         position, _, jid = (after or "").partition(":")
         if not after:
-            self.flush(now)
+            self.flush(now)  # The first page must include the jobs that are still buffered.
         elif not 0 <= int(position) < 1 << 63 or not jid.isprintable():
             raise ValueError(f"invalid cursor {after!r}")
         found: list[FinishedJob] = []
@@ -141,15 +144,16 @@ class HistoryMixin(WorkflowMixin):
         return self._history.page(job_filter, outcome, now, after, limit)
 
     def finished(self, track: Track, now: int, in_history: bool = True) -> FinishedJob | None:
+        """Return the latest description of an ended job, from the history, its status or its workflow step."""
         if not track.is_final:
             return None
-        found = [self._history.find(track.jid, now) if in_history else None]
+        descriptions = [self._history.find(track.jid, now) if in_history else None]
         if track.state != "unknown":
             details = self._tracked_details(track.jid, now)
-            found.append(decode_finished(details) if details else None)
+            descriptions.append(decode_finished(details) if details else None)
         if track.workflow:
-            found.append(self._finished_step(track.jid))
+            descriptions.append(self._finished_step(track.jid))
         # Ids can be reused, and not every job is described, so a description may be that of an earlier job.
-        since = parse_time(track.updated_at) if track.updated_at else 0
-        current = [job for job in found if job is not None and job.finished >= since]
+        status_updated_at = parse_time(track.updated_at) if track.updated_at else 0
+        current = [job for job in descriptions if job is not None and job.finished >= status_updated_at]
         return max(current, key=lambda job: job.finished, default=None)

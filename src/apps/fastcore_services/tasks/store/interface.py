@@ -131,6 +131,7 @@ class Filter(Struct, kw_only=True, frozen=True):
         return self._matches(job, lambda: f"{job.members},{job.custom},{error}")
 
     def _matches(self, job: Job | FinishedJob, text: Callable[[], str]) -> bool:
+        """Return whether `job` meets all criteria. `text` builds the text to search, which is costly, on demand."""
         if self.jids is not None and job.jid not in self.jids:
             return False
         if self.jobtype is not None and job.jobtype != self.jobtype:

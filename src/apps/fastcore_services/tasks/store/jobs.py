@@ -88,6 +88,7 @@ class JobsMixin(HistoryMixin):
         return self._queue_names() if wildcard and "*" in names else names
 
     def explain(self, jid: str, now: int) -> dict[str, Any] | None:
+        """Return the job's `state` and the `reasons` why it is not running, or None if it does not exist."""
         stored = self._find(jid)
         if stored is None:
             return None
@@ -107,16 +108,18 @@ class JobsMixin(HistoryMixin):
             info["held_back"] = True
             job.run_at = min(job.run_at, now)  # A later time is the limit's, and not the job's own start time.
         reasons = list(self._blocking_reasons(job, queue, now))
-        if not any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now)):
+        has_worker = any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now))
+        if not has_worker:
             reasons.append("no live worker fetches from the queue")
         elif not reasons:
             reasons.append(f"the job is one of {queue.ready} ready jobs in the queue")
         return info | {"state": "waiting", "reasons": reasons}
 
     def _blocking_reasons(self, job: Job, queue: QueueStats, now: int) -> Iterator[str]:
+        """Yield a sentence for each thing that keeps a waiting job from being fetched now."""
         if job.run_at > now:
-            after = f", after failure {job.failures}" if job.failures else ""
-            yield f"the job is not due before {format_time(job.run_at)}{after}"
+            failure_note = f", after failure {job.failures}" if job.failures else ""
+            yield f"the job is not due before {format_time(job.run_at)}{failure_note}"
         if job.has_expired(now):
             yield "the job has expired and will be dropped instead of being fetched"
         if queue.paused:
@@ -124,5 +127,5 @@ class JobsMixin(HistoryMixin):
         for subject, limit, usage, holders in self._reached_limits(job, now):
             available_at = next_available_at(limit, usage, now)
             when = "until one of them ends" if available_at is None else f"until {format_time(available_at)}"
-            by = f", held by {', '.join(holders)}" if holders else ""
-            yield f"the limit of {subject} is reached: {usage.running} running, {when}{by}"
+            held_by = f", held by {', '.join(holders)}" if holders else ""
+            yield f"the limit of {subject} is reached: {usage.running} running, {when}{held_by}"

@@ -42,6 +42,7 @@ class PushMixin:
         return self.push_each(enumerate(map(bytes, jobs)), now)
 
     def push_each(self, texts: Iterable[tuple[int, bytes]], now: int) -> dict[str, str]:
+        """Enqueue (index, JSON) pairs. Return the error of each rejected job by its id, or by index if it has none."""
         errors: dict[str, str] = {}
         jobs = []
         for index, text in texts:
@@ -52,6 +53,7 @@ class PushMixin:
         for job, refused in zip(jobs, self.push(jobs, now), strict=True):
             if refused is not None:
                 reply = f"{refused.code} {refused}"
+                # Several jobs can have one id. A harmless DUPLICATE must not hide another's real error.
                 errors[job.jid] = errors.get(job.jid, reply) if refused.code == DUPLICATE else reply
         return errors
 

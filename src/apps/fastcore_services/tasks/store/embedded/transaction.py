@@ -103,8 +103,8 @@ class Transaction(Lifecycle[StoredJob]):
         if holder:
             return RejectedError("NOTUNIQUE", f"job is not unique: the unique key is held by job {holder}")
         if not forced:
-            stored = len(memory.waiting) + len(memory.leases) + len(self._added)
-            if stored >= memory.rules.jobs_max:
+            job_count = len(memory.waiting) + len(memory.leases) + len(self._added)
+            if job_count >= memory.rules.jobs_max:
                 return too_many_jobs(memory.rules.jobs_max)
             if len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
                 return too_many_queues()
@@ -123,6 +123,7 @@ class Transaction(Lifecycle[StoredJob]):
             self.admit(job, forced=True)
 
     def _notify_of_death(self, job: Job, wid: str) -> None:
+        """Enqueue a dead-letter notice, unless the job is too large to be written together with it."""
         if job.size <= NOTIFIED_BYTES_MAX:
             super()._notify_of_death(job, wid)
         elif wid.endswith(DEAD_LETTER_SUFFIX):
@@ -143,9 +144,9 @@ class Transaction(Lifecycle[StoredJob]):
                 continue
             for tick in schedule.to_enqueue(ticks, self.now):
                 self.enqueue_own(schedule.build_run(tick, self.now))
-            ticked = msgspec.structs.replace(schedule, last=ticks[-1])
-            self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
-            self._ticked[schedule.name] = ticked
+            advanced = msgspec.structs.replace(schedule, last=ticks[-1])
+            self._batch.put(schedule.name.encode(), encode_schedule(advanced), keyspace=self._db.schedules)
+            self._ticked[schedule.name] = advanced
 
     def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
         """Return the job, deduplication receipt or workflow that already has the id of `job`, if any."""
@@ -194,6 +195,7 @@ class Transaction(Lifecycle[StoredJob]):
             group.total += 1
 
     def _add_step(self, job: Job) -> None:
+        """Store a workflow step or callback. One that cannot be admitted is dead, and fails in its batch."""
         if job.died or self.admit(job, forced=True) is not None:
             job.died = self.now
             self._join_batch(job, job.options)
@@ -204,6 +206,7 @@ class Transaction(Lifecycle[StoredJob]):
     # --- state changes ---
 
     def _save(self, stored: StoredJob, state: str, run_at: int) -> None:
+        """Replace a stored job's state with DEAD or WAITING. The due time is taken from the job itself."""
         job = stored.job
         self._leave_state(stored)
         if state == DEAD:
@@ -283,6 +286,7 @@ class Transaction(Lifecycle[StoredJob]):
             self._unique_keys[job.unique] = ""
 
     def _group(self, bid: str) -> Group | None:
+        """Return this transaction's copy of a batch, or None if there is none. The commit writes the copy back."""
         if bid in self._groups:
             return self._groups[bid]
         packed = self._db.groups.get(bid.encode())
@@ -302,6 +306,7 @@ class Transaction(Lifecycle[StoredJob]):
             self._batch.put(jid.encode(), group.bid.encode(), ttl=GROUP_SECONDS, keyspace=self._db.callbacks)
 
     def _count_in_batch(self, stored: StoredJob, bid: str, result: bytes, ended: int, done: int) -> None:
+        """Add to the counters of the batch `bid`, and keep `result` under the job's position if it collects them."""
         group = self._group(bid)
         if group is None:
             return
@@ -313,13 +318,15 @@ class Transaction(Lifecycle[StoredJob]):
             self._batch.put(key, result, ttl=GROUP_SECONDS, keyspace=self._db.results)
 
     def _finalize_groups(self) -> None:
-        called = True
-        while called:
-            called = False
+        """Enqueue the callbacks that have become due, and write the batches that this transaction has used."""
+        has_enqueued = True
+        # A callback can belong to another batch, and complete it by being stored as dead. Repeat until none is due.
+        while has_enqueued:
+            has_enqueued = False
             for group in list(self._groups.values()):
-                for text in group.callbacks():
-                    called = True
-                    callback = callbacks.encode_callback(text, self._collect_results(group))
+                for callback_json in group.callbacks():
+                    has_enqueued = True
+                    callback = callbacks.encode_callback(callback_json, self._collect_results(group))
                     self.enqueue_step(build_callback(callback, self.now))
         for bid, group in self._groups.items():
             self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._db.groups)
@@ -330,7 +337,8 @@ class Transaction(Lifecycle[StoredJob]):
             return b"null"
         prefix = group.bid.encode() + b"\0"
         found = dict(self._db.results.scan(prefix=prefix))
-        found |= {position: result for position, result in self._results.items() if position.startswith(prefix)}
+        # This transaction's own results are not in the database yet.
+        found |= {key: result for key, result in self._results.items() if key.startswith(prefix)}
         results = [found.get(prefix + position.to_bytes(4, "big"), b"null") for position in range(group.total)]
         return msgspec.json.encode([msgspec.Raw(result) for result in results])
 
@@ -411,7 +419,7 @@ class Transaction(Lifecycle[StoredJob]):
             memory.waiting.add(job, now)
             limit = job.limit
             if limit is not None:
-                memory.waiting.reconcile(limit, job.jid not in self._requeued, now)
+                memory.waiting.reconcile(limit, is_new=job.jid not in self._requeued, now=now)
         # End leases last. A limit is forgotten when no job uses it, and requeued jobs would bring back older values.
         for lease in self.ended_leases.values():
             memory.remove_lease(lease, now)

@@ -51,6 +51,9 @@ class WorkflowRecords:
         return self._read(self._db.step_outputs, id, numbers)
 
     def _read(self, space: lsm.Keyspace, id: str, numbers: Sequence[int]) -> list[bytes]:
+        """Return the records of these steps from the keyspace `space`. A missing one means that the
+        store is damaged.
+        """
         values = []
         for number in numbers:
             value = space.get(_step_key(id, number))
@@ -60,6 +63,7 @@ class WorkflowRecords:
         return values
 
     def find_steps(self, jids: Sequence[str]) -> dict[str, tuple[str, int, Step]]:
+        """Return the workflow id, number and state of the most recent step with each of these job ids, if any."""
         found = {}
         for jid in jids:
             key = self._db.step_ids.get(jid.encode())
@@ -104,12 +108,14 @@ class WorkflowRecords:
             if step.jid and (run.plan is not None or number in run.renamed):
                 batch.put(step.jid.encode(), _step_key(id, number), keyspace=db.step_ids)
         for number, jid in run.renamed.items():
+            # The id may have been taken by a step of another workflow, whose entry must stay.
             if db.step_ids.get(jid.encode()) == _step_key(id, number):
                 batch.delete(jid.encode(), keyspace=db.step_ids)
         for number, output in run.outputs.items():
             batch.put(_step_key(id, number), output, keyspace=db.step_outputs)
 
     def delete(self, batch: lsm.WriteBatch, workflow: Workflow) -> None:
+        """Add the deletion of a workflow and all its steps to `batch`."""
         db = self._db
         id = workflow.id
         batch.delete(id.encode(), keyspace=db.workflows)
@@ -119,5 +125,5 @@ class WorkflowRecords:
             for space in (db.step_states, db.step_definitions, db.step_outputs):
                 batch.delete(key, keyspace=space)
             jid = decode_step(packed).jid.encode()
-            if jid and db.step_ids.get(jid) == key:
+            if jid and db.step_ids.get(jid) == key:  # A later workflow may have reused the job's id.
                 batch.delete(jid, keyspace=db.step_ids)

@@ -122,6 +122,11 @@ class AdminMixin(JobsMixin):
         return [queue for queue in found if queue.name not in self._removed]
 
     def _queue_stats(self, name: str, counts: dict[tuple[str, int], LaneCount]) -> QueueStats:
+        """Sum the job counts of a queue's lanes. `counts` is keyed by a state letter and a lane id.
+
+        The letters are "w" (waiting), "p" (parked by a limit), "l" (leased), "r" (awaiting a retry) and "u" (unparked
+        early: waiting, but due only when its rate limit allows, so it counts as held back).
+        """
         counters = self.counters
         stats = QueueStats(
             name=name,
@@ -172,6 +177,7 @@ class AdminMixin(JobsMixin):
         return page(self._db, self._lanes, state, job_filter, now, after, limit)
 
     def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
+        """Apply `change` to a waiting or dead job, again after a conflict. Return False if it is missing or leased."""
         lost_results = self._db.lost_results
         while True:
             row = self._find(jid)
@@ -181,6 +187,7 @@ class AdminMixin(JobsMixin):
             change(txn, row)
             if self._committer.try_commit(txn):
                 return True
+        # The job may be gone only because an attempt whose result was lost has changed it.
         self._db.check_not_resent(lost_results)
         return False
 
@@ -195,6 +202,7 @@ class AdminMixin(JobsMixin):
         self._lanes.refresh()
 
     def limit_queue(self, queue: str, limit: Limit | None) -> None:
+        """Set a queue's concurrency and rate limit for all brokers, or remove it if `limit` is None."""
         check_queue_names([queue])
         name = f"queue:{queue}"
         if limit is None:
@@ -219,7 +227,9 @@ class AdminMixin(JobsMixin):
         self._lanes.refresh()
 
     def flush(self) -> None:
+        """Delete all jobs, workflows, history, deduplication records and queue settings."""
         self._db.run(
+            # Recording the next row id keeps brokers from writing buffered history of the jobs that were flushed.
             "WITH flushed AS (SELECT fastcore.flush(), fastcore.flush_workflows())"
             " UPDATE fastcore.last_flush SET job_id = nextval('fastcore.arrivals') FROM flushed"
         )
@@ -253,14 +263,15 @@ class AdminMixin(JobsMixin):
         return next(self.track_many([jid], now))
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        """Yield the status of each job, in order. A query returns about TRACK_BYTES, and the next continues there."""
         if self._lanes.has_purges:
             self._purges.finish(jids, [], now)
         while jids:
-            names = ["" if "\0" in jid else jid for jid in jids]  # No job has an empty id.
-            if len(names) == 1:
-                rows = self._db.run(TRACK_ONE, (names[0], now))
+            storable_jids = ["" if "\0" in jid else jid for jid in jids]  # No job has an empty id.
+            if len(storable_jids) == 1:
+                rows = self._db.run(TRACK_ONE, (storable_jids[0], now))
             else:
-                rows = self._db.run(TRACK_MANY, (names, TRACK_BYTES, now))
+                rows = self._db.run(TRACK_MANY, (storable_jids, TRACK_BYTES, now))
             for jid, row in zip(jids, rows, strict=False):
                 yield self._track_from_row(jid, row, now)
             jids = jids[len(rows) :]
@@ -270,21 +281,26 @@ class AdminMixin(JobsMixin):
         return decode_details(rows[0][0]) if rows else b""
 
     def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:
-        text, ended, until, in_inbox, in_workflow, *columns = found
+        """Build the status of `jid` from a row of TRACK_ONE or TRACK_MANY.
+
+        The id is that of a stored job, of one that waits for its import, of a batch's pending callback, or of an ended
+        job, in that order of precedence. It may also belong to a workflow.
+        """
+        status_json, has_ended, lease_until, in_inbox, in_workflow, *columns = found
         job_columns = tuple(columns[:COLUMN_COUNT])
         group_columns = tuple(columns[COLUMN_COUNT:])
         has_job = job_columns[0] is not None
         has_group = bool(group_columns[0])
         if has_job:
             row = decode_row(job_columns)
-            stored_status = None if text is None else _decode_track(text)
-            return track_stored(row, stored_status, until or row.reserved_until, now)
+            stored_status = None if status_json is None else _decode_track(status_json)
+            return track_stored(row, stored_status, lease_until or row.reserved_until, now)
         if in_inbox:
             return Track(jid, "pending")
         parent = decode_group(group_columns) if has_group else None
         status = Track.of_callback(jid, parent)
         if status is None:
-            status = _decode_track(text) if ended else Track(jid, "unknown")
+            status = _decode_track(status_json) if has_ended else Track(jid, "unknown")
         return self._track_in_workflows(status) if in_workflow else status
 
     def _is_held_back(self, job: Job, now: int) -> bool:
@@ -292,6 +308,7 @@ class AdminMixin(JobsMixin):
         return job.linked and bool(self._db.run(query, {"jid": job.jid, "now": now}))
 
     def _reached_limits(self, job: Job, now: int) -> Iterator[tuple[str, Limit, Usage, list[str]]]:
+        """Yield the name, limit, usage and first few holders of each limit that keeps `job` from starting."""
         names = [f"queue:{job.queue}"]
         if name := limit_name(job):
             names.append(name)

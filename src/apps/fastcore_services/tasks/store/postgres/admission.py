@@ -38,11 +38,12 @@ class Admission:
             limit_states = self._limits.load_for_jobs(row.job for row in rows if row.state == TAKEN)
             txn = self._committer.begin(now)
             started = set[str]()
-            full = set[str]()
+            exhausted_limits = set[str]()
             for row in rows:
                 if txn.drop_if_expired(row) or txn.kill_if_unreadable(row):
                     continue
-                if row.state != TAKEN or _try_start(row, limit_states, txn, full):
+                # The claim has already leased the jobs without a limit. Only those with one are TAKEN.
+                if row.state != TAKEN or _try_start(row, limit_states, txn, exhausted_limits):
                     started.add(row.job.jid)
                     txn.start(row.job)
             for limit_state in limit_states.values():
@@ -55,10 +56,11 @@ class Admission:
                 # remaining jobs.
                 rows = [row for row in rows if row.job.jid not in conflict.names]
                 continue
-            for name in full:
+            # Set the other jobs of an exhausted limit aside, and then return as many as it will allow.
+            for name in exhausted_limits:
                 self._limits.park(name, now)
             with_parked = {name for name, limit_state in limit_states.items() if limit_state.has_parked}
-            self._committer.reopen(full | with_parked, now)
+            self._committer.reopen(exhausted_limits | with_parked, now)
             return started
 
 
@@ -76,10 +78,10 @@ def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transactio
     ]
     for limit_state in applicable:
         if limit_state.available(txn.now) < 1:
-            is_own = limit_state.name.startswith("key:")
-            if is_own:
+            is_job_limit = limit_state.name.startswith("key:")
+            if is_job_limit:
                 full.add(limit_state.name)
-            txn.move(row, PARKED if is_own else WAITING)
+            txn.move(row, PARKED if is_job_limit else WAITING)
             return False
     for limit_state in applicable:
         limit_state.start(row.token, txn.now)

@@ -60,6 +60,7 @@ class CallBatcher(Generic[RequestT, ResultT]):
         self._busy = False
 
     def __call__(self, request: RequestT) -> ResultT:
+        """Return the result of `request`, after executing the next batch or waiting for another caller to do so."""
         call: _Call[RequestT, ResultT] = _Call(request)
         with self._lock:
             self._waiting.append(call)
@@ -71,7 +72,7 @@ class CallBatcher(Generic[RequestT, ResultT]):
             except BaseException:  # The caller's greenlet was killed.
                 self._cancel(call)
                 raise
-        if call.is_leader:
+        if call.is_leader:  # A caller is woken either with its result, or promoted to execute the next batch.
             self._run_batch()
         if isinstance(call.result, BaseException):
             raise call.result

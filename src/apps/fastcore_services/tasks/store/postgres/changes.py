@@ -104,29 +104,29 @@ class Change(Struct):
         Conflicting changes are not merged into one transaction.
         """
         # This method runs for every request. It uses plain loops, which are faster than generators on empty lists.
-        own = {"term"} if self.terms else set()
+        exclusive = {"term"} if self.terms else set()
         # Reserve the id of every job that is ended, moved or inserted. Two inserts with the same id must not be merged,
         # because the database reports a duplicate only by id, which would not show which insert failed.
         for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
-                own.add(job.jid)
-        own.update(self.reserved_ids)
+                exclusive.add(job.jid)
+        exclusive.update(self.reserved_ids)
         for jid in self.steps:
-            own.add(f"id {jid}")
+            exclusive.add(f"id {jid}")
         for tick in self.ticks:
-            own.add(f"tick {tick['name']}")
+            exclusive.add(f"tick {tick['name']}")
         for start in self.starts:
-            own.add(f"limit {start['name']}")
+            exclusive.add(f"limit {start['name']}")
         for batch in self.closed_batches:
-            own.add(f"group {batch['bid']}")
+            exclusive.add(f"group {batch['bid']}")
         for workflow in self.workflows:
-            own.add(f"workflow {workflow['id']}")
+            exclusive.add(f"workflow {workflow['id']}")
         for row in self.imported:
-            own.add(f"inbox {row['id']}")
+            exclusive.add(f"inbox {row['id']}")
         shared = set()
         for count in self.counts:
             shared.add(f"group {count['bid']}")
-        return own, shared - own
+        return exclusive, shared - exclusive
 
     @property
     def size(self) -> int:
@@ -179,35 +179,41 @@ class ChangeWriter:
             shared = set[str]()
             included = []
             size = 0
-            for number, change in remaining.items():
-                own, common = change.names()
+            for index, change in remaining.items():
+                change_exclusive, change_shared = change.names()
                 # Changes to the same job need separate transactions, so that the second sees the first's effect.
-                is_free = exclusive.isdisjoint(own) and exclusive.isdisjoint(common) and shared.isdisjoint(own)
+                is_free = (
+                    exclusive.isdisjoint(change_exclusive)
+                    and exclusive.isdisjoint(change_shared)
+                    and shared.isdisjoint(change_exclusive)
+                )
                 if is_free and size < BATCH_BYTES_MAX:
-                    exclusive |= own
-                    shared |= common
+                    exclusive |= change_exclusive
+                    shared |= change_shared
                     merged.add(change)
-                    included.append(number)
+                    included.append(index)
                     size += change.size
             try:
                 outcome = self._send_guarded(merged)
             except ConflictError as conflict:
                 conflicting = []
-                for number in included:
-                    own, common = remaining[number].names()
-                    if not conflict.names.isdisjoint(own | common):
-                        conflicting.append(number)
-                for number in conflicting or included:
-                    results[number] = ConflictError(conflict.names)
-                    del remaining[number]
+                for index in included:
+                    change_exclusive, change_shared = remaining[index].names()
+                    if not conflict.names.isdisjoint(change_exclusive | change_shared):
+                        conflicting.append(index)
+                # The changes that the conflict does not name stay in `remaining`, and are sent again. If it names none,
+                # all fail, so that the loop ends.
+                for index in conflicting or included:
+                    results[index] = ConflictError(conflict.names)
+                    del remaining[index]
             except RejectedError:  # The database cannot store a value of one change, which must not affect the others.
-                for number in included:
-                    results[number] = self._send_alone(remaining.pop(number))
+                for index in included:
+                    results[index] = self._send_alone(remaining.pop(index))
             else:
-                for number in included:
-                    results[number] = outcome
-                    del remaining[number]
-        return [results[number] for number in range(len(changes))]
+                for index in included:
+                    results[index] = outcome
+                    del remaining[index]
+        return [results[index] for index in range(len(changes))]
 
     def _send_alone(self, change: Change) -> Outcome | BaseException:
         try:
@@ -231,19 +237,19 @@ class ChangeWriter:
 
     def _send(self, change: Change) -> Outcome:
         """Apply `change` in one statement. A single push, or nothing but ends of leases, takes a cheaper one."""
-        used = list(compress(SECTIONS, astuple(change)))
-        if used == ["pushes"] and len(change.pushes) == 1:
+        used_sections = list(compress(SECTIONS, astuple(change)))  # The names of the sections that are not empty.
+        if used_sections == ["pushes"] and len(change.pushes) == 1:
             [push] = change.pushes
             if push.state == WAITING and push.jid.isascii():  # Other text depends on the connection's encoding.
                 return self._insert_job(push)
-        if used == ["ends"] and all(end.token for end in change.ends):
+        if used_sections == ["ends"] and all(end.token for end in change.ends):
             expected = {end.jid: f"{end.expected}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])
         for entries, field in ((change.tracks, "status"), (change.results, "result")):
             for entry in entries:
                 entry[field] = self._db.storable_json(entry[field])
-        sections = [(name, getattr(change, name)) for name in used if name in CHANGE_PARAMETERS]
+        sections = [(name, getattr(change, name)) for name in used_sections if name in CHANGE_PARAMETERS]
         if not sections and not change.workflows:
             return Outcome({}, [])
         statement, values = _build_statement(change, sections)

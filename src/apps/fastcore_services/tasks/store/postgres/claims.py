@@ -93,7 +93,7 @@ class Claims:
     def _claim_all(self, fetches: list[list[ClaimRequest]]) -> Sequence[list[list[JobRow]]]:
         """Serve concurrent fetches with shared queries. Return, for each fetch, the rows of each of its requests."""
         requests = list(chain.from_iterable(fetches))
-        size = min(BATCH_BYTES_MAX, CLAIM_BYTES_MAX * len(fetches))
+        max_bytes = min(BATCH_BYTES_MAX, CLAIM_BYTES_MAX * len(fetches))
         now = max(request.now for request in requests)
         claimed: list[list[JobRow]] = [[] for _ in requests]
         self._number += 1
@@ -101,16 +101,18 @@ class Claims:
         partial_parks = self._limits.partial_parks
         try:
             for _ in range(ROUNDS_MAX):
-                if not self._claim_more(requests, claimed, now, size):
+                may_find_more = self._claim_more(requests, claimed, now, max_bytes)
+                if not may_find_more:
                     break
                 # Parking a large backlog is slow, and the jobs that were leased meanwhile would hold their limit idle.
                 if self._limits.partial_parks != partial_parks and any(claimed):
                     break
         except BaseException:
-            self._mark_uncertain(set())
+            self._mark_uncertain(delivered=set())
             raise
         if self._db.lost_results != lost_results:
             self._mark_uncertain({row.token for row in chain.from_iterable(claimed)})
+        # Cache the leases, so that a job's success can be recorded without reading its row.
         for row in chain.from_iterable(claimed):
             job = row.job
             if not job.linked and len(self.recent) < LEASED_JOBS_MAX:
@@ -143,6 +145,7 @@ class Claims:
         undelivered = {jid: token for jid, token, number in rows if token not in claims[number].delivered}
         self._leases.release(undelivered, now)
         for number, claim in claims.items():
+            # The database may still be executing the query, so keep looking for its leases for SERVER_MS.
             claim.until = claim.until or now + SERVER_MS
             if claim.until <= now:
                 del self._uncertain[number]
@@ -166,6 +169,7 @@ class Claims:
         try:
             rows = self._execute_claim(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
         except ConflictError as rejected:
+            # The database names the connections that their workers have replaced. Try again without their requests.
             for request in requests:
                 if f"{request.epoch} {request.wid}" in rejected.names:
                     request.n = 0
@@ -192,11 +196,12 @@ class Claims:
         slots: list[int] = []
         parts: list[dict[str, Any]] = []
         for queues, numbers in by_queues.items():
+            # Deal the slots to the requests in turn, so that they share the jobs if there are too few.
             rounds = zip_longest(*([number] * wanted[number] for number in numbers))
-            shares = [number for number in chain.from_iterable(rounds) if number is not None]
-            for lanes, maximum in self._choose_lanes(queues, len(shares), now):
-                parts.append({"slot": len(slots), "size": len(shares), "lanes": lanes, "max_rows": maximum})
-            slots += shares
+            dealt_slots = [number for number in chain.from_iterable(rounds) if number is not None]
+            for lanes, maximum in self._choose_lanes(queues, len(dealt_slots), now):
+                parts.append({"slot": len(slots), "size": len(dealt_slots), "lanes": lanes, "max_rows": maximum})
+            slots += dealt_slots
         return slots, parts
 
     def _choose_lanes(self, queues: tuple[str, ...], n: int, now: int) -> Iterator[tuple[list[int], int]]:
@@ -246,6 +251,7 @@ class Claims:
                 self._lanes.refresh()
             lane = self._lanes.by_id[lane_id]
             lane.update_due(run_at, versions.get(lane_id, lane.version))
+            # A row without a job only reports when its lane is next due.
             if jid is not None:
                 self._claimed_from.add(lane)
                 lane.claimed += 1
@@ -253,10 +259,11 @@ class Claims:
                 job = decode_job(jid, packed, state, run_at)
                 row = JobRow(job, state, run_at, token, workers[slot], now, id, lane_id)
                 claimed.append((slot, row))
-        claimed.sort(key=lambda pair: pair[0])
+        claimed.sort(key=lambda pair: pair[0])  # By slot.
         return claimed
 
     def _raise_floors(self) -> None:
+        """Move the start of the index scans forward in the lanes that have yielded FLOOR_UPDATE_JOBS jobs."""
         lanes = [lane for lane in self._claimed_from if lane.claimed >= FLOOR_UPDATE_JOBS]
         self._claimed_from.clear()
         if lanes:

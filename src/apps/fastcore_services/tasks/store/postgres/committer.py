@@ -93,7 +93,8 @@ class Committer:
         """
         if txn.step_events or txn.scheduled_workflows or txn.committed_workflows:
             ids = {event.job.workflow for event in txn.step_events}
-            return self._commit_workflows(txn, ids, partial(_create_workflows, txn))[0]
+            outcome, _ = self._commit_workflows(txn, ids, partial(_create_workflows, txn))
+            return outcome
         return self._commit(txn, closed)
 
     def _commit(self, txn: Transaction, closed: str = "") -> Outcome:
@@ -102,22 +103,26 @@ class Committer:
         `closed` is the id of a batch that the transaction closes, if any. Raises ConflictError unless every conflict is
         one that another attempt can resolve: a batch's, or that of a callback's id.
         """
-        finishing = {closed} if closed else set[str]()
+        finishing_batches = {closed} if closed else set[str]()
         while True:
-            extended = self._with_callbacks(txn, finishing, closed) if finishing else txn
+            extended = self._with_callbacks(txn, finishing_batches, closed) if finishing_batches else txn
             try:
                 outcome = self._changes.apply(extended.change)
                 break
             except ConflictError as conflict:
-                groups = {name.removeprefix("group ") for name in conflict.names if name.startswith("group ")}
-                callbacks = {push.jid for push in extended.change.pushes[len(txn.change.pushes) :]}
+                conflicting_batches = {
+                    name.removeprefix("group ") for name in conflict.names if name.startswith("group ")
+                }
+                # The callbacks are the pushes that `_with_callbacks` has appended.
+                callback_names = {push.jid for push in extended.change.pushes[len(txn.change.pushes) :]}
                 self.ids.suspected.update(jid for jid in extended.change.steps if f"id {jid}" in conflict.names)
-                callbacks |= {f"id {jid}" for jid in callbacks}
-                if len(groups) + len(callbacks & conflict.names) < len(conflict.names):
+                callback_names |= {f"id {jid}" for jid in callback_names}
+                resolvable_count = len(conflicting_batches) + len(callback_names & conflict.names)
+                if resolvable_count < len(conflict.names):
                     raise
-                # The transaction may end the last job of each batch in `groups`. A batch's callback job must be
+                # The transaction may end the last job of each such batch. A batch's callback job must be
                 # enqueued in the transaction that completes the batch, so add the callbacks on the next attempt.
-                finishing |= groups
+                finishing_batches |= conflicting_batches
         self._after_commit(extended, outcome)
         return outcome
 
@@ -130,8 +135,9 @@ class Committer:
         return True
 
     def _after_commit(self, txn: Transaction, outcome: Outcome) -> None:
-        refused = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
-        self._job_counts.total += len(txn.change.pushes) - refused - len(txn.change.ends)
+        """Update this broker's counters and caches with a committed transaction, and wake those that wait for it."""
+        refused_count = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
+        self._job_counts.total += len(txn.change.pushes) - refused_count - len(txn.change.ends)
         self.ended.update(txn.ended)
         self.counters.record(txn.attempts, txn.now)
         self.history.add(txn.endings, txn.now)
@@ -161,7 +167,8 @@ class Committer:
             while backlogged:
                 id = backlogged.pop()
                 maintain = partial(WorkflowChanges.maintain, id=id)
-                backlogged += self._commit_workflows_once(self.begin(txn.now), {id}, maintain)[2]
+                _, _, still_backlogged = self._commit_workflows_once(self.begin(txn.now), {id}, maintain)
+                backlogged += still_backlogged
         return outcome, result
 
     def _commit_workflows_once(
@@ -211,8 +218,10 @@ class Committer:
             group = self.group(bid)
             if group is None:
                 raise RejectedError("ERR", f"no such batch: {bid}")
+            # The commit fails unless the batch's row still has these values, so each callback is enqueued once.
             expected = [str(number) for number in (group.total, group.ended, group.done)]
             expected += [group.complete_state, group.success_state]
+            # Apply the transaction to this copy of the batch, to see which callbacks it makes due.
             group.committed = group.committed or bid == closed
             group.total += sum(member["bid"] == bid for member in txn.change.members)
             for count in txn.change.counts:

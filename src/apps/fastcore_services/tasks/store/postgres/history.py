@@ -14,6 +14,7 @@ class HistoryTable:
         """The position before which no record is left."""
 
     def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
+        """Store `records`, and delete those that are expired or beyond the size limit. Flushed jobs are left out."""
         positions = []
         jids = []
         texts = []

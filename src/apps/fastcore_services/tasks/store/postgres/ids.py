@@ -56,12 +56,12 @@ class JobIds:
         `Workflow`. Job rows are read before receipts, so that a job that ends between the queries is not missed.
         """
         found: dict[str, Holder] = {**self.lookup([job.jid for job in jobs])}
-        others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
-        if others:
+        receipt_users = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
+        if receipt_users:
             query = "SELECT jid, token, blocks_until, until FROM fastcore.receipts WHERE jid = ANY (%s)"
-            for jid, *columns in self._db.run(query, (list(others),)):
+            for jid, *columns in self._db.run(query, (list(receipt_users),)):
                 receipt = Receipt(*columns)
-                if receipt.applies_to(others[jid].options, now):
+                if receipt.applies_to(receipt_users[jid].options, now):
                     found[jid] = receipt
         free = [job.jid for job in jobs if job.jid not in found]
         if free:

@@ -64,6 +64,7 @@ class Inbox:
             return False
         txn = self._committer.begin(now)
         txn.change.terms.append(self._membership.condition())
+        # A backlog is imported share by share, so that one producer's large transaction does not delay the others.
         rows = self._read_in_order(txn) if pending < BATCH_JOBS else self._read_in_turns()
         return bool(rows) and self._move(rows, txn, now)
 
@@ -83,6 +84,7 @@ class Inbox:
 
     def _read_in_turns(self) -> list[Row]:
         """Return the oldest rows of the next shares. A share is the jobs of one queue, priority and fairness key."""
+        # Continue after the share at which the last import stopped, or start over if there is none after it.
         for after in (self._last_share, _BEFORE_ALL_SHARES):
             rows = self._db.run(
                 "SELECT " + _COLUMNS + ", share FROM fastcore.inbox_turns(%s, %s)"  # noqa: S608
@@ -136,7 +138,7 @@ class Inbox:
         """
         jobs: list[Job] = []
         for xid, id, jid, text, size, *_ in rows:
-            if text is None:
+            if text is None:  # The earlier rows have used up BYTES_MAX, so the next import takes the rest.
                 break
             try:
                 if rejection:
@@ -168,6 +170,7 @@ class Inbox:
                     return False
                 self._committer.ids.suspected.difference_update(refused)
                 holders = self._committer.ids.holders(list(refused.values()), now)
+                # Try again, with each refused job either dropped as a duplicate or marked as dead.
                 jobs = [job for job in jobs if job.jid not in refused or _dead_letter(job, holders.get(job.jid), now)]
             else:
                 live = [job for job in jobs if not job.died]

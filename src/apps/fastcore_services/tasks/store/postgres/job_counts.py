@@ -57,9 +57,11 @@ class JobCounts:
             self._recount(now)
 
     def _recount(self, now: int) -> None:
+        """Count the jobs in the database, and set the earliest time of the next slow count from this one's cost."""
         started = self._clock()
         rows = self._db.run("SELECT * FROM fastcore.count_jobs(%s)", (now,))
         self._counts = {(state, lane): LaneCount(due, delayed, oldest) for state, lane, due, delayed, oldest in rows}
+        # The states "w", "p" and "l" are waiting, parked and leased.
         self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
         self._previous_duration = self._duration
         self._duration = self._clock() - started

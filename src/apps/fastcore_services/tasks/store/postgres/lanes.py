@@ -95,7 +95,7 @@ class Lanes:
         self.limits = limits
         for queue in resumed | with_changed_limit:
             for lane in self.of_queue(queue):
-                lane.expect(0)
+                lane.expect(0)  # Its jobs may be available now, so the next fetch must query it.
 
     def _add(self, lane: Lane) -> Lane:
         """Cache `lane` (a queue and priority pair) unless its id is already cached, and return the cached instance."""
@@ -104,6 +104,7 @@ class Lanes:
                 return self.by_id[lane.id]
             self.by_id[lane.id] = lane
             lanes = [*self._by_queue.get(lane.queue, ()), lane]
+            # The highest priority comes first, and within a priority the keyed lane comes before the plain one.
             self._by_queue[lane.queue] = sorted(lanes, key=lambda lane: (-(lane.priority % KEYED), -lane.priority))
             return lane
 
@@ -129,17 +130,20 @@ class Lanes:
         return next((lane for lane in self._by_queue.get(queue, ()) if lane.priority == priority), None)
 
     def _create(self, queue: str, priority: int, beyond_limit: bool) -> Lane:
+        """Insert a lane, or adopt the one that another broker has inserted, and cache it."""
         if len(self.by_id) >= LANES_MAX and not beyond_limit:
             raise RejectedError(
                 "FULL",
                 f"the limit of {LANES_MAX} combinations of queue and priority has been reached; use an existing "
                 "combination",
             )
+        # The update changes nothing, but makes the statement return an existing row. `xmax = 0` marks an inserted one.
         [(id, is_new)] = self._db.run(
             "INSERT INTO fastcore.lanes (queue, priority) VALUES (%s, %s)"
             " ON CONFLICT (queue, priority) DO UPDATE SET priority = excluded.priority RETURNING id, xmax = 0",
             (queue, priority),
         )
+        # A new lane is empty, but an existing one may have jobs that are due.
         return self._add(Lane(id, queue, priority, due=None if is_new else 0))
 
     def poll(self, queues: Iterable[str]) -> None:

@@ -61,6 +61,7 @@ class Leases:
         Returns:
             False, without changing anything, if the worker has already connected with a higher `epoch`.
         """
+        # The fence stops older connections from leasing jobs, and returns the last token that they can have got.
         [(last_token,)] = self._db.run("SELECT fastcore.fence(%s, %s, %s)", (wid, epoch, departs))
         if last_token is None:
             return False
@@ -95,21 +96,23 @@ class Leases:
 
     def expire_workers(self, now: int) -> int | None:
         """Requeue the jobs of workers that have timed out. Return when the next worker may time out."""
-        at = self._membership.at(now)
+        db_now = self._membership.at(now)
         [(expires,)] = self._db.run("SELECT min(expires) FROM fastcore.worker_expiries")
-        if expires is None or expires > at:
-            return None if expires is None else now + expires - at
+        if expires is None or expires > db_now:
+            return None if expires is None else now + expires - db_now
+        # A changed clock could make live workers look dead. If the offset has moved, start over with the new one.
         self._membership.follow_clock()
-        if self._membership.at(now) != at:
+        if self._membership.at(now) != db_now:
             return now
         rows = self._db.run(
             "SELECT jid, token FROM fastcore.leases()"
             " WHERE worker IN (SELECT wid FROM fastcore.worker_expiries WHERE expires <= %s) LIMIT %s",
-            (at, PASS_JOBS),
+            (db_now, PASS_JOBS),
         )
         self._end(dict(rows), now, Transaction.lose_worker)
+        # Delete the workers' rows only once all their jobs are requeued, because the query finds the jobs by them.
         if len(rows) < PASS_JOBS:
-            self._db.run("SELECT fastcore.prune_workers(%s)", (at,))
+            self._db.run("SELECT fastcore.prune_workers(%s)", (db_now,))
         return now
 
     def expire_reservations(self, now: int) -> bool:
@@ -164,6 +167,9 @@ class Leases:
     def _commit(
         self, now: int, end: Callable[[Transaction, JobRow], None], leases: list[tuple[str, int]]
     ) -> list[JobRow]:
+        """Call `end` with each of `leases` that is still held, and commit, again after a conflict.
+        Return those rows.
+        """
         while True:
             txn = self._committer.begin(now)
             rows = self._current(dict(leases))

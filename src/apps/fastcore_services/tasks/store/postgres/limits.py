@@ -74,16 +74,16 @@ class Limits:
 
     def load_for_jobs(self, jobs: Iterable[Job]) -> dict[str, LimitState]:
         """Load the rate and concurrency limits that apply to `jobs` or to their queues, keyed by limit name."""
-        own = dict[str, Limit]()
-        queues = set[str]()
+        job_limits = dict[str, Limit]()
+        queue_limit_names = set[str]()
         for job in jobs:
-            queues.add(f"queue:{job.queue}")
+            queue_limit_names.add(f"queue:{job.queue}")
             name = limit_name(job)
             limit = job.options.limit if name else None
             if name and limit:
-                own[name] = limit
-        limit_states = self.load([*own, *queues]) if queues else {}
-        missing = own.keys() - limit_states.keys()
+                job_limits[name] = limit
+        limit_states = self.load([*job_limits, *queue_limit_names]) if queue_limit_names else {}
+        missing = job_limits.keys() - limit_states.keys()
         if not missing:
             return limit_states
         # Periodic cleanup deletes unused rate and concurrency limits from the `limits` table. Each job carries the
@@ -91,9 +91,9 @@ class Limits:
         for name in missing:
             self._db.run(
                 "INSERT INTO fastcore.limits (name, rule) VALUES (%s, %s) ON CONFLICT DO NOTHING",
-                (name, msgspec.json.encode(own[name]).decode()),
+                (name, msgspec.json.encode(job_limits[name]).decode()),
             )
-        return self.load([*own, *queues])
+        return self.load([*job_limits, *queue_limit_names])
 
     def queue_capacity(self, queue: str, now: int) -> int:
         """Return how many jobs the queue's limit allows to start now.
@@ -126,6 +126,10 @@ class Limits:
         return self._reopen((frozenset(names), now))
 
     def _reopen_all(self, requests: list[tuple[frozenset[str], int]]) -> list[list[tuple[int, int]]]:
+        """Serve concurrent calls of `reopen` together. Each gets the (lane id, due time) pairs of all of them.
+
+        A queue's limit parks no jobs, so its lanes are only marked as due.
+        """
         now = max(at for _, at in requests)
         names: set[str] = set()
         for requested, _ in requests:

@@ -85,6 +85,7 @@ class Maintenance:
         if self._expire_at <= now:
             self._expire_at = now + SWEEP_MS
             self._expire_at = min(self._expire_at, self._leases.expire_workers(now) or self._expire_at)
+        # A step that returns True has more to do, so it is due again at once.
         if self._audit_at <= now:
             self._audit_at = now + AUDIT_MS
             if self._leases.audit(now):
@@ -97,7 +98,9 @@ class Maintenance:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
             self._sweep_limits()
-            if self._leases.expire_reservations(now) | self._maintain_workflows(now):
+            more_reservations = self._leases.expire_reservations(now)
+            more_workflows = self._maintain_workflows(now)
+            if more_reservations or more_workflows:
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
             self._schedules.push_due(now)
@@ -107,7 +110,10 @@ class Maintenance:
                 self._clean_at = now
         if self._purge_at <= now:
             self._purge_at = now + PURGE_INTERVAL_MS
-            if self._purge(now) | self._prune_turns() | self._committer.ids.prune(now):
+            more_dead_jobs = self._purge(now)
+            more_turns = self._prune_turns()
+            more_receipts = self._committer.ids.prune(now)
+            if more_dead_jobs or more_turns or more_receipts:
                 self._purge_at = now
 
     def _sweep_limits(self) -> None:
@@ -142,7 +148,7 @@ class Maintenance:
 
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""
-        self._committer.history_table.write([], now)
+        self._committer.history_table.write([], now)  # An empty write deletes the expired history.
         self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
         self._db.run("DELETE FROM fastcore.callbacks WHERE until <= %s", (now,))
         rows = self._db.run(

@@ -65,13 +65,13 @@ class Membership:
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
         # The offset between the database's clock and the local clock lies in this range, because the database read its
         # clock at some point during the query. A single estimate would make a slow query look like a clock change.
-        minimum = db_time - now_ms()
-        maximum = db_time - before
-        if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
+        min_offset = db_time - now_ms()
+        max_offset = db_time - before
+        if not min_offset - CLOCK_TOLERANCE_MS <= self._skew <= max_offset + CLOCK_TOLERANCE_MS:
             # Extend the worker sessions, because their expiry times may be based on the outdated clock offset.
             self._db.run("SELECT fastcore.extend_sessions(%s)", (db_time,))
-            change = minimum - self._skew
-            self._skew = minimum
+            change = min_offset - self._skew
+            self._skew = min_offset
             self.ahead += change
             log.warning("the database's clock has moved by %+d ms relative to this broker's", change)
         self._boot_time = boot_time
@@ -91,6 +91,7 @@ class Membership:
         [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.register_broker(%s, %s)", (self._name, self.lease))
         self.ahead = db_time - now
         self._skew = db_time - before
+        # A registration that lasts beyond this time was renewed within the last two heartbeat intervals.
         recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
         if not self._db.run("SELECT 1 FROM fastcore.brokers WHERE id <> %s AND until > %s", (self.id, recently)):
             # No broker was running to receive heartbeats, so give the workers time to reconnect.
@@ -111,6 +112,7 @@ class Membership:
 
     def beat(self, now: int) -> None:
         """Send this broker's heartbeat. This also renews its leadership, or makes it the leader if there is none."""
+        # These are read first and stored last, so that a failure or stall during this heartbeat counts for the next.
         failures = self._db.failures
         began = self._timer()
         self.follow_clock()

@@ -24,14 +24,15 @@ def store_option_rules(db: ConnectionPool) -> None:
 
 
 def _build_rule(kind: inspect.Type) -> Rule:
+    """Return the rule for a type or union: the description `expected`, and the constraints by JSON type."""
     members = kind.types if isinstance(kind, inspect.UnionType) else (kind,)
     structs = [member for member in members if isinstance(member, inspect.StructType)]
-    parts = [_describe(member) for member in members if not isinstance(member, inspect.StructType)]
+    alternatives = [_describe(member) for member in members if not isinstance(member, inspect.StructType)]
     if structs:
-        parts.insert(0, ("object", "a JSON object", _object_constraints(structs)))
-    rule: Rule = {"expected": " or ".join(expected for name, expected, _ in parts if name != "null")}
-    for name, _, constraints in parts:
-        rule[name] = {key: value for key, value in constraints.items() if value is not None}
+        alternatives.insert(0, ("object", "a JSON object", _object_constraints(structs)))
+    rule: Rule = {"expected": " or ".join(expected for json_type, expected, _ in alternatives if json_type != "null")}
+    for json_type, _, constraints in alternatives:
+        rule[json_type] = {key: value for key, value in constraints.items() if value is not None}
     return rule
 
 

@@ -70,8 +70,9 @@ def page(
     `after` is the cursor from the previous page, or None for the first page. Raises ValueError if it is invalid.
     """
     jobs: list[Job] = []
-    table: LiteralString = "unpurged" if lanes.has_purges and state not in ("leased", "dead") else "jobs"
-    for scanned, (job, cursor) in enumerate(_scan(db, table, plan_scans(state, job_filter, lanes), now, after), 1):
+    # The view `unpurged` hides the waiting jobs of removed queues that have not been deleted yet.
+    table_name: LiteralString = "unpurged" if lanes.has_purges and state not in ("leased", "dead") else "jobs"
+    for scanned, (job, cursor) in enumerate(_scan(db, table_name, plan_scans(state, job_filter, lanes), now, after), 1):
         if job_filter.matches(job):
             jobs.append(job)
         if len(jobs) == limit or scanned == SCAN_MAX:
@@ -88,31 +89,31 @@ def _scan(
     Jobs can be repeated or skipped if a new queue or priority changes `scans` between pages.
     """
     if after:
-        number, token, *key = msgspec.json.decode(after, type=list[int | str])
+        scan_index, token, *sort_key = msgspec.json.decode(after, type=list[int | str])
     else:
-        [(number, token, *key)] = db.run("SELECT 0, last_value FROM fastcore.tokens")
-    if not isinstance(number, int) or not isinstance(token, int) or number < 0:
+        [(scan_index, token, *sort_key)] = db.run("SELECT 0, last_value FROM fastcore.tokens")
+    if not isinstance(scan_index, int) or not isinstance(token, int) or scan_index < 0:
         raise ValueError(f"invalid pagination cursor {after!r}; pass the cursor from the previous page unchanged")
-    while number < len(scans):
-        scan = scans[number]
+    while scan_index < len(scans):
+        scan = scans[scan_index]
         after_key: LiteralString = ""
         operator: LiteralString = "<" if scan.backwards else ">"
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
-        if key:
+        if sort_key:
             key_types = [str if column == "limited" else int for column in scan.order.split(", ")]
-            if [type(value) for value in key] != key_types:
+            if [type(value) for value in sort_key] != key_types:
                 raise ValueError(f"pagination cursor {after!r} does not fit this listing; start from the first page")
-            placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
+            placeholders = ", ".join(f"%({name})s" for name in KEY[: len(sort_key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore." + table  # noqa: S608
         rows = db.run(
             statement + " WHERE " + scan.where + after_key + " ORDER BY " + order + " LIMIT %(max_rows)s",
-            dict(zip(KEY, key, strict=False), now=now, lane=scan.lane, token=token, max_rows=CHUNK_SIZE),
+            dict(zip(KEY, sort_key, strict=False), now=now, lane=scan.lane, token=token, max_rows=CHUNK_SIZE),
         )
         for row in rows:
-            key = list(row[COLUMN_COUNT:])
-            cursor = msgspec.json.encode([number, token, *key]).decode()
+            sort_key = list(row[COLUMN_COUNT:])
+            cursor = msgspec.json.encode([scan_index, token, *sort_key]).decode()
             yield decode_row(row[:COLUMN_COUNT]).job, cursor
-        if len(rows) < CHUNK_SIZE:
-            number += 1
-            key = []
+        if len(rows) < CHUNK_SIZE:  # This scan is exhausted.
+            scan_index += 1
+            sort_key = []

@@ -33,26 +33,28 @@ class Purges:
 
     def clean_up(self, now: int) -> bool:
         """Discard some purged jobs, and return whether more may remain."""
-        for queue, last_id in self._db.run("SELECT queue, last_id FROM fastcore.purges LIMIT 1"):
-            rows = self._db.run(_WAITING, ([queue], last_id, PURGE_CHUNK))
-            if rows:
-                self._discard(rows, now)
-            else:
-                self._db.run("DELETE FROM fastcore.purges WHERE queue = %s AND last_id = %s", (queue, last_id))
-            return True
-        return False
+        purges = self._db.run("SELECT queue, last_id FROM fastcore.purges LIMIT 1")
+        if not purges:
+            return False
+        [(queue, last_id)] = purges
+        rows = self._db.run(_WAITING, ([queue], last_id, PURGE_CHUNK))
+        if rows:
+            self._discard(rows, now)
+        else:
+            self._db.run("DELETE FROM fastcore.purges WHERE queue = %s AND last_id = %s", (queue, last_id))
+        return True
 
     def finish(self, jids: Iterable[str], keys: Iterable[bytes], now: int) -> bool:
         """Discard the purged jobs that have one of these ids or uniqueness keys. Return whether there were any."""
-        unique = [key for key in keys if key]
-        names = [jid for jid in jids if "\0" not in jid]
+        unique_keys = [key for key in keys if key]
+        storable_jids = [jid for jid in jids if "\0" not in jid]
 
         def select(some_names: list[str]) -> list[Any]:
-            return self._db.run(_PURGED, (some_names, unique))
+            return self._db.run(_PURGED, (some_names, unique_keys))
 
         found = False
         # No job has an id that PostgreSQL rejects.
-        while rows := isolate_rejected(select, names, lambda name, error: None):
+        while rows := isolate_rejected(select, storable_jids, lambda name, error: None):
             self._discard(rows, now)
             found = True
         return found

@@ -108,14 +108,14 @@ class Schedules:
         table, _ = self._load()  # Another broker may have just paused or changed a schedule.
         schedules = list(table.values())
         for schedule in schedules:
-            ticks = [] if schedule.paused else schedule.due(now)
-            if not ticks:
+            due_runs = [] if schedule.paused else schedule.due(now)
+            if not due_runs:
                 continue
             try:
-                self._push(schedule, schedule.to_enqueue(ticks, now), ticks[-1], now)
+                self._push(schedule, schedule.to_enqueue(due_runs, now), due_runs[-1], now)
             except RejectedError as error:
                 log.error("schedule %r: skipped a run, because the database rejects its job: %s", schedule.name, error)
-                self._push(schedule, [], ticks[-1], now)
+                self._push(schedule, [], due_runs[-1], now)
         self.next_tick = earliest_run(schedules)
 
     def _push(self, schedule: Schedule, ticks: list[int], last: int, now: int) -> None:

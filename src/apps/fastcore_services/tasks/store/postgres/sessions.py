@@ -85,7 +85,7 @@ class Sessions:
         described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
         worker.hello = described if _is_small(described) else {}
         worker.timeout = timeout
-        worker.recorded = 0
+        worker.recorded = 0  # The next fetch must first write the session.
         worker.connections += 1
         self._greeted.add(wid)
         self._disconnected.discard(wid)
@@ -155,6 +155,7 @@ class Sessions:
         try:
             rows = isolate_rejected(self._write_beats, [*beats.values()], reject)
         except BaseException:
+            # Put the heartbeats back. What was recorded during the write is newer, and takes precedence.
             self._greeted |= greeted
             self._disconnected |= disconnected - self._unrecorded.keys()
             self._unrecorded = workers | self._unrecorded
@@ -175,6 +176,7 @@ class Sessions:
         return self._db.storable_json(_encode(value).decode())
 
     def _session(self, worker: Worker, greeted: bool, disconnected: bool) -> dict[str, Any]:
+        """Return a worker's entry for `fastcore.heartbeat`. A disconnected worker's session expires sooner."""
         hello = worker.hello
         queues = list(worker.queues)
         lifetime = reconnect_ms(worker.timeout) if disconnected else worker.timeout
@@ -223,6 +225,7 @@ class Sessions:
             " WHERE e.expires > %s AND w.departed IS NOT TRUE ORDER BY wid, s.seen DESC",
             (self._membership.at(now),),
         )
+        # A worker has one session per broker that it has used. They are merged, and the newest comes first.
         workers: dict[str, Worker] = {}
         for wid, timeout, seen, text, state, is_broker_alive in rows:
             info = _decode_info(text)

@@ -134,26 +134,31 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
+        """Enqueue jobs, and return None or the error for each.
+
+        Of several jobs with one id, only the first is sent. The others share its error, or are duplicates of it.
+        """
         if any(job.is_workflow for job in jobs):
             return self._push_with_workflows(jobs, now)
         if len(jobs) == 1:
             return self._push_distinct(jobs, now)
-        first: dict[str, Job] = {}
+        first_by_jid: dict[str, Job] = {}
         for job in jobs:
-            first.setdefault(job.jid, job)
-        replies = self._push_distinct(list(first.values()), now)
-        if len(first) == len(jobs):
+            first_by_jid.setdefault(job.jid, job)
+        replies = self._push_distinct(list(first_by_jid.values()), now)
+        if len(first_by_jid) == len(jobs):
             return replies
-        by_jid = dict(zip(first, replies, strict=True))
-        results = []
+        error_by_jid = dict(zip(first_by_jid, replies, strict=True))
+        errors = []
         for job in jobs:
-            error = by_jid[job.jid]
-            if not error and job is not first[job.jid]:
-                error = resolve_id_conflict(job, first[job.jid])
-            results.append(error)
-        return results
+            error = error_by_jid[job.jid]
+            if not error and job is not first_by_jid[job.jid]:
+                error = resolve_id_conflict(job, first_by_jid[job.jid])
+            errors.append(error)
+        return errors
 
     def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
+        """Enqueue one job per JSON text. Return, for each, None on success or else the error."""
         parsed: list[Job | InvalidJobError] = []
         for text in texts:
             try:
@@ -180,6 +185,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         yield list(run.values())
 
     def _push_or_reject(self, jobs: list[Job], now: int) -> Sequence[RejectedError | None]:
+        """Enqueue `jobs` together or, if the database rejects that, one by one. Return None or the error for each."""
         try:
             return self.push(jobs, now)
         except RejectedError as error:
@@ -203,10 +209,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         lost_results = self._db.lost_results
         refused: Replies = {}
         admitted = jobs
-        if ids.receipts >= self._rules.receipts_max:
+        if ids.receipts >= self._rules.receipts_max:  # Only the jobs that need no deduplication record fit.
             admitted = [job for job in jobs if not job.options.uses_receipts]
-            others = [job for job in jobs if job.options.uses_receipts]
-            refused = ids.reject_new(others, too_many_receipts(self._rules.receipts_max), now)
+            receipt_users = [job for job in jobs if job.options.uses_receipts]
+            refused = ids.reject_new(receipt_users, too_many_receipts(self._rules.receipts_max), now)
         for job in admitted:
             try:
                 txn.admit(job)
@@ -245,19 +251,25 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # A holder that is gone may have been purged before this request, so the job must not count as its duplicate.
         if was_purged:
             candidates = blocked
-        elif was_resent:
+        elif was_resent:  # The lost attempt may have inserted the job, which has ended since. It must not run twice.
             candidates = []
         else:
             candidates = taken
-        again = [job for job in candidates if job.jid not in holders]
-        if again and not is_repeated:
-            for job, reply in zip(again, self._push_distinct(again, now, is_repeated=True), strict=True):
+        to_push_again = [job for job in candidates if job.jid not in holders]
+        if to_push_again and not is_repeated:
+            for job, reply in zip(
+                to_push_again, self._push_distinct(to_push_again, now, is_repeated=True), strict=True
+            ):
                 replies[job.jid] = reply
         return replies
 
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:
+        """Replace the key's record if it is `expected`, and return the record that the key has afterwards.
+
+        At the limit of deduplication records, an existing key can still be read, but a new one is rejected.
+        """
         ids = self._committer.ids
         if expected is None and ids.receipts >= self._rules.receipts_max:
             current = ids.idempotency_record(key, now)
@@ -267,6 +279,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         return ids.swap_idempotency_record(key, expected, record, until, now)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
+        """Cancel jobs, and return "cancelled", "told" or "unknown" for each id. See `JobStore.cancel`."""
         wanted = list(jids)
         self._inbox.import_jobs(wanted, now)
         lost_results = self._db.lost_results
@@ -278,6 +291,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._cancellations.record(txn)
             if self._committer.try_commit(txn):
                 break
+        # A job may be missing because an earlier attempt, whose result was lost, has already cancelled it.
         missing = [jid for jid in wanted if jid not in rows]
         outcomes |= dict.fromkeys(self._cancellations.committed(missing, now), "cancelled")
         outcomes = self._cancel_in_workflows(outcomes, now)
@@ -309,6 +323,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         return resumed
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        """Yield the status of each job. Without notifications, unfinished jobs are also polled until they end."""
         for jid, track in zip(jids, super().track_many(jids, now), strict=True):
             if not track.is_final and not self._wakeups.listens:
                 if not self._watched:
@@ -319,6 +334,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- workers ---
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
+        """Register a worker's new connection. Raise RejectedError if the database cannot store its session."""
         worker = self._sessions.connect(wid, hello, timeout or self._rules.worker_timeout, now)
         # If the database is down, the worker's registration stays buffered, and a later flush writes it.
         with contextlib.suppress(StoreUnavailableError):
@@ -359,6 +375,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         return [[row.job.to_wire(row.token) for row in rows] for rows in found]
 
     def _touch_worker(self, worker: Worker, queues: Sequence[str], now: int) -> None:
+        """Count a fetch as a heartbeat, and record the worker's queues. Raise RejectedError if it cannot be stored."""
         has_new_queues = not worker.queues.issuperset(queues)
         if has_new_queues:
             worker.add_queues(queues)
@@ -370,34 +387,39 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         check_accepted(worker)  # Its id would fail the statement that it shares with other workers' fetches.
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
+        """Record job outcomes, again after a conflict. Return the error for each job whose lease the
+        worker has lost.
+        """
         if worker is not None:
             self._sessions.touch(worker, now)
-        by_jid: dict[str, JobReport] = {}
-        for item in report.outcomes():
-            by_jid.setdefault(item.jid, item)
+        outcome_by_jid: dict[str, JobReport] = {}
+        for outcome in report.outcomes():
+            outcome_by_jid.setdefault(outcome.jid, outcome)
         # A job that has succeeded needs no lookup if this broker still has the row from its claim.
         cached: dict[str, JobRow] = {}
-        for jid, item in by_jid.items():
+        for jid, outcome in outcome_by_jid.items():
             row = self._claims.recent.pop(jid, None)
             if not row or not worker or row.worker != worker.wid:
                 continue
-            if type(item) is Done and item.token in (None, row.token):
+            if type(outcome) is Done and outcome.token in (None, row.token):
                 cached[jid] = row
         while True:
             txn = self._committer.begin(now)
-            rows = cached | self._lookup([jid for jid in by_jid if jid not in cached])
+            rows = cached | self._lookup([jid for jid in outcome_by_jid if jid not in cached])
             refused = {}
-            for jid, item in by_jid.items():
+            for jid, outcome in outcome_by_jid.items():
                 if jid not in rows:
                     continue
-                if error := txn.report(rows[jid], worker, item):
+                if error := txn.report(rows[jid], worker, outcome):
                     refused[jid] = error
             lost_results = self._db.lost_results
             try:
                 self._committer.commit(txn)
             except ConflictError as conflict:
                 # A statement that is sent again after its result was lost conflicts with its own first attempt.
-                if self._db.lost_results == lost_results or not self._leases.were_ended_by(txn):
+                was_resent = self._db.lost_results != lost_results
+                has_committed = was_resent and self._leases.were_ended_by(txn)
+                if not has_committed:
                     cached = {jid: row for jid, row in cached.items() if jid not in conflict.names}
                     continue
                 self.counters.record(txn.attempts, txn.now)
@@ -418,6 +440,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- timers and periodic maintenance ---
 
     def next_at(self) -> int | None:
+        """Return the earliest time at which `tick` has work to do, but not before the pause after a failed tick."""
         times = (
             self._sessions.flush_at,
             self._membership.next_beat,
@@ -428,7 +451,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         return max(self._not_before, min(time for time in times if time is not None))
 
     def tick(self, now: int) -> None:
-        self._not_before = now + RETRY_MS
+        """Run the work that is due: heartbeats, polling, the leader's maintenance and the job history."""
+        self._not_before = now + RETRY_MS  # This pause remains only if one of the steps raises.
         flush_at = self._sessions.flush_at
         if flush_at is not None and flush_at <= now:
             self._sessions.flush()
@@ -486,6 +510,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # A notification from another broker proves that at least two are running, even if the cached count is stale.
         if notification.broker:
             self._membership.brokers = max(2, self._membership.brokers)
+        # The notification is incomplete, or names a lane that this broker does not know, so ask the database.
         if not notification.is_all or any(id not in self._lanes.by_id for id in notification.lanes):
             with contextlib.suppress(StoreUnavailableError):
                 self._poll(self._clock())
@@ -501,6 +526,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
     ) -> None:
+        """Store a running job's progress, and extend its lease to `reserve_until`. Any other job is ignored."""
         if percent is not None or desc is not None:
             status = Track(jid, "working", percent, desc, format_time(now))
             self._db.run(
@@ -516,20 +542,23 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
 
     def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
+        """Store the result of a step, and return whether its attempt still has the lease."""
         self._claims.recent.pop(jid, None)
         while True:
             row = self._lookup.one(jid)
             job = add_checkpoint(row, token, checkpoint)
             assert row is not None
             # The condition on the size keeps concurrent steps of one job from overwriting each other.
-            if self._db.run(
+            updated = self._db.run(
                 "UPDATE fastcore.jobs SET job = %s"
                 " WHERE jid = %s AND token = %s AND state::text = %s AND octet_length(job) = %s RETURNING jid",
                 (encode_job(job), jid, row.token, row.state, row.size),
-            ):
+            )
+            if updated:
                 return row.is_leased
 
     def open_group(self, group: Group, now: int) -> None:
+        """Create a batch and index its callbacks' ids, or reopen it. Raise RejectedError if a callback is enqueued."""
         bid = storable(group.bid)
         until = now + GROUP_MS
         packed = msgspec.msgpack.encode(group)

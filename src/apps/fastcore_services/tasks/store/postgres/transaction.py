@@ -74,10 +74,11 @@ class Transaction(Lifecycle[JobRow]):
                 self._ids.check_keys(job, options)
             priority = job.priority + KEYED if job.fairness_key else job.priority
             lane = self._lanes.lane(job.queue, priority)
-        except RejectedError as full:
+        except RejectedError as rejection:
             if not follows and not job.died:
                 raise
-            job.failure = job.failure or Failure.truncated(self.now, "BadJob", str(full))
+            # Store the job as dead, without the queue, priority and keys, any of which may have been the cause.
+            job.failure = job.failure or Failure.truncated(self.now, "BadJob", str(rejection))
             job.died = self.now
             job.queue = "default"
             job.priority = DEFAULT_PRIORITY
@@ -99,6 +100,7 @@ class Transaction(Lifecycle[JobRow]):
                 self._link(job, options, push, follows)
 
     def enqueue_own(self, job: Job) -> None:
+        """Enqueue a job or workflow that the broker has created. A job that is rejected is stored as dead."""
         if job.is_workflow:
             self.scheduled_workflows.append(read_plan(job))
             return
@@ -140,6 +142,7 @@ class Transaction(Lifecycle[JobRow]):
             self.change.members.append({"jid": job.jid, "bid": storable(options.bid), "follows": follows})
 
     def _link(self, job: Job, options: Custom, push: Push, follows: bool) -> None:
+        """Add what a new job's options need to the change: deduplication, its uniqueness lock, batch and limit."""
         change = self.change
         if options.uses_receipts:
             change.guards.append({"jid": job.jid, "token": options.enqueue_token, "now": self.now})

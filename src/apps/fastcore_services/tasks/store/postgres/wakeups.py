@@ -99,6 +99,7 @@ class Wakeups:
             thread.join(RECONNECT_SECONDS)
 
     def _send(self, notification: Notification) -> None:
+        """Send a notification, in several parts or without its lanes if it is too large for one NOTIFY."""
         text = msgspec.json.encode(notification).decode()
         if len(text.encode()) <= BYTES_MAX:
             self._db.run("SELECT fastcore.notify_brokers(%s, %s)", (self._channel, text))
@@ -112,6 +113,7 @@ class Wakeups:
             self._send(Notification(notification.broker, ended=notification.ended, is_all=False))
 
     def _send_forever(self) -> None:
+        """Send what `notify` has collected, at most once in SEND_INTERVAL_SECONDS, until `close`."""
         while not self._closing.is_set():
             self._pending.wait()
             self._pending.clear()

@@ -33,6 +33,7 @@ class WorkflowRecords:
         """The ids for which `job_states` has found no job."""
 
     def workflow(self, id: str) -> Workflow | None:
+        """Return a workflow, or None. Its row is read once, so that `write` can require the version that was seen."""
         if id not in self._stored:
             rows = self._db.run("SELECT version, record FROM fastcore.workflows WHERE id = %s", (storable(id),))
             self._stored[id] = rows[0] if rows else None
@@ -52,6 +53,7 @@ class WorkflowRecords:
         return self._read("output", id, numbers)
 
     def _read(self, column: LiteralString, id: str, numbers: Sequence[int]) -> list[bytes]:
+        """Return one column of these steps, in order. Raise ConflictError if one of the steps is gone."""
         if not numbers:
             return []
         rows = self._db.run(
@@ -72,6 +74,7 @@ class WorkflowRecords:
         return {jid: (id, number, _decode_step(packed)) for jid, id, number, packed in rows}
 
     def job_states(self, jids: Sequence[str], now: int) -> dict[str, str]:
+        """Return the states of the jobs that exist, and remember the other ids, which a new workflow may reserve."""
         rows = self._db.run(
             "SELECT jid, CASE WHEN state = 'd' THEN 'dead' WHEN state IN ('l', 'c') THEN 'working'"
             " WHEN failed THEN 'failed' WHEN run_at > %s THEN 'scheduled' ELSE 'enqueued' END"
