@@ -44,7 +44,7 @@ class ApplyMonitor:
         if self.current == self._previous:
             raise OSError(errno.EILSEQ, f"the server crashed or hung twice while applying {entry}")
         self._previous[:] = self.current
-        self.current[:] = memoryview(bytes(self.current.nbytes)).cast("Q")
+        self.current[:] = memoryview(bytes(self.current.nbytes)).cast("Q")  # Reset it to zeros.
         log.error("the previous worker crashed or hung while applying %s; trying once more", entry)
 
     def record_interruption(self) -> None:
@@ -63,7 +63,7 @@ class ApplyMonitor:
             elif any(seen) and time.monotonic() >= since + SLOW_SECONDS:
                 message = "still applying %s after %.0f s. If it does not finish, kill the node and run %s"
                 log.warning(message, self._describe(), SLOW_SECONDS, self._advice)
-                since = float("inf")
+                since = float("inf")  # Warn only once per entry.
 
     def _describe(self) -> str:
         group, position, term = self.current

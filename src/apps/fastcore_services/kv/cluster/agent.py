@@ -52,6 +52,8 @@ BUSY_INTERVAL = 0.2
 takes many ticks.
 """
 PENDING_MAX = 1000
+ALL_PEERS = 0
+"""The recipient that makes `Host.send_message` send to every connected node."""
 JOIN_SECONDS = 10.0
 """Seconds for which a joining node ignores further invitations after it has accepted one from a cluster."""
 
@@ -179,6 +181,7 @@ class Agent:
         if reachable_peers:
             return ""
         largest = max(foreign, key=lambda node: node.members_up)
+        # Of two lone nodes, neither has evidence that it is the one in the wrong cluster.
         if len(self.cluster.nodes) == 1 and largest.members_up <= 1:
             return ""
         return (
@@ -226,6 +229,7 @@ class Agent:
         self.rejection = ""
         self.unsaved = replace(latest, cluster_id=cluster_id, cluster=None)
         is_recognized = directory_id == self.me.directory_id
+        # The ID may have voted if the cluster knows it, or if it is still the one from the `peers` setting.
         id_may_have_voted = directory_id or (self._plan and not latest.alias)
         if id_may_have_voted and not is_recognized:
             self._take_new_id()
@@ -261,7 +265,7 @@ class Agent:
     def request_checksums(self, groups: Iterable[int]) -> None:
         """Request replica checksums from the leaders of `groups`."""
         request = ChecksumRequest(tuple(groups))
-        self._send(0, request)
+        self._send(ALL_PEERS, request)
         self._send(self.me.id, request)
 
     def _send_request(self, number: int) -> None:
@@ -293,10 +297,12 @@ class Agent:
             for number in self._host.stored_groups:
                 self._host.drop_group(number)
             return IDLE_INTERVAL
-        pending = pending_skips(self.cluster, self.record.unappliable)
-        replicas, led_groups = self._replicas.reconcile(self.cluster, closed={number for number, _, _ in pending})
+        unagreed_skips = pending_skips(self.cluster, self.record.unappliable)
+        replicas, led_groups = self._replicas.reconcile(
+            self.cluster, closed={number for number, _, _ in unagreed_skips}
+        )
         stats = self._host.stats()
-        status = NodeStatus(self.cluster.epoch, "", replicas, led_groups, stats["leaderless_keys"], pending)
+        status = NodeStatus(self.cluster.epoch, "", replicas, led_groups, stats["leaderless_keys"], unagreed_skips)
         self._broadcast_status(replace(status, disk_full=bool(stats["full"])))
         self.checksums.tick(self.cluster, self.me.id, self.status_table.statuses(now), now)
         self._ensure_registered(self.cluster)
@@ -322,15 +328,13 @@ class Agent:
             self._broadcast_status(NodeStatus())
 
     def _broadcast_status(self, status: NodeStatus) -> None:
-        """Broadcast this node's status every second, and at once if its metadata version or Raft leader state
-        changed.
-        """
+        """Broadcast this node's status every second, and at once if its metadata version or led groups changed."""
         self.status_table.update(self.me.id, status, self._now)
-        at, previous = self._last_broadcast
-        if self._now >= at + IDLE_INTERVAL or previous != (status.epoch, status.led_groups):
+        last_sent_at, last_sent = self._last_broadcast
+        if self._now >= last_sent_at + IDLE_INTERVAL or last_sent != (status.epoch, status.led_groups):
             self._last_broadcast = self._now, (status.epoch, status.led_groups)
             ahead = self.clocks.list_ahead(self.status_table.statuses(self._now))
-            self._send(0, replace(status, time=self.clocks.read(), ahead=ahead))
+            self._send(ALL_PEERS, replace(status, time=self.clocks.read(), ahead=ahead))
 
     def _ensure_registered(self, cluster: Cluster) -> None:
         """Submit a Join command if this node's entry in the cluster metadata is missing or outdated."""
@@ -372,6 +376,7 @@ class Agent:
         """As the metadata leader, plan the next replica moves and leadership transfers, and submit them."""
         if self._leader_since is None:
             self._leader_since = self._now
+        # In a new cluster, the metadata is only in the nodes' records so far. Write it to group 0.
         if self._host.metadata is None:
             self._writer.initialize(cluster)
         if self._encoded_metadata is None or self._encoded_metadata != self._host.metadata:
@@ -421,7 +426,7 @@ class Agent:
         self._encoded_metadata = payload
         self._adopt_metadata(cluster)
         if self.status_table.metadata_leader(self._now) == self.me.id:
-            self._send(0, MetadataUpdate(payload))
+            self._send(ALL_PEERS, MetadataUpdate(payload))
 
     def _adopt_metadata(self, cluster: Cluster) -> None:
         latest = self.unsaved or self.record
@@ -449,6 +454,7 @@ class Agent:
             return False
 
     def _handle(self, sender: int, message: Message) -> bool:
+        """Act on a decoded message. Return whether a tick should follow at once, which a status does not need."""
         match message:
             case NodeStatus():
                 self.status_table.update(sender, message, self._now)

@@ -56,20 +56,20 @@ class BootstrapPlan:
             PeersMissingError: A node in `peers` has not reported that it is ready to form a cluster.
             BootstrapError: A node's `peers`, `mode`, `groups` or `replicas` setting differs from this node's.
         """
-        waiting = {number: status for number, status in statuses.items() if status.candidate}
-        missing = [str(number) for number in self.nodes if number not in waiting]
+        waiting = {node_id: status for node_id, status in statuses.items() if status.candidate}
+        missing = [str(node_id) for node_id in self.nodes if node_id not in waiting]
         if missing:
             raise PeersMissingError(
                 f"cannot reach node {', '.join(missing)}; every node in `peers` must be running with an empty data "
                 "directory and the same peer_secret"
             )
-        for number in self.nodes:
-            if waiting[number].plan != self.settings:
+        for node_id in self.nodes:
+            if waiting[node_id].plan != self.settings:
                 raise BootstrapError(
-                    f"the settings `peers`, `groups` and `replicas` must be the same on all nodes: node {number} "
-                    f"has {waiting[number].plan}, but this node has {self.settings}"
+                    f"the settings `peers`, `groups` and `replicas` must be the same on all nodes: node {node_id} "
+                    f"has {waiting[node_id].plan}, but this node has {self.settings}"
                 )
-        candidates = [waiting[number].candidate for number in self.nodes]
+        candidates = [waiting[node_id].candidate for node_id in self.nodes]
         nodes = [node for node in candidates if node]
         try:
             return initial_metadata(nodes, groups=self._groups, replicas=self._replicas)

@@ -106,10 +106,12 @@ class Checksums:
         for number, replica in own.replicas.items():
             if number not in self._latest or self._latest[number][0] != replica.checksum_index:
                 self._latest[number] = replica.checksum_index, now
-        since, number = min(((self._latest[number][1], number) for number in own.led_groups), default=(now, 0))
-        if self.interval and now >= since + self.interval:
-            self._latest[number] = self._latest[number][0], now
-            self.request([number])
+        # Of the groups that this node leads, take the one with the oldest checksum.
+        seen_at, oldest = min(((self._latest[number][1], number) for number in own.led_groups), default=(now, 0))
+        if self.interval and now >= seen_at + self.interval:
+            index, _ = self._latest[oldest]
+            self._latest[oldest] = index, now  # If the request is skipped, the other groups still get their turn.
+            self.request([oldest])
 
     def _compare(self, number: int, members: Collection[int], results: Mapping[int, tuple[int, str]]) -> None:
         """Compare the data checksums of the replicas of Raft group `number`, and update `self.mismatches`.
@@ -124,14 +126,15 @@ class Checksums:
         for node, (index, value) in results.items():
             if not known or index >= known.index:
                 by_index[index][node] = value
-        found = None
-        for index, values in sorted(by_index.items()):
-            if found and not values.keys() >= found.checksums.keys():
+        mismatch = None
+        for index, checksums in sorted(by_index.items()):
+            # Only a later comparison that includes all nodes of a mismatch can replace or clear it.
+            if mismatch and not checksums.keys() >= mismatch.checksums.keys():
                 continue
-            found = Mismatch(number, index, values) if len(set(values.values())) > 1 else None
-        if found:
-            self.mismatches[number] = found
-            if not known or known.diverged != found.diverged:
-                log.error("the replicas hold different data: checksum mismatch in %s. %s", found.describe(), ADVICE)
+            mismatch = Mismatch(number, index, checksums) if len(set(checksums.values())) > 1 else None
+        if mismatch:
+            self.mismatches[number] = mismatch
+            if not known or known.diverged != mismatch.diverged:
+                log.error("the replicas hold different data: checksum mismatch in %s. %s", mismatch.describe(), ADVICE)
         elif self.mismatches.pop(number, None):
             log.info("the replicas of group %d match again", number)

@@ -32,12 +32,14 @@ def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) ->
     The message is about the first entry in `requested` that the other replicas have not yet agreed to skip. Returns ""
     if there is no such entry.
     """
-    for group, index, term in pending_skips(cluster, requested) if cluster else ():
-        return (
-            f"group {group} stays closed until `fastcore kv repair --skip-entry {group}:{index}:{term}` has been run "
-            "on all of its replicas"
-        )
-    return ""
+    pending = pending_skips(cluster, requested) if cluster else ()
+    if not pending:
+        return ""
+    group, index, term = pending[0]
+    return (
+        f"group {group} stays closed until `fastcore kv repair --skip-entry {group}:{index}:{term}` has been run "
+        "on all of its replicas"
+    )
 
 
 def agreed_skips(cluster: Cluster, statuses: Mapping[int, NodeStatus]) -> Iterator[SkipEntry]:

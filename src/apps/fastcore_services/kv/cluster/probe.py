@@ -22,7 +22,9 @@ def probe_node(target: Address, secret: bytes) -> tuple[Greeting | None, str]:
         sock.settimeout(RESPONSE_TIMEOUT)
         sock.connect(address)
         for _ in range(ATTEMPTS):
-            sock.send(sign_datagram(secret, Datagram("", Ping(0, 0, [], 0))))
+            # Without a cluster ID, the ping makes a cluster member respond with a greeting.
+            ping = Ping(sender=0, number=0, updates=[], to=0)
+            sock.send(sign_datagram(secret, Datagram(cluster_id="", message=ping)))
             try:
                 response = verify_datagram([secret], sock.recv(65535))
             except TimeoutError:

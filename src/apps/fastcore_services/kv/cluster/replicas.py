@@ -62,7 +62,11 @@ class ReplicaManager:
         if cluster is not self._routed_cluster:
             self._routed_cluster = cluster
             self._host.set_slot_map(
-                [(i, *group.slots, group.voters) for i, group in cluster.groups.items() if group.slots]
+                [
+                    (group_number, *group.slots, group.voters)
+                    for group_number, group in cluster.groups.items()
+                    if group.slots
+                ]
             )
         self.unconfirmed = {}
         led_groups = {
@@ -71,7 +75,7 @@ class ReplicaManager:
             if member["leader"] == self._me
         }
         replicas = {
-            i: ReplicaStatus(
+            group_number: ReplicaStatus(
                 member["commit_index"],
                 member["keys"],
                 member["bytes"],
@@ -79,7 +83,7 @@ class ReplicaManager:
                 member["checksum_index"],
                 member["checksum"],
             )
-            for i, member in local.items()
+            for group_number, member in local.items()
         }
         return replicas, led_groups
 
@@ -88,9 +92,11 @@ class ReplicaManager:
         return group is not None and self._me in group.members and self._me not in group.excluded
 
     def _open(self, number: int, group: Group) -> None:
+        """Open this node's replica of a group, with its skipped entries and excluded members. Errors are logged."""
         try:
             for index, term in group.skipped:
                 self._host.skip_entry(number, index, term)
+            # Only a new group starts with its voters. A replica that is added later learns them from the leader.
             self._host.open_group(number, group.voters if group.version == 0 else ())
             for node in set(group.excluded).intersection(group.members):
                 self._host.exclude_member(number, node)
@@ -106,6 +112,7 @@ class ReplicaManager:
         learners = {node for node, role in member["members"].items() if role == "learner"}
         is_done = not member["changing"] and (voters, learners) == (set(group.voters), set(group.learners))
         if not is_done and not member["changing"]:
+            # Act only on metadata that was confirmed to be current during this term. See `unconfirmed`.
             confirmed_term, epoch = self._confirmed.get(number, (0, 0))
             if confirmed_term != term:
                 self.unconfirmed[number] = term

@@ -38,6 +38,7 @@ class PeerResolver:
                 ip = _resolve(host)
                 if ip and self._addresses.get(node) == (host, port):  # The peer may have changed during the lookup.
                     self._host.set_peer(node, ip, port)
+            # Literal IP addresses never change, so without host names only a new set of peers needs another pass.
             self._changed.wait(RESOLVE_INTERVAL if has_names else None)
             self._changed.clear()
 

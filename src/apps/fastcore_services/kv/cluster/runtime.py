@@ -175,6 +175,10 @@ class ClusterRuntime:
         self._gossip.member.seeds = self._seeds | known
 
     def _on_outsider(self, datagram: Datagram, source: Address) -> None:
+        """Handle a signed datagram whose cluster ID is not this node's.
+
+        A member answers with its own cluster ID. A node that has not joined takes a greeting as an invitation.
+        """
         agent = self.agent
         message = datagram.message
         if agent.record.joined:
@@ -185,7 +189,7 @@ class ClusterRuntime:
         elif datagram.cluster_id and self._lacks_seeds():
             # This node wants to join a cluster but has no seed addresses to contact. Ping the sender, which is a
             # cluster member and will reply with the cluster ID that this node needs to join.
-            self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
+            self._gossip.send(source, Ping(sender=agent.me.id, number=0, updates=[], to=0))
 
     def _lacks_seeds(self) -> bool:
         """Return whether this node has no seeds, or none that answered, for example because they were removed."""
@@ -193,9 +197,7 @@ class ClusterRuntime:
         return not self._seeds or unanswered
 
     def _greet(self, datagram: Datagram, source: Address) -> None:
-        """Reply to gossip from outside this cluster with our cluster ID. Log an error if the sender is in another
-        one.
-        """
+        """Reply to gossip from outside this cluster with its ID. Log an error if the sender is in another cluster."""
         agent = self.agent
         message = datagram.message
         if agent.cluster is None or agent.is_removed:
@@ -213,22 +215,27 @@ class ClusterRuntime:
         known = agent.cluster.nodes.get(message.sender)
         members_up = sum(member.up for member in self.members.values())
         directory_id = known.directory_id if known else ""
-        is_final = isinstance(message, Greeting)
+        is_final = isinstance(message, Greeting)  # Otherwise, two clusters would greet each other forever.
         self._gossip.send(source, Greeting(agent.me.id, members_up, directory_id, is_final, agent.cluster.replicated))
 
     # --- periodic work ---
 
     def _run(self) -> None:
-        while self.agent.record.node == self.agent.me.id:
-            pause = IDLE_INTERVAL
+        """Tick the agent at the pace that it asks for, or sooner when woken, until the node takes a new ID."""
+        while not self._has_new_node_id():
+            pause_seconds = IDLE_INTERVAL  # This applies if the tick fails.
             try:
-                pause = self._tick()
-            except OSError as error:
+                pause_seconds = self._tick()
+            except OSError as error:  # For example, the node record cannot be saved. The next tick tries again.
                 log.error("%s: %s", self._directory, error.strerror or error)
             except Exception:  # Keep running after any error, because the other nodes depend on this one.
                 log.exception("unexpected error in the cluster agent")
-            self._wake.wait(pause)
+            self._wake.wait(pause_seconds)
             self._wake.clear()
+
+    def _has_new_node_id(self) -> bool:
+        """Return whether a new node ID has been saved. The process then restarts, and the agent must not act."""
+        return self.agent.record.node != self.agent.me.id
 
     def _tick(self) -> float:
         """Save and advance the agent, and apply its state to the node. Return the seconds until the next tick."""
@@ -262,6 +269,7 @@ class ClusterRuntime:
         return pause
 
     def _change_node_id(self, record: Record) -> None:
+        """Save `record`, which has a new node ID, and restart, because the running server cannot change its ID."""
         in_thread(save_with_new_node_id, self._directory, record)
         self.agent.mark_saved(record)
         log.warning(
@@ -277,16 +285,18 @@ class ClusterRuntime:
         self._logged_error = error
 
     def _log_liveness(self, now: float) -> None:
+        """Log the nodes that have gone down or come back. Every peer first gets STATUS_TTL to report in."""
         agent = self.agent
         if agent.cluster is not None and not agent.is_removed and now >= self._started + STATUS_TTL:
-            seen = agent.status_table.seconds_since_seen
-            silent = [node for node in agent.cluster.nodes if seen(node, now) >= STATUS_TTL]
+            seconds_since_seen = agent.status_table.seconds_since_seen
+            silent = [node for node in agent.cluster.nodes if seconds_since_seen(node, now) >= STATUS_TTL]
             # During a long command a node sends no status, but its busy signals keep its connections open.
             down = {node for node in silent if node in self._down or not self._host.is_connected(node)}
             log_events(describe_liveness(self._down, down, agent.cluster))
             self._down = down
 
     def _apply_prefixes(self) -> None:
+        """Pass the quorums of the leaderless prefixes to the server if they have changed, and log new refusals."""
         policies = list(reconcile_prefixes(self.agent.cluster, self.agent.me))
         if policies == self._policies:
             return

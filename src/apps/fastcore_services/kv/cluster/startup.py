@@ -65,7 +65,7 @@ def describe_node(settings: Kv) -> NodeEntry:
     """
     address = peer_address(settings)
     clients = str(client_address(settings))
-    leaderless = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.leaderless)
+    leaderless = tuple(Leaderless(entry.prefix, entry.kind, entry.n, entry.r, entry.w) for entry in settings.leaderless)
     return NodeEntry(
         settings.node,
         address.host,

@@ -220,9 +220,10 @@ def _node(
     member: MemberUpdate | None,
     clock_offset: float,
 ) -> NodeView:
+    """Describe a node from the metadata, its status message, and its gossip state `member`."""
     status = statuses.get(node.id, NodeStatus())
-    replicas = [replica for number, replica in status.replicas.items() if number != META]
-    held = [group for group in groups if node.id in group.voters or node.id in group.learners]
+    data_replicas = [replica for number, replica in status.replicas.items() if number != META]
+    held_groups = [group for group in groups if node.id in group.voters or node.id in group.learners]
     return NodeView(
         id=node.id,
         address=str(Address(node.host, node.port)),
@@ -231,11 +232,11 @@ def _node(
         zone=node.zone,
         weight=node.weight,
         led_groups=sum(group.leader == node.id for group in groups),
-        replicas=len(held),
+        replicas=len(held_groups),
         incoming_replicas=sum(node.id in group.goal and node.id not in group.voters for group in groups),
-        outgoing_replicas=sum(node.id not in group.goal for group in held),
-        keys=sum(replica.keys for replica in replicas),
-        bytes=sum(replica.bytes for replica in replicas),
+        outgoing_replicas=sum(node.id not in group.goal for group in held_groups),
+        keys=sum(replica.keys for replica in data_replicas),
+        bytes=sum(replica.bytes for replica in data_replicas),
         lag=sum(group.lag.get(node.id, 0) for group in groups),
         load=member.profile.load if member else 0,
         stalled=member.profile.stalled if member else False,
@@ -246,6 +247,7 @@ def _node(
 
 
 def _state(cluster: Cluster, node: Node, status: NodeStatus | None) -> str:
+    """Return a node's `NodeView.state`. `status` is None if the node has not reported recently."""
     if node.failed:
         return "failed"
     if status is None:

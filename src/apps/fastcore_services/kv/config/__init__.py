@@ -267,6 +267,7 @@ class Kv(ProcessSettings):
 
 
 def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield the path and the message of each problem that involves several settings or the file system."""
     has_token = settings.control_token is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     if settings.acl_file is not None:
@@ -299,6 +300,7 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
 
 
 def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
+    """Yield a finding for each secret that is too long, and for each peer secret that could be guessed."""
     for name in ("password", "password_alternate", *PEER_SECRETS):
         secret = getattr(settings, name)
         if secret is None:
@@ -311,6 +313,7 @@ def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
 
 
 def _check_cluster(settings: Kv) -> Iterator[Finding]:
+    """Yield the problems in the settings of a cluster node, including addresses that others could not use."""
     yield from _check_peers(settings)
     if settings.peer_secret is None:
         key = "peers" if settings.peers else "join"
@@ -331,6 +334,7 @@ def _check_cluster(settings: Kv) -> Iterator[Finding]:
 
 
 def _check_mode(settings: Kv) -> Iterator[Finding]:
+    """Yield a finding for `mode` on a standalone node, and for each setting that needs sharded mode."""
     if "mode" in settings.model_fields_set and not settings.is_clustered:
         yield ("mode",), f"{settings.mode} mode requires `peers` or `join`"
     if settings.mode == "sharded":

@@ -24,12 +24,13 @@ def parse_peer(value: Any) -> Peer:
     if isinstance(value, Peer):
         return value
     number, equals, address = value.partition("=") if isinstance(value, str) else ("", "", "")
-    if not equals or not number.isascii() or not number.isdigit() or not 1 <= int(number) < 1 << 53:
+    is_decimal = number.isascii() and number.isdigit()
+    if not equals or not is_decimal or not 1 <= int(number) < 1 << 53:
         raise ValueError(f"a peer must be NUMBER=host:port with a positive number, not {value!r}")
-    found = parse_address(address)
-    if found.path or found.is_any:
+    parsed_address = parse_address(address)
+    if parsed_address.path or parsed_address.is_any:
         raise ValueError(f"{value!r}: the address must be a host and port that other nodes can reach")
-    return Peer(int(number), found)
+    return Peer(int(number), parsed_address)
 
 
 PeerAddress = Annotated[

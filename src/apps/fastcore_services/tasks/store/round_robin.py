@@ -45,28 +45,30 @@ class RoundRobin:
             return store.claim(worker, self._queues, n, now)
         jobs: list[bytes] = []
         while active and len(jobs) < n and sum(map(len, jobs)) <= CLAIM_BYTES_MAX:
-            clock = self._clock
+            previous_clock = self._clock
             is_alone = len(active) == 1
             turns = self._next_turns(active, n - len(jobs))
             shares = Counter(turns)
             try:
-                found = store.claim_shares(worker, self._queues, shares, now)
+                payloads_by_queue = store.claim_shares(worker, self._queues, shares, now)
             except (RejectedError, StoreUnavailableError):
                 if not jobs:
                     raise
                 break  # The jobs that are already leased must reach the worker.
+            # A queue that has not filled its share is exhausted. Refund the turns that it was charged but did not use.
             for queue, share in shares.items():
-                unused = share - len(found[queue])
+                unused = share - len(payloads_by_queue[queue])
                 if not unused:
                     continue
                 if not is_alone:
                     self._times[queue] -= unused * self._strides[queue]
-                elif not found[queue]:
+                elif not payloads_by_queue[queue]:  # A queue without competitors was charged for one job only.
                     self._times[queue] -= self._strides[queue]
                 active.remove(queue)
-            if not any(found.values()):
-                self._clock = clock  # A queue that lost a shared limit's capacity to another one must be next.
-            remaining = {queue: iter(payloads) for queue, payloads in found.items()}
+            if not any(payloads_by_queue.values()):
+                self._clock = previous_clock  # A queue that lost a shared limit's capacity to another one must be next.
+            # Interleave the jobs in the order of their turns.
+            remaining = {queue: iter(payloads) for queue, payloads in payloads_by_queue.items()}
             for queue in turns:
                 payload = next(remaining[queue], None)
                 if payload:

@@ -26,6 +26,8 @@ class SchedulesMixin:
         return [schedule for _, schedule in sorted(stored.items()) if not schedule.retired]
 
     def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
+        """Create or replace a schedule, unless it is declared in code. `keep_pause` keeps an existing one's pause."""
+
         def edit(table: ScheduleTable) -> None:
             old = _visible(table, schedule.name)
             if old is not None and old.declared_by:
@@ -50,6 +52,12 @@ class SchedulesMixin:
         return _visible(self._edit_schedules(edit, [name]), name) is not None
 
     def remove_schedule(self, name: str, now: int) -> bool:
+        """Delete a schedule, and return whether it existed.
+
+        One that is declared in code must be paused. It is then only retired, so that it is still paused if a worker
+        declares it again.
+        """
+
         def edit(table: ScheduleTable) -> None:
             old = _visible(table, name)
             if old is None:

@@ -60,11 +60,11 @@ def log_enqueued_texts(texts: Iterable[bytes | msgspec.Raw], skipped: Iterable[i
 
 def _log_enqueued(jobs: Iterable[_Summary]) -> None:
     """Log one line for each sampled trace among `jobs`."""
-    traces: dict[str, list[_Summary]] = {}
+    jobs_by_trace: dict[str, list[_Summary]] = {}
     for job in jobs:
         parent = None if job.custom is None else sampled_parent(job.custom.traceparent)
         if parent:
-            traces.setdefault(parent.trace_id, []).append(job)
-    for trace_id, (job, *others) in traces.items():
+            jobs_by_trace.setdefault(parent.trace_id, []).append(job)
+    for trace_id, (job, *others) in jobs_by_trace.items():
         more = f" and {len(others)} more" if others else ""
         log_step(trace_id, f"enqueued {job.jobtype} {job.jid}{more}", job_id=job.jid, queue=job.queue)

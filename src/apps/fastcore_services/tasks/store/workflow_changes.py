@@ -104,14 +104,14 @@ class WorkflowChanges:
         taken += [jid for jid, (_, _, step) in steps.items() if step.state in ("pending", "blocked")]
         if taken:
             return RejectedError(ID_IN_USE, f"the id {taken[0]} belongs to a job outside this workflow; use another id")
-        keys: dict[bytes, str] = {}
+        first_job_by_key: dict[bytes, str] = {}
         for number, job in plan.jobs.items():
             if job.unique and not plan.steps[number].waits:
-                holder = keys.get(job.unique) or self._txn.unique_holder(job)
+                holder = first_job_by_key.get(job.unique) or self._txn.unique_holder(job)
                 if holder:
                     message = f"job {job.jid} ({job.jobtype}) is not unique: the unique key is held by job {holder}"
                     return RejectedError("NOTUNIQUE", message)
-                keys[job.unique] = job.jid
+                first_job_by_key[job.unique] = job.jid
         return None
 
     def _create(self, plan: Plan, replaced: Workflow | None, error: tuple[str, str] | None = None) -> None:
@@ -160,7 +160,7 @@ class WorkflowChanges:
             if workflow.is_cancelled:
                 run.cancel_jobs(BUDGET_BYTES)
             return
-        del self.runs[id]
+        del self.runs[id]  # Nothing has changed, and writing the workflow would restart its retention period.
         if workflow.wake_at is not None and workflow.wake_at <= self._now:
             self.deleted[id] = workflow
 

@@ -57,6 +57,7 @@ class WorkflowMixin:
         return replies
 
     def _push_workflow(self, envelope: Job, now: int) -> RejectedError | None:
+        """Create the workflow that the job `envelope` describes. Return None on success, or else the error."""
         try:
             plan = read_plan(envelope)
             # If the database's result is lost, the change is repeated, and the token identifies its first attempt.
@@ -76,9 +77,12 @@ class WorkflowMixin:
         if not unknown:
             return outcomes
         steps = self._read_workflows(lambda reader: reader.find_steps(unknown))
+        pending_steps = {
+            jid: (workflow_id, number) for jid, (workflow_id, number, step) in steps.items() if step.state == "pending"
+        }
         for id in unknown:
-            if id in steps and steps[id][2].state == "pending":
-                workflow_id, number, _ = steps[id]
+            if id in pending_steps:
+                workflow_id, number = pending_steps[id]
                 cancel_step = partial(WorkflowChanges.cancel_step, id=workflow_id, number=number)
                 # If the step is no longer pending, its job has just been enqueued.
                 is_cancelled = self._change_workflow(workflow_id, now, cancel_step)
@@ -111,16 +115,17 @@ class WorkflowMixin:
         return self._read_workflows(read)
 
     def workflows(self, state: WorkflowState | None = None, after: str | None = None, limit: int = 100) -> WorkflowPage:
+        """Return a page of workflows, newest first. The cursor is "created:id" of the last one that was examined."""
         created, _, id = (after or "").partition(":")
         if after and not 0 <= int(created) <= TIME_MAX:
             raise ValueError(f"invalid cursor {after!r}")
         before = (int(created), id) if after else None
-        scan = SCAN_MAX if state else min(limit, SCAN_MAX)
+        scan_max = SCAN_MAX if state else min(limit, SCAN_MAX)
         found: list[WorkflowInfo] = []
-        for scanned, workflow in enumerate(self._read_workflows(lambda reader: reader.page(before, scan)), 1):
+        for scanned, workflow in enumerate(self._read_workflows(lambda reader: reader.page(before, scan_max)), 1):
             if state in (None, workflow.state):
                 found.append(_summarize(workflow))
-            if len(found) == limit or scanned == scan:
+            if len(found) == limit or scanned == scan_max:
                 return WorkflowPage(found, f"{workflow.created}:{workflow.id}")
         return WorkflowPage(found, None)
 
@@ -156,14 +161,14 @@ def _summarize(workflow: Workflow) -> WorkflowInfo:
 def _describe_steps(reader: WorkflowReader, id: str, numbers: range, now: int) -> list[StepInfo]:
     """Describe the steps `numbers` of a workflow. An active step is shown with the state of its job."""
     steps = dict(zip(numbers, reader.steps(id, numbers), strict=True))
-    live = reader.job_states([step.jid for step in steps.values() if step.state == "active"], now)
+    job_states = reader.job_states([step.jid for step in steps.values() if step.state == "active"], now)
     failed = [number for number, step in steps.items() if step.state in BROKEN and step.output_bytes]
     failures = dict(zip(failed, map(_decode_failure, reader.outputs(id, failed)), strict=True))
     described = []
     for (number, step), definition in zip(steps.items(), reader.definitions(id, numbers), strict=True):
         state: str = step.state
         if state == "active":
-            state = live.get(step.jid, "working")
+            state = job_states.get(step.jid, "working")
         elif state == "failed":
             state = "dead"
         info = StepInfo(number, state, definition.after, format_time(step.updated), step.jid, step.jobtype)
@@ -200,6 +205,7 @@ def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
             if step.is_required and step.state == workflow.state:
                 track = _track_step(reader, id, id, number, step)
                 break
+    # Progress is the share of the jobs that have succeeded. Callbacks may still be pending after the result.
     track.percent = 100 * workflow.succeeded // max(1, workflow.jobs)
     track.updated_at = format_time(workflow.updated)
     if workflow.has_result:

@@ -78,22 +78,24 @@ class InProcessBroker(LocalBroker):
         return self._execute(command, argument)
 
     def _execute(self, command: str, argument: bytes) -> bytes | None:
+        """Run a command through the broker's dispatcher, and return its decoded reply or raise its error."""
         request = b"%b %b" % (command.encode(), argument)
         self._check_size(request)
         with self._mutex:
             try:
-                raw = self._dispatcher.execute(self._client, request, self._now())
+                encoded_reply = self._dispatcher.execute(self._client, request, self._now())
             except StoreResizedError:
                 self._store.continue_workflows(self._now())
-                raw = self._dispatcher.execute(self._client, request, self._now())
+                encoded_reply = self._dispatcher.execute(self._client, request, self._now())
             self._store.reclaim_memory()
+            # There are no heartbeats here, so tell the running tasks about their cancellation directly.
             cancelled = self._client.worker.cancelled if self._client.worker else ()
             for jid in cancelled:
                 context = active_contexts.get(jid)
                 if context is not None:
                     context.cancelled = True
         reader = ReplyReader()
-        reader.feed(raw.timeout_reply if isinstance(raw, DeferredReply) else raw)
+        reader.feed(encoded_reply.timeout_reply if isinstance(encoded_reply, DeferredReply) else encoded_reply)
         reply: bytes | RejectedError | None = reader.next_reply()
         if isinstance(reply, RejectedError):
             raise reply
@@ -125,6 +127,7 @@ class InProcessBroker(LocalBroker):
     # --- running jobs ---
 
     def _drain(self) -> int:
+        """Run jobs until none can start, each in its own copy of the context, and return their number."""
         count = 0
         while (job := self._next_job()) is not None:
             try:
@@ -180,17 +183,21 @@ class InProcessBroker(LocalBroker):
         return None
 
     def _wait(self, jid: str, timeout: float) -> JobStatus:
+        """Run jobs until `jid` has ended or `timeout` seconds have passed, and return its status.
+
+        Raises RuntimeError if there is no timeout and the job can never end.
+        """
         with self._mutex:
             # A task that waits for another job does not count as busy meanwhile.
             context = running()
-            waiter = set() if context is None else self._busy & {context.id}
-            self._busy -= waiter
+            waiting_jids = set() if context is None else self._busy & {context.id}
+            self._busy -= waiting_jids
             self._mutex.notify_all()
         try:
             self._run_until(lambda: self.track(jid).is_final, timeout)
         finally:
             with self._mutex:
-                self._busy |= waiter
+                self._busy |= waiting_jids
         status = self.track(jid)
         if not status.is_final and timeout == math.inf:
             with self._mutex:

@@ -81,6 +81,7 @@ class Broker(InProcessBroker):
     # --- simulated time ---
 
     def _run_until(self, has_ended: Callable[[], bool], timeout: float) -> None:
+        """Run jobs and advance the clock until `has_ended()`, or until `timeout` simulated seconds have passed."""
         end = self.clock.ms + round(min(timeout * 1000, YEAR_MS))
         real_deadline = time.monotonic() + timeout
         while True:
@@ -89,10 +90,17 @@ class Broker(InProcessBroker):
                 if has_ended():
                     return
                 # The clock stands still while another thread runs a job, or that job's lease would expire.
-                if not self._wait_for_other_threads(max(0, real_deadline - time.monotonic())) and not self._step(end):
+                if self._wait_for_other_threads(max(0, real_deadline - time.monotonic())):
+                    continue
+                is_anything_due = self._step(end)
+                if not is_anything_due:
                     return
 
     def _advance_to(self, end: int) -> None:
+        """Move the clock to `end`, in Unix milliseconds, and run the jobs that become due on the way.
+
+        If a task calls this, no other job runs, and SoftTimeLimitError is raised when the task's deadline is reached.
+        """
         if end < self.clock.ms:
             raise ValueError(
                 "the clock can only move forward; the target must not be before the current simulated time"
@@ -102,9 +110,9 @@ class Broker(InProcessBroker):
             self._run_jobs_with(functools.partial(self._run_jobs_until, end))
             return
         # The caller is a running task. Jobs run one at a time, so advance the clock without starting other jobs.
-        last = round(context.deadline * 1000) - 1  # One millisecond later, the job's lease may expire.
-        times_out = self.clock.ms < last < end - 1
-        while self._step(last if times_out else end):
+        before_deadline = round(context.deadline * 1000) - 1  # One millisecond later, the job's lease may expire.
+        times_out = self.clock.ms < before_deadline < end - 1
+        while self._step(before_deadline if times_out else end):
             pass
         if times_out:
             raise SoftTimeLimitError

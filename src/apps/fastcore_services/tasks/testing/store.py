@@ -46,13 +46,14 @@ class MemoryStore(EmbeddedStore):
         self._memory.waiting.add = add_and_notify  # type: ignore[method-assign]
 
     def _write_or_resize(self, batch: lsm.WriteBatch, urgent: bool = False) -> None:
+        """Write `batch`. If it is too large, reopen the store with real segments and raise StoreResizedError."""
         try:
             Database.write(self._db, batch, urgent)
         except (RejectedError, StoreUnavailableError) as error:
             if not isinstance(error.__cause__, lsm.TooLargeError):
                 raise
             self._db.store.close()
-            del self._db.write
+            del self._db.write  # Remove this override, because the store grows only once.
             Database.__init__(self._db, self._disk, lambda: self._now / 1000, REAL_SEGMENT_BYTES, **ENGINE_OPTIONS)
             self._intake = Intake(
                 self._db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, self._db.workflows

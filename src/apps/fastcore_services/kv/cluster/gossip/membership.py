@@ -217,6 +217,7 @@ class Membership:
             now: The time of a monotonic clock, in seconds.
         """
         if self._now is not None:
+            # The protocol's own time advances by at most `step_max`, so that a pause of the process causes no timeouts.
             self._time += min(max(0.0, now - self._now), self.options.step_max)
         self._now = now
         if message is not None:
@@ -258,17 +259,19 @@ class Membership:
                     self._nacks += 1
 
     def _apply_update(self, update: MemberUpdate) -> None:
+        """Merge gossip about a member, time how long it has been silent, and report a changed state or profile."""
         before = self._table.known.get(update.node)
         if update.node == self.node:
             self._refute(update)
         elif self._table.merge(update):
-            now = self._table.known[update.node]
-            if now.state == ALIVE:
-                self._silent_since.pop(now.node, None)
-            elif before is None or before.state == ALIVE or before.incarnation < now.incarnation:
-                self._silent_since[now.node] = self._time
-            if before is None or (before.state, before.profile) != (now.state, now.profile):
-                self._actions.append(Changed(now, before))
+            merged = self._table.known[update.node]
+            if merged.state == ALIVE:
+                self._silent_since.pop(merged.node, None)
+            elif before is None or before.state == ALIVE or before.incarnation < merged.incarnation:
+                # This is a new suspicion, not a confirmation of the current one, so its timeout starts now.
+                self._silent_since[merged.node] = self._time
+            if before is None or (before.state, before.profile) != (merged.state, merged.profile):
+                self._actions.append(Changed(merged, before))
 
     def _refute(self, update: MemberUpdate) -> None:
         """Handle gossip about this node itself. If it is wrong, override it by raising this node's incarnation number.
@@ -278,6 +281,7 @@ class Membership:
         me = self._table.known[self.node]
         if update.incarnation < me.incarnation:
             return
+        # States are ordered by severity, so this update says nothing worse than the node says itself.
         if update.incarnation == me.incarnation and update.state <= me.state and update.profile == me.profile:
             return
         self._table.merge(replace(me, incarnation=update.incarnation + 1))
@@ -293,7 +297,9 @@ class Membership:
     # --- timers ---
 
     def _run_timers(self) -> None:
-        for number, relay in [item for item in self._relays.items() if item[1].until <= self._time]:
+        """Nack the expired indirect probes, expire suspects, and advance this member's own probe."""
+        expired_relays = {number: relay for number, relay in self._relays.items() if relay.until <= self._time}
+        for number, relay in expired_relays.items():
             del self._relays[number]
             self._send(relay.to, Nack(self.node, relay.number, self._select_updates()))
         self._expire_suspects()
@@ -311,6 +317,7 @@ class Membership:
         At most two rounds pass between probes of the same member.
         """
         known = self._table.known
+        # Skip the members that have died or left since this round was shuffled.
         while self._round:
             node = self._round[-1]
             if node in known and known[node].up:
@@ -321,10 +328,13 @@ class Membership:
         if self._round:
             node = self._round.pop()
             deadline = self._time + self.options.timeout * (1 + self.health)
-            self._probe = _Probe(node, self._ping(node), deadline)
+            ping_number = self._ping(node)
+            self._probe = _Probe(node, ping_number, deadline)
             self._nacks = 0
 
     def _probe_indirectly(self, probe: _Probe) -> None:
+        """Ask a few other members to ping the target of `probe`, which has not answered directly."""
+        # Sample one more than needed, because the sample may include the target.
         helpers = [node for node in self._sample_members(self.options.helpers + 1) if node != probe.node]
         helpers = helpers[: self.options.helpers]
         target = self._table.known[probe.node].profile
@@ -336,6 +346,7 @@ class Membership:
         self._probe = probe._replace(helpers=len(helpers), until=inf)
 
     def _end_probe(self) -> None:
+        """Suspect the target of the current probe if no ack has arrived by the end of its interval."""
         if not self._probe:
             return
         probe = self._probe
@@ -348,6 +359,7 @@ class Membership:
             self._apply_update(replace(update, state=SUSPECT, witnesses=(self.node,)))
 
     def _expire_suspects(self) -> None:
+        """Declare suspects dead after their timeout, and forget dead or departed members after `retention`."""
         for node, since in list(self._silent_since.items()):
             update = self._table.known[node]
             if update.state == SUSPECT and self._time >= since + self._suspicion_timeout(update):
@@ -361,15 +373,16 @@ class Membership:
 
         As in the Lifeguard paper, the time shrinks logarithmically as more members confirm the suspicion.
         """
-        others = sum(member.up for member in self._table) - 2
+        others = sum(member.up for member in self._table) - 2  # All members except this one and the suspect.
         minimum = self.options.suspicion_multiplier * max(1.0, log10(others + 2)) * self.options.interval
-        expected = min(WITNESSES - 1, others)
-        if expected < 1:
+        expected_confirmations = min(WITNESSES - 1, others)
+        if expected_confirmations < 1:
             return minimum
-        confidence = log(max(1, len(update.witnesses))) / log(expected + 1)
-        return minimum * max(
-            1.0, self.options.suspicion_max_multiplier - (self.options.suspicion_max_multiplier - 1) * confidence
-        )
+        confidence = log(max(1, len(update.witnesses))) / log(expected_confirmations + 1)
+        # The multiplier falls from its maximum with one witness to 1 with all the expected confirmations.
+        max_multiplier = self.options.suspicion_max_multiplier
+        multiplier = max_multiplier - (max_multiplier - 1) * confidence
+        return minimum * max(1.0, multiplier)
 
     def _ping_dead_members(self) -> None:
         """Ping dead members and seed addresses, so that the cluster reunites after a network partition.
@@ -380,6 +393,7 @@ class Membership:
         seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
         targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
         alone = not any(member.up and member.node != self.node for member in self._table)
+        # An isolated member tries all targets. Any other pings one per interval, which bounds the traffic.
         if not alone:
             targets = self._random.sample(targets, min(1, len(targets)))
         for node, address in targets:

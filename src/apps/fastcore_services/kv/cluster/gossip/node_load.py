@@ -45,7 +45,9 @@ class LoadMonitor:
         """
         before = self._usage
         self._usage = usage
-        self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SAMPLE_INTERVAL)))
+        elapsed = max(now - self._sampled_at, SAMPLE_INTERVAL)
+        tenths_of_core = round(10 * (usage.cpu - before.cpu) / elapsed)
+        self.load = min(100, 10 * tenths_of_core)
         syncs = usage.syncs - before.syncs
         if syncs and not usage.bulk and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall:
             self._stalled_until = now + STALL_COOLDOWN

@@ -105,6 +105,7 @@ class Gossip:
             gevent.sleep(TICK)
 
     def _receive(self) -> None:
+        """Handle incoming packets forever, except those that `intercept` takes for another protocol."""
         time_slice = TimeSlice()
         while True:
             time_slice.yield_if_used_up()  # Yield explicitly, because recvfrom never blocks during a packet flood.
@@ -124,10 +125,11 @@ class Gossip:
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
         packet = sign_datagram(self._secrets[0], Datagram(self.cluster_id, message))
-        if ip := self._addresses.get(to[0]):
+        host, port = to
+        if ip := self._addresses.get(host):
             # The last known address stays in use during a lookup, so that a DNS outage does not make peers look dead.
-            self._send_packet(packet, (ip, to[1]))
-            if to[0] not in self._recent_lookups and not self._lookups.full():
+            self._send_packet(packet, (ip, port))
+            if host not in self._recent_lookups and not self._lookups.full():
                 self._lookups.spawn(self._resolve, to)
         elif self._lookups.full():
             self.unsent += 1

@@ -108,15 +108,16 @@ class MemberTable:
         """
         chosen = dict.fromkeys(node for node in first if node in self.known)
         fresh = sorted(self._transmissions, key=self._transmissions.__getitem__)
-        chosen |= dict.fromkeys(fresh[: count - count // 4 - len(chosen)])
+        fresh_slots = count - count // 4 - len(chosen)
+        chosen |= dict.fromkeys(fresh[:fresh_slots])
         others = (node for node in self._send_order if node not in chosen)
         chosen |= dict.fromkeys(islice(others, count - len(chosen)))
-        limit = RETRANSMIT_MULTIPLIER * ceil(log10(len(self.known) + 1))
+        transmissions_max = RETRANSMIT_MULTIPLIER * ceil(log10(len(self.known) + 1))
         for node in chosen:
             del self._send_order[node]
-            self._send_order[node] = None
+            self._send_order[node] = None  # This moves the node to the end of the order.
             if node in self._transmissions:
                 self._transmissions[node] += 1
-                if self._transmissions[node] >= limit:
+                if self._transmissions[node] >= transmissions_max:
                     del self._transmissions[node]
         return [self.known[node] for node in chosen]

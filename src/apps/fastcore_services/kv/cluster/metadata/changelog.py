@@ -54,6 +54,7 @@ def describe_skew(skewed: dict[int, float], offsets: Mapping[int, float]) -> Ite
 
 
 def _describe_node(old: Node | None, new: Node) -> Iterator[Event]:
+    """Yield a log event for each change of a node's entry. `old` is None if the node has just joined."""
     address = Address(new.host, new.port)
     if old is None:
         alias = f"; its settings call it node {new.alias}" if new.alias else ""

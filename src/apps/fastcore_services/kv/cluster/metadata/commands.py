@@ -154,6 +154,7 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
 
 
 def _join(cluster: Cluster, node: Node) -> Cluster:
+    """Return the metadata with `node` added or updated. Raises CommandRejectedError if it may not be a member."""
     known = cluster.nodes.get(node.id)
     if mismatch := cluster.explain_mode_mismatch(node.replicated):
         raise CommandRejectedError(mismatch)
@@ -186,6 +187,7 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
 
 
 def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> Cluster:
+    """Return the metadata with the groups' new `goals`, which must have been planned for the current epoch."""
     if epoch != cluster.epoch:
         raise CommandRejectedError(
             f"the replica assignment is out of date: it is based on epoch {epoch}, but the current epoch is "
@@ -260,6 +262,7 @@ def _with_node(cluster: Cluster, node: Node) -> Cluster:
 
 
 def _without_node(cluster: Cluster, number: int) -> Cluster:
+    """Return the metadata without node `number`, which also leaves every group's list of excluded nodes."""
     nodes = {node_id: node for node_id, node in cluster.nodes.items() if node_id != number}
     groups = {}
     for group_number, group in cluster.groups.items():

@@ -90,13 +90,14 @@ def plan_actions(
             Time before this node became the metadata leader must not be counted.
         unfit: Nodes that should not lead groups, for example because they are overloaded.
     """
-    changes = list(_retire_lost_nodes(cluster, silent, options))
-    if changes:
-        return Actions(changes)
-    wanted = compute_goals(cluster)
-    changed = {number: goal for number, goal in wanted.items() if goal != cluster.groups[number].goal}
-    if changed:
-        return Actions([Assign(cluster.epoch, changed)])
+    # Each stage plans from the result of the one before, so it waits until that one has nothing to change.
+    retirements = list(_retire_lost_nodes(cluster, silent, options))
+    if retirements:
+        return Actions(retirements)
+    goals = compute_goals(cluster)
+    changed_goals = {number: goal for number, goal in goals.items() if goal != cluster.groups[number].goal}
+    if changed_goals:
+        return Actions([Assign(cluster.epoch, changed_goals)])
     live = set()
     for node_id, node in cluster.nodes.items():
         if not node.failed and silent.get(node_id, 0) < options.down_timeout:
@@ -121,7 +122,7 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
 
     def urgency(number: int) -> tuple[bool, bool, int]:
         """Return a sort key that puts Raft groups with a failed voter first, then those with a draining voter."""
-        voters = [cluster.nodes[i] for i in cluster.groups[number].voters]
+        voters = [cluster.nodes[node_id] for node_id in cluster.groups[number].voters]
         return not any(node.failed for node in voters), not any(node.draining for node in voters), number
 
     waiting = []
@@ -135,7 +136,7 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
         in_progress = bool(group.learners) or report.version < group.version
         if in_progress:
             moving += 1
-        if report.version != group.version:
+        if report.version != group.version:  # The next step must wait until the previous one is committed.
             continue
         move = next_move(number, group, report, live)
         if not move:
@@ -203,6 +204,7 @@ def _plan_transfers(
             up = set(group.voters) & set(report.up)
             fit = {node for node in up if node not in unfit and not cluster.nodes[node].draining}
             eligible[number] = fit or up
+    # Each group's one leadership is divided equally among the nodes that could lead it.
     shares: dict[int, float] = defaultdict(float)
     for nodes in eligible.values():
         for node in nodes:

@@ -26,6 +26,7 @@ def rebalance(
         is_allowed: Returns whether a move is allowed, assuming that nothing else changes.
         rank: Scores a move. Among the possible moves to a node, the one with the lowest score is chosen.
     """
+    # The tolerance keeps a whole share from being rounded the wrong way by a floating-point error.
     low = {node: floor(share + 1e-6) for node, share in shares.items()}
     high = {node: ceil(share - 1e-6) for node, share in shares.items()}
     # Balance in three passes, where `low` and `high` are each node's share rounded down and up. First move items from
@@ -57,9 +58,11 @@ def _find_path(
     frontier = [node for node in upper if len(held[node]) > upper[node]]
     if not underloaded:
         return []
+    # Search breadth first from all overloaded nodes. `reached_by` has the move that leads to each visited node.
     reached_by: dict[int, Hop | None] = dict.fromkeys(frontier)
     while frontier:
         next_frontier = []
+        # Try to end the chain at an underloaded node first, and only then to extend it to any other node.
         for targets in (underloaded, upper):
             for target in targets:
                 if target in reached_by:

@@ -45,14 +45,17 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
         raise ValueError(f"replicas must be between 1 and {REPLICAS_MAX}, not {replicas}")
     if not nodes or len({node.id for node in nodes}) < len(nodes):
         raise ValueError("a cluster must have at least one node and no duplicate node IDs")
-    empty = {META: Group((), ())}
+    unplaced_groups = {META: Group(voters=(), goal=())}
     for number in range(1, groups + 1):
         first_slot = (number - 1) * SLOTS // groups
         last_slot = number * SLOTS // groups - 1
-        empty[number] = Group((), (), (first_slot, last_slot))
-    cluster = Cluster(1, replicas, {node.id: node for node in nodes}, empty, replicated)
+        unplaced_groups[number] = Group(voters=(), goal=(), slots=(first_slot, last_slot))
+    nodes_by_id = {node.id: node for node in nodes}
+    cluster = Cluster(epoch=1, replicas=replicas, nodes=nodes_by_id, groups=unplaced_groups, replicated=replicated)
     goals = compute_goals(cluster)
-    placed = {number: replace(group, voters=goals[number], goal=goals[number]) for number, group in empty.items()}
+    placed = {
+        number: replace(group, voters=goals[number], goal=goals[number]) for number, group in unplaced_groups.items()
+    }
     return replace(cluster, groups=placed)
 
 
@@ -152,15 +155,15 @@ def _divide_by_weight(total: float, weights: Mapping[T, float], capacity: Mappin
 
     No key gets more than its `capacity`; the excess goes to the others. The capacities must add up to at least `total`.
     """
-    full: dict[T, float] = {}
+    capped: dict[T, float] = {}
     while True:
-        remaining = total - sum(full.values())
-        total_weight = sum(weights[key] for key in weights if key not in full)
-        shares = {key: remaining * weight / total_weight for key, weight in weights.items() if key not in full}
-        over = {key: capacity[key] for key, share in shares.items() if share >= capacity[key]}
-        if not over:
-            return {**shares, **full}
-        full |= over
+        remaining = total - sum(capped.values())
+        total_weight = sum(weights[key] for key in weights if key not in capped)
+        shares = {key: remaining * weight / total_weight for key, weight in weights.items() if key not in capped}
+        newly_capped = {key: capacity[key] for key, share in shares.items() if share >= capacity[key]}
+        if not newly_capped:
+            return {**shares, **capped}
+        capped |= newly_capped
 
 
 def _excess(load: int, share: float) -> int:
@@ -185,8 +188,8 @@ def _trim(nodes: set[int], count: int, limit: int, zones: Mapping[int, str], exc
     """
     removed: set[int] = set()
     while True:
-        in_zone = Counter(zones[i] for i in nodes)
-        crowded = [i for i in nodes if in_zone[zones[i]] > limit]
+        in_zone = Counter(zones[node] for node in nodes)
+        crowded = [node for node in nodes if in_zone[zones[node]] > limit]
         if not crowded and len(nodes) <= count:
             return removed
         worst = max(crowded or nodes, key=excess)
@@ -200,5 +203,6 @@ def _retained_voters(cluster: Cluster, number: int, nodes: set[int]) -> list[int
     `nodes` holds the healthy nodes that are assigned to the group. Draining voters are kept in preference to failed
     ones.
     """
-    others = [i for i in cluster.groups[number].voters if i not in nodes and not cluster.nodes[i].usable]
-    return sorted(others, key=lambda i: (cluster.nodes[i].failed, i))[: cluster.replicas - len(nodes)]
+    unusable = [node for node in cluster.groups[number].voters if node not in nodes and not cluster.nodes[node].usable]
+    draining_first = sorted(unusable, key=lambda node: (cluster.nodes[node].failed, node))
+    return draining_first[: cluster.replicas - len(nodes)]

@@ -169,7 +169,7 @@ class Claims:
         try:
             rows = self._execute_claim(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
         except ConflictError as rejected:
-            # The database names the connections that their workers have replaced. Try again without their requests.
+            # The database names the workers that must not get jobs, as "EPOCH WID". Try again without their requests.
             for request in requests:
                 if f"{request.epoch} {request.wid}" in rejected.names:
                     request.n = 0

@@ -64,6 +64,7 @@ class Mover:
                 self._execute("SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0")
                 moved = self._db.moved()
                 counts = None
+                # If the database has the mark's id, an earlier run has committed, and only the final mark is missing.
                 if moved is None or not self._execute("SELECT 1 FROM fastcore.transfers WHERE id = %s", moved.id):
                     moved = self._check_stores(moved)
                     counts = self._fill(moved)
@@ -84,12 +85,14 @@ class Mover:
         self._db.sync()
 
     def _check_keyspaces(self) -> None:
+        """Raise TransferError if a keyspace that would not be moved has data, and estimate the total bytes."""
         for name in self._db.store.keyspaces():
             space = self._db.store.keyspace(name)
             if name not in KEYSPACES and list(space.scan(limit=1)):
                 raise TransferError(
                     f"the directory has data in the unknown keyspace {name!r}; use the release that wrote it"
                 )
+            # Each record is processed twice: once to copy it, and once to verify it.
             self._total += 2 * sum(len(key) + len(value) for key, value in space.scan(fill_cache=False))
 
     def _check_stores(self, earlier: Moved | None) -> Moved:
@@ -136,17 +139,17 @@ class Mover:
         with self._connection.cursor().copy(
             in_schema(f"COPY fastcore.{table.name} ({table.columns}) FROM STDIN")
         ) as copy:
-            sent = self._summarize(table.rows(self._source), copy.write_row)
+            sent_count, sent_checksum = self._summarize(table.rows(self._source), copy.write_row)
         with self._connection.cursor("verification", binary=True) as cursor:
             cursor.itersize = ROWS_PER_FETCH
             cursor.execute(in_schema(f"SELECT {table.columns} FROM fastcore.{table.name}"))  # noqa: S608
-            stored = self._summarize(cursor, lambda row: None)
-        if stored != sent:
+            stored_count, stored_checksum = self._summarize(cursor, lambda row: None)
+        if (stored_count, stored_checksum) != (sent_count, sent_checksum):
             raise TransferError(
-                f"verification failed, so nothing was moved: the {stored[0]} rows of table {table.name} differ from "
-                f"the {sent[0]} that were sent; check the schema for triggers and row security policies"
+                f"verification failed, so nothing was moved: the {stored_count} rows of table {table.name} differ from "
+                f"the {sent_count} that were sent; check the schema for triggers and row security policies"
             )
-        return sent[0]
+        return sent_count
 
     def _summarize(self, rows: Iterable[Row], consume: Callable[[Row], None]) -> tuple[int, int]:
         """Pass each row to `consume`. Return their number, and a checksum that does not depend on their order."""

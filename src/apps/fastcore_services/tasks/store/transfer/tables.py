@@ -56,23 +56,25 @@ class Source:
     # --- jobs ---
 
     def jobs(self) -> Iterator[Row]:
+        """Yield a row for each job, and collect the lanes and changed limits that later tables need."""
         for record in _records(self._db.jobs):
             job = self._db.decode_job(record.key, record.value)
             if job.linked and job.options.bid:
                 job.batch_position += 1  # In PostgreSQL, 0 means that the job has no position yet.
             state = DEAD if job.died else WAITING
-            held: Row = 0, None, None
+            lease_columns: Row = 0, None, None
             lease = self._leases.get(job.jid)
             if lease is not None:
                 state = CANCELLED if lease.cancelled else LEASED
-                held = (lease.token, lease.worker, lease.claimed)
+                lease_columns = (lease.token, lease.worker, lease.claimed)
             self._changed_limits.note(job)
             is_purged = state == WAITING and job.spared_by < self._purges.get(job.queue, 0)
+            # The version keeps the jobs in their order of arrival. The id 0 puts a job within its queue's purge.
             id = 0 if is_purged else record.version
             run_at = job.died or job.run_at
             fairness_key = storable(job.fairness_key) or None
-            position = id, run_at, self._lane(job), fairness_key
-            yield job.jid, *position, state, job.failures > 0, limit_name(job), encode(job), *held
+            position_columns = id, run_at, self._lane(job), fairness_key
+            yield job.jid, *position_columns, state, job.failures > 0, limit_name(job), encode(job), *lease_columns
 
     def _lane(self, job: Job) -> int:
         priority = job.priority + (KEYED if job.fairness_key else 0)
@@ -179,6 +181,7 @@ class Source:
             yield workflow.id, workflow.created, workflow.wake_at, workflow.blocks_until, packed
 
     def steps(self) -> Iterator[Row]:
+        """Yield a row for each workflow step, which joins its state, definition and output."""
         db = self._db
         for key, packed in db.step_states.scan(fill_cache=False):
             jid = decode_step(packed).jid
