@@ -43,7 +43,8 @@ def log_events(events: Iterable[Event]) -> None:
     """Write a batch of server events to the log, limiting the number of lines so that a burst cannot flood it."""
     lines = 0
     for level, text in _merge(events):
-        lines += level < logging.ERROR
+        if level < logging.ERROR:  # Errors are always logged, and do not count towards the limit.
+            lines += 1
         if level >= logging.ERROR or lines <= LINES_MAX:
             log.log(level, "%s", text)
     if lines > LINES_MAX:

@@ -158,6 +158,7 @@ class NodeMetrics:
         self._health["read_only"].set(int(has_failed(stats)))
         self._health["snapshot_failed"].set(int(stats["snapshot_error"] != 0))
         self._health["clock_error_seconds"].set(stats["clock_error_ms"] // 1000)
+        # The server's bucket counts are cumulative, so observe only what was added since the last call.
         durations = self._node.durations()
         for histogram, counts, published in zip(self._histograms, durations, self._published_durations, strict=True):
             for seconds, count in counts.items():
@@ -181,6 +182,7 @@ class ClusterMetrics:
         self._gauges = {name: metrics.gauge(f"{PREFIX}_{name}", text) for name, text in CLUSTER_GAUGES.items()}
 
     def publish(self) -> None:
+        """Set the gauges from the current view. Those about this node are 0 while it is not listed as a member."""
         cluster = self._cluster.view()
         states = Counter(node.state for node in cluster.nodes)
         for state, gauge in self._nodes.items():

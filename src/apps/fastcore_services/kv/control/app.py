@@ -75,6 +75,7 @@ class Plane:
         self.started = service.started
 
     def not_ready(self) -> list[str]:
+        """Return the reasons why this node should get no traffic. The list is empty if it is ready."""
         node = self._service.node
         if node is None:
             return ["the service has not started"]
@@ -95,6 +96,7 @@ class Plane:
         return reasons
 
     def status(self) -> dict[str, Any]:
+        """Return the node's ID and mode, and those of its statistics that apply to its configuration."""
         node = self._service.node
         if node is None:
             return {}

@@ -92,6 +92,8 @@ class ClusterViews:
         ]
 
     def _change(self, path: str, summary: str, kind: type[Drain | Resume | Fail | Remove]) -> Endpoint:
+        """Return a POST endpoint that submits the command `kind` for the node whose ID is in the path."""
+
         def handle(req: falcon.Request, resp: falcon.Response, node: str) -> None:
             known = self._runtime().agent.cluster
             if known is None or node not in map(str, known.nodes):
@@ -133,6 +135,7 @@ class ClusterViews:
         self._submit(resp, Replicate(decode_body(req, ReplicaCount).replicas))
 
     def _start_checksums(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Request checksums, and respond with each group's log index, by which the client recognizes new ones."""
         groups = decode_body(req, ChecksumGroups).groups if read_body(req) else None
         agent = self._runtime().agent
         if agent.cluster is None or agent.membership_error():
@@ -156,12 +159,13 @@ class ClusterViews:
         return self._service.cluster
 
     def _submit(self, resp: falcon.Response, command: Command) -> None:
+        """Submit `command`, and respond with the new epoch. Raise 409 if it is rejected, or 503 without a result."""
         try:
             epoch, rejection = self._runtime().submit(command)
         except gevent.Timeout:
             epoch = 0
             rejection = ""
-        if not epoch:
+        if not epoch:  # The epoch 0 means that the outcome is unknown.
             raise falcon.HTTPServiceUnavailable(
                 description=rejection or "the request timed out; the change may or may not have been applied"
             )

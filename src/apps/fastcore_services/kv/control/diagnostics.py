@@ -33,13 +33,13 @@ def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
         yield Diagnostic(
             "The disk failed, so this node rejects writes.",
             "The server log has the error. Fix the disk and restart the node; acknowledged writes are intact.",
-            True,
+            severe=True,
         )
     elif stats["full"]:
         yield Diagnostic(
             "The disk is full: this node will soon reject all writes except deletions.",
             "Free disk space; writes then resume without a restart. Deleting keys helps only if a snapshot fits.",
-            True,
+            severe=True,
         )
     if stats["snapshot_error"]:
         yield Diagnostic(
@@ -52,18 +52,18 @@ def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
             f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
             "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node.",
         )
-    if error := stats["clock_error_ms"]:
-        relation = "behind" if error < 0 else "ahead of"
+    if error_ms := stats["clock_error_ms"]:
+        relation = "behind" if error_ms < 0 else "ahead of"
         yield Diagnostic(
-            f"This node's system clock is {abs(error) / 1000:.0f} s {relation} the "
+            f"This node's system clock is {abs(error_ms) / 1000:.0f} s {relation} the "
             "cluster's time, so the node uses the cluster's time.",
             "Correct the system clock, for example with NTP. No restart is needed.",
         )
-    if jump := stats["clock_jump_ms"]:
-        direction = "back" if jump < 0 else "forward"
-        effect = "late" if jump < 0 else "early"
+    if jump_ms := stats["clock_jump_ms"]:
+        direction = "back" if jump_ms < 0 else "forward"
+        effect = "late" if jump_ms < 0 else "early"
         yield Diagnostic(
-            f"The clock jumped {direction} by {abs(jump) / 1000:.0f} s within the last hour, "
+            f"The clock jumped {direction} by {abs(jump_ms) / 1000:.0f} s within the last hour, "
             f"so keys from before the jump may expire {effect}.",
             "Check the system clock. Keys written since the jump expire on time; reset other TTLs with EXPIRE.",
         )
@@ -73,7 +73,9 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     """Yield the problems of a cluster, the most urgent first."""
     if cluster.membership_error:
         yield Diagnostic(
-            f"This node is not a working cluster member: {cluster.membership_error}.", _advise_outsider(cluster), True
+            f"This node is not a working cluster member: {cluster.membership_error}.",
+            _advise_outsider(cluster),
+            severe=True,
         )
         # Skip the remaining checks. This node's view of the cluster is stale, so advice based on it could be harmful.
         return
@@ -129,6 +131,7 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
 
 
 def _advise_outsider(cluster: ClusterView) -> str:
+    """Return the advice for a node that is not a working member, according to the likely cause."""
     if cluster.membership_error == EXCLUDED:
         return "It then rejoins as a new member and receives the data from the other nodes."
     is_unlisted = cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)
@@ -141,6 +144,7 @@ def _advise_outsider(cluster: ClusterView) -> str:
 
 
 def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
+    """Report drained nodes, draining that cannot finish, and too few nodes for the replicas."""
     drained = [node for node in cluster.nodes if node.state == "drained"]
     if drained:
         yield Diagnostic(
@@ -179,18 +183,19 @@ def _check_checksums(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
             diverged.update(mismatch.diverged)
         nodes = ", ".join(map(str, sorted(diverged)))
         problem = f"Replicas differ in {len(mismatches)} group(s), first in {mismatches[0].describe()}."
-        yield Diagnostic(f"{problem} Diverged node(s): {nodes}.", checksums.ADVICE, True)
+        yield Diagnostic(f"{problem} Diverged node(s): {nodes}.", checksums.ADVICE, severe=True)
 
 
 def _check_leaders(cluster: ClusterView) -> Iterator[Diagnostic]:
+    """Report groups without a leader: as severe if they hold keys, and as degraded if it is only group 0."""
     without_leader = [group for group in cluster.groups if not group.leader]
     ranges = [group.slots for group in without_leader if group.slots]
-    slots = sum(last - first + 1 for first, last in ranges)
-    if slots:
+    unavailable_slots = sum(last - first + 1 for first, last in ranges)
+    if unavailable_slots:
         if cluster.replicated:
             problem = "There is no leader, so keys can be neither read nor written."
         else:
-            percent = max(1, round(100 * slots / SLOTS))
+            percent = max(1, round(100 * unavailable_slots / SLOTS))
             problem = (
                 f"{percent} % of the keys can be neither read nor written: {len(without_leader)} groups have no leader."
             )
@@ -198,7 +203,7 @@ def _check_leaders(cluster: ClusterView) -> Iterator[Diagnostic]:
             problem,
             "Unless this is an election, which takes seconds, a majority of the replicas is down: start them again. "
             "If they are lost for good, stop all survivors and run `fastcore kv repair --force-new-cluster` on one.",
-            True,
+            severe=True,
         )
     elif without_leader:
         yield Diagnostic(
@@ -207,6 +212,7 @@ def _check_leaders(cluster: ClusterView) -> Iterator[Diagnostic]:
 
 
 def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
+    """Report the nodes that are down, and those that have been marked as failed."""
     nodes = [node for node in cluster.nodes if node.state == "down"]
     if nodes:
         rebuilding = "" if cluster.replicated else "After five minutes its replicas are rebuilt on other nodes. "
@@ -220,8 +226,11 @@ def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
     if nodes:
         if cluster.replicated:
             advice = "Start it again. If it will not return, run `fastcore kv remove` and add another node."
-        elif left := sum(node.replicas for node in nodes):
-            advice = f"{left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a node."
+        elif replicas_left := sum(node.replicas for node in nodes):
+            advice = (
+                f"{replicas_left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a "
+                "node."
+            )
         else:
             advice = "Its replicas have been rebuilt. Start it again, or run `fastcore kv remove`."
         yield Diagnostic(f"{_names(nodes)} {_conjugate('has', nodes)} been marked as failed.", advice, degraded=True)

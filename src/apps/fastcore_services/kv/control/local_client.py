@@ -25,18 +25,18 @@ def execute(service: ServiceState, *command: str | bytes | int, timeout: float =
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     if service.node is None or service.draining:
         raise LocalCommandError("cannot run the command while the node is starting or shutting down")
-    commands: list[tuple[str | bytes | int, ...]] = [("CLIENT", "SETNAME", NAME)]
+    setup_commands: list[tuple[str | bytes | int, ...]] = [("CLIENT", "SETNAME", NAME)]
     reader = Reader(encoding="utf-8", errors="replace")
     reply: Any = False
     try:
         # Connect through a socket pair, which needs neither a TLS client certificate nor an ACL user.
-        node, server_side = socket.socketpair()
-        with gevent.Timeout(timeout), node, server_side:
+        connection, server_side = socket.socketpair()
+        with gevent.Timeout(timeout), connection, server_side:
             service.node.add_client(server_side)
-            node.sendall(pack_many([*commands, command]))
-            for _ in (*commands, command):
-                while (reply := reader.gets()) is False:
-                    data = node.recv(READ_BYTES)
+            connection.sendall(pack_many([*setup_commands, command]))
+            for _ in (*setup_commands, command):  # Only the last reply is kept.
+                while (reply := reader.gets()) is False:  # False means that the reply is incomplete.
+                    data = connection.recv(READ_BYTES)
                     if not data:
                         raise LocalCommandError("the local node closed the connection before replying to the command")
                     reader.feed(data)

@@ -99,6 +99,7 @@ class NodeViews:
         send_json(resp, entries)
 
     def _clients(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Respond with the clients that have the most unsent output, except for this request's own connection."""
         if self._service.node is not None and self._service.node.stats()["clients"] > CLIENTS_MAX:
             raise falcon.HTTPConflict(
                 description=f"the admin API cannot list more than {CLIENTS_MAX} clients; use CLIENT LIST from a Redis "
@@ -121,16 +122,20 @@ class NodeViews:
 
 
 def _parse_client(line: str) -> Client:
-    fields = dict(field.partition("=")[::2] for field in line.split(" "))
+    """Parse one line of CLIENT LIST, which has the form `name=value name=value ...`."""
+    fields = {}
+    for field in line.split(" "):
+        name, _, value = field.partition("=")
+        fields[name] = value
     return Client(
-        int(fields["id"]),
-        fields["addr"],
-        fields["name"],
-        int(fields["age"]),
-        int(fields["idle"]),
-        int(fields["omem"]),
-        fields["cmd"],
-        f"{fields['lib-name']} {fields['lib-ver']}".strip(),
+        id=int(fields["id"]),
+        address=fields["addr"],
+        name=fields["name"],
+        age=int(fields["age"]),
+        idle=int(fields["idle"]),
+        output_bytes=int(fields["omem"]),
+        command=fields["cmd"],
+        library=f"{fields['lib-name']} {fields['lib-ver']}".strip(),
     )
 
 

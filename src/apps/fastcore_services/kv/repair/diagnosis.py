@@ -111,15 +111,21 @@ class Diagnosis:
         self.damaged_positions = sorted(int(name[:16], 16) + offset for name, offset in segments)
 
     def _check_leaderless(self) -> bool:
+        """Add the problems of the store of leaderless keys to `damage`, and return whether there are any."""
         store = self.path / directory.LEADERLESS
         if not self.has_leaderless:
-            problems = ["the store of leaderless keys is missing"] * (self.path / directory.LEADERLESS_MARKER).exists()
+            is_expected = (self.path / directory.LEADERLESS_MARKER).exists()
+            problems = ["the store of leaderless keys is missing"] if is_expected else []
         else:
             try:
                 found = integrity.verify(store).problems
             except lsm.FormatError:
                 raise RepairError(OTHER_FORMAT) from None
-            problems = [f"{store.name}/{p.file}, byte {p.offset}: {p.reason}" for p in found if p.kind != "leftover"]
+            problems = [
+                f"{store.name}/{problem.file}, byte {problem.offset}: {problem.reason}"
+                for problem in found
+                if problem.kind != "leftover"
+            ]
         self.damage += problems
         return bool(problems)
 
@@ -154,6 +160,11 @@ class Diagnosis:
                 self.sources[number] = Source(number, file, position, read)
 
     def _read_standalone_log(self, after: int, term: int) -> tuple[bool, Iterator[Entry]]:
+        """Return whether the log has a gap at position `after`, and its whole entries from there on.
+
+        `term` is unused, because a standalone node has no Raft terms.
+        """
+
         def parts() -> Iterator[tuple[int, int, bytes, int]]:
             undamaged_range = 0
             for position, kind, payload in self.log.records(after):
@@ -161,11 +172,13 @@ class Diagnosis:
                     raise OSError(errno.ENOTSUP, OTHER_FORMAT)
                 part = kind - ENTRY_RECORD
                 current = bisect.bisect_left(self.damaged_positions, position)
+                # Damage divides the log into ranges. A part must not continue an entry that began in an earlier one.
                 if current == undamaged_range or not part & PART_CONTINUES:
                     undamaged_range = current
                     yield position, 0, payload, part
 
-        return not self.log.first <= after <= self.log.end, _join_parts(parts())
+        has_gap = not self.log.first <= after <= self.log.end
+        return has_gap, _join_parts(parts())
 
     # --- entries ---
 
@@ -177,6 +190,7 @@ class Diagnosis:
         if source.snapshot and outcome.lost_bytes:
             self.damage.append(f"{source.snapshot.name}, byte {outcome.damaged_at}: the snapshot is damaged")
             if not self.is_clustered and self._log_covers(source, outcome):
+                # The log reaches back to the first write, so replay it alone and lose nothing.
                 self.sources[0] = Source(0, None, 0, functools.partial(self._read_standalone_log, 0))
                 outcome = replay(self.sources[0], self.timeout)
                 self.outcomes[0] = outcome
@@ -213,6 +227,10 @@ def truncated(source: Source, last: int) -> Source:
 
 
 def _read_raft_log(journals: Iterable[RaftJournal], number: int, index: int, term: int) -> tuple[bool, list[Entry]]:
+    """Return whether a group's log has a gap, and its whole entries after the snapshot at `index` and `term`.
+
+    `journals` holds the undamaged ranges of the write-ahead log, in order.
+    """
     any_gap = False
     merged = list[tuple[int, int, bytes, int]]()
     for journal in journals:

@@ -85,6 +85,7 @@ def check_snapshot_versions(path: Path) -> None:
         # The worker that still owns the directory during a reload may delete a snapshot.
         with contextlib.suppress(FileNotFoundError), (path / match[0]).open("rb") as file:
             magic = file.read(len(SNAPSHOT_MAGIC))
+            # The last byte of the magic is the format's version.
             if magic != SNAPSHOT_MAGIC and magic[:-1] == SNAPSHOT_MAGIC[:-1]:
                 raise OSError(errno.ENOTSUP, node_record.OTHER_FORMAT.format(match[0]))
 
@@ -98,7 +99,8 @@ def locked(path: Path, create: bool) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         if create or (path / LOCK).exists():
             try:
-                stack.enter_context(stack.enter_context(Disk(path, create=False)).lock(LOCK))
+                disk = stack.enter_context(Disk(path, create=False))
+                stack.enter_context(disk.lock(LOCK))
             except BlockingIOError:
                 raise RepairError("the data directory is in use by another process; stop the node first") from None
         yield
@@ -152,6 +154,7 @@ def complete(path: Path) -> None:
     This is the last step of `commit`. It is idempotent, so it can be run again after a crash.
     """
     pending = path / PENDING
+    # The manifest is removed once the old files are gone, so that a second run cannot take new files for old ones.
     if (pending / MANIFEST).exists():
         backup_name, replaced = _read_manifest(pending / MANIFEST)
         backup = path / backup_name

@@ -42,7 +42,8 @@ class Replica:
         Returns 0 if the record is missing or `has_valid_horizons` is false.
         """
         horizon = 0
-        for index, byte in enumerate(self.store.get(record_key, b"") if self.has_valid_horizons else b""):
+        record = self.store.get(record_key, b"") if self.has_valid_horizons else b""
+        for index, byte in enumerate(record):
             horizon |= (byte & 0x7F) << 7 * index
             if byte < 0x80:
                 break

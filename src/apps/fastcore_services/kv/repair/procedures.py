@@ -160,6 +160,7 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
 def _repair_member(diagnosis: Diagnosis) -> Plan:
     """Return the repair for a cluster node. Raises RepairError with advice if the operator has to choose."""
     groups = _voting_groups(diagnosis)
+    # Data is rebuilt in place only if no other node has a replica, because the replicas would differ afterwards.
     if diagnosis.record and groups and all(group.members == (diagnosis.record.node,) for group in groups.values()):
         description = ["No other node has a replica of this node's groups."]
         return _rebuild_groups(diagnosis, diagnosis.record, dict.fromkeys(groups, diagnosis), description)
@@ -174,13 +175,14 @@ def _repair_member(diagnosis: Diagnosis) -> Plan:
     if diagnosis.damage:
         return _replace(diagnosis)
     flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in diagnosis.unappliable)
-    shared = repair_command(diagnosis.path, flags)
+    all_replicas_command = repair_command(diagnosis.path, flags)
     if any(group == META for group, _, _ in diagnosis.unappliable):
-        shared = repair_command(diagnosis.path, "--force-new-cluster")
+        all_replicas_command = repair_command(diagnosis.path, "--force-new-cluster")
     raise RepairError(
         "nothing was changed, because the right repair depends on the other replicas.\nIf they have applied the "
         f"failing log entry and are running, run {repair_command(diagnosis.path, '--replace')}.\nIf the entry fails "
-        f"on all of them, stop them and run {shared}. If that command has --skip-entry, repeat it on every replica."
+        f"on all of them, stop them and run {all_replicas_command}. If that command has --skip-entry, repeat it on "
+        "every replica."
     )
 
 
@@ -188,17 +190,18 @@ def _repair_member(diagnosis: Diagnosis) -> Plan:
 
 
 def _describe_losses(diagnosis: Diagnosis) -> list[str]:
+    """Return a line for the operator about each kind of data that rebuilding in place would lose."""
     lines = []
-    lost = sum(outcome.lost_bytes for outcome in diagnosis.outcomes.values())
-    if lost:
-        lines.append(f"LOST: the keys in {readable_bytes(lost)} of damaged snapshot blocks.")
+    lost_bytes = sum(outcome.lost_bytes for outcome in diagnosis.outcomes.values())
+    if lost_bytes:
+        lines.append(f"LOST: the keys in {readable_bytes(lost_bytes)} of damaged snapshot blocks.")
     if diagnosis.log.damage or any(outcome.has_gap for outcome in diagnosis.outcomes.values()):
         lines.append("LOST: the writes in the damaged or missing part of the log, unless a snapshot has them.")
     if diagnosis.unappliable:
         lines.append("LOST: all commands of the entries that cannot be applied.")
-    failures = sum(outcome.watch_failures for outcome in diagnosis.outcomes.values())
-    if lines and failures:
-        lines.append(f"Possibly LOST: {failures} transaction(s) whose WATCH fails without the lost writes.")
+    watch_failures = sum(outcome.watch_failures for outcome in diagnosis.outcomes.values())
+    if lines and watch_failures:
+        lines.append(f"Possibly LOST: {watch_failures} transaction(s) whose WATCH fails without the lost writes.")
     if diagnosis.leaderless_damaged:
         lines.append("LOST: the leaderless keys in damaged or missing files.")
     return lines
@@ -234,11 +237,11 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
     losses = _describe_losses(diagnosis)
     skip = set(outcome.unappliable)
     if truncate:
-        ends = [position for position in diagnosis.damaged_positions if position >= source.position]
-        ends += [position - 1 for position, _ in skip]
+        cut_positions = [position for position in diagnosis.damaged_positions if position >= source.position]
+        cut_positions += [position - 1 for position, _ in skip]
         if outcome.has_gap:
-            ends.append(source.position)
-        source = truncated(source, min(ends, default=diagnosis.log.end))
+            cut_positions.append(source.position)
+        source = truncated(source, min(cut_positions, default=diagnosis.log.end))
         outcome = replay(source, diagnosis.timeout)
         losses.append(f"LOST: all writes after log position {outcome.position}.")
 
@@ -355,7 +358,7 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
             "use another node's directory"
         )
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
-    groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
+    groups = {number: Group(voters=(node,), goal=(node,), slots=group.slots) for number, group in old.groups.items()}
     replicas = 1 if old.replicated else old.replicas
     cluster = Cluster(old.epoch + 1, replicas, {node: me}, groups, old.replicated)
     survivors = [diagnosis, *others]
@@ -365,7 +368,13 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
             old_ids.add(survivor.record.cluster_id)
             old_ids.update(survivor.record.supersedes)
     identity = Record(
-        node, me.directory_id, True, cluster, new_cluster_id(), me.alias, supersedes=tuple(sorted(old_ids))
+        node=node,
+        directory_id=me.directory_id,
+        joined=True,
+        cluster=cluster,
+        cluster_id=new_cluster_id(),
+        alias=me.alias,
+        supersedes=tuple(sorted(old_ids)),
     )
     description = [
         f"Node {node} becomes the only member of a new cluster, with a new cluster ID.",
@@ -458,6 +467,7 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
         if identity.node not in cluster.groups[number].members or (index, term) in diagnosis.agreed_skips(number):
             continue
         if number in diagnosis.sources and entry not in diagnosis.unappliable:
+            # An entry that this replica has replayed, or that its snapshot includes, has been applied here.
             in_log = any(other[:2] == (index, term) for other in diagnosis.read_entries(number))
             if in_log or index <= diagnosis.sources[number].position:
                 raise RepairError(

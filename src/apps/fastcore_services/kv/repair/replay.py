@@ -96,17 +96,18 @@ def replay(
             child = multiprocessing.get_context("fork").Process(target=_run, args=arguments, daemon=True)
             child.start()
             sender.close()
-            result = None
+            child_reply = None
             with contextlib.suppress(EOFError):
-                result = receiver.recv()
+                child_reply = receiver.recv()
             child.join()
             position, term = PROGRESS.unpack(progress)
-        if isinstance(result, Outcome):
-            result.unappliable = failed
-            return result
-        if isinstance(result, RepairError):
-            raise result
-        reason = result or _describe_death(child.exitcode or 0, timeout)
+        if isinstance(child_reply, Outcome):
+            child_reply.unappliable = failed
+            return child_reply
+        if isinstance(child_reply, RepairError):
+            raise child_reply
+        # The child has sent the reason as text, or has died without a reply. Position 0 means between entries.
+        reason = child_reply or _describe_death(child.exitcode or 0, timeout)
         if not position:
             raise RepairError(f"cannot read or write the keys of group {source.group}: {reason}")
         failed[position, term] = reason
@@ -117,6 +118,7 @@ def replay(
 
 
 def _describe_death(exit_code: int, timeout: float) -> str:
+    """Return why an entry ended the replaying process. Raises RepairError if the entry was not the cause."""
     if exit_code == -signal.SIGPROF:
         return f"it did not finish within {timeout:g} s of CPU time"
     if exit_code in (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGFPE, -signal.SIGILL, -signal.SIGABRT, -signal.SIGKILL):
@@ -146,6 +148,7 @@ def _run(
             report = keys.load(source.snapshot)
             outcome.damaged_at = report["damaged_at"]
             outcome.lost_bytes = report["lost_bytes"]
+            # Damage at offset 0 affects the header, whose values can then not be trusted.
             if outcome.damaged_at or not outcome.lost_bytes:
                 outcome.snapshot_term = report["term"]
                 outcome.snapshot_applied = report["applied"]
@@ -157,6 +160,7 @@ def _run(
             if (position, term) in skip:
                 continue
             PROGRESS.pack_into(progress, 0, position, term)
+            # SIGPROF kills this process if the entry uses more CPU time than this.
             signal.setitimer(signal.ITIMER_PROF, timeout)
             if not keys.apply(payload):
                 sender.send(RepairError(OLD_SCRIPTS) if _has_script(payload) else MALFORMED)

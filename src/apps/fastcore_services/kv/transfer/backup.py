@@ -47,11 +47,13 @@ def _download_snapshot(store: StoreClient, slot: int, directory: Path, saved: in
     """
 
     def download(connection: Connection) -> SnapshotFile:
+        # OPEN returns null until the node has a snapshot that includes the writes that BEGIN has counted.
         writes = connection.execute("BACKUP", "BEGIN", slot)
         while (opened := connection.execute("BACKUP", "OPEN", slot, writes)) is None:
             time.sleep(POLL_SECONDS)
         number, *fields = opened
         group = SnapshotFile(f"{number}.copy", *fields)
+        # Extrapolate from the share of the hash slots that has been covered so far.
         estimated_total = (saved + group.bytes) * SLOTS // (group.last + 1)
         done = 0
         with durable.replacing(directory / group.file) as writer:

@@ -21,6 +21,9 @@ RETRY_DELAY = 0.05
 RETRYABLE_ERRORS = ("MOVED", "TRYAGAIN", "CLUSTERDOWN", "UNKNOWN")
 """Error prefixes after which an idempotent command may be retried, possibly on another node."""
 
+INCOMPLETE = object()
+"""What the RESP reader returns in place of a reply that has not arrived completely."""
+
 Address = tuple[str, int]
 T = TypeVar("T")
 
@@ -51,10 +54,11 @@ class Connection:
             plain = socket.create_connection(address, timeout or TIMEOUT)
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._socket = tls.wrap_socket(plain, server_hostname=address[0]) if tls else plain
-        self._reader = Reader(notEnoughData=self)
+        self._reader = Reader(notEnoughData=INCOMPLETE)
         try:
             if password or username:
-                self.execute("AUTH", *filter(None, [username]), password)
+                credentials = (username, password) if username else (password,)
+                self.execute("AUTH", *credentials)
         except BaseException:
             self.close()
             raise
@@ -85,7 +89,7 @@ class Connection:
 
     def read_reply(self) -> Any:
         """Return the next reply. An error reply is returned as a ReplyError, not raised."""
-        while (reply := self._reader.gets()) is self:
+        while (reply := self._reader.gets()) is INCOMPLETE:
             self._reader.feed(self.receive(1 << 18))
         # A node that replies LOADING closes the connection right afterwards, so treat that node as unreachable.
         if isinstance(reply, ReplyError) and str(reply).startswith("LOADING"):
@@ -100,7 +104,8 @@ class Connection:
         replies: list[Any] = []
         while len(replies) < count:
             replies.append(self.read_reply())
-            replies += itertools.islice(iter(self._reader.gets, self), count - len(replies))
+            buffered_replies = iter(self._reader.gets, INCOMPLETE)
+            replies += itertools.islice(buffered_replies, count - len(replies))
         return replies
 
     def receive(self, size: int) -> bytes:
@@ -313,20 +318,21 @@ class StoreClient:
         for _ in self.retries("the store did not accept a batch of commands"):
             leader_of_slot = self._map_slots()
             batches: dict[Address, list[int]] = {}
-            for i in pending:
-                slot, _ = requests[i]
-                batches.setdefault(leader_of_slot[slot], []).append(i)
+            for index in pending:
+                slot, _ = requests[index]
+                batches.setdefault(leader_of_slot[slot], []).append(index)
             # Send before reading any reply, so that the nodes work in parallel.
             for node, batch in batches.items():
                 with self.attempt(node):
-                    self.connection(node).send(b"".join(requests[i][1] for i in batch))
+                    self.connection(node).send(b"".join(requests[index][1] for index in batch))
+            # A node whose send has failed is disconnected. Its batch stays in `batches`, and is sent again.
             for node in batches.keys() & self._connections.keys():
                 with self.attempt(node):
                     received = self.connection(node).read_replies(len(batches[node]))
-                    for i, reply in zip(batches[node], received, strict=True):
+                    for index, reply in zip(batches[node], received, strict=True):
                         if isinstance(reply, ReplyError) and str(reply).startswith(RETRYABLE_ERRORS):
                             raise reply
-                        replies[i] = reply
+                        replies[index] = reply
                     del batches[node]
             pending = []
             for batch in batches.values():

@@ -25,7 +25,10 @@ def list_keys(batches: Iterable[Batch | LargeValue]) -> Iterator[Key]:
 
 
 def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = False) -> Key | None:
-    """Return a key of the store that is, or is not, among `keys`. These are read only if the store has any key."""
+    """Return a key of the store that is among `keys` if `is_among`, or else one that is not. None if there is none.
+
+    `keys` is read only if the store has any key.
+    """
     buckets = defaultdict[bytes, bytearray](bytearray)  # Unlike a set, this needs only eight bytes per key.
     unread = iter(keys)
     found = list[Key]()
@@ -38,7 +41,7 @@ def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = F
         _, name = key
         if key == (0, MARKER) or name.startswith(PARTS_PREFIX):  # These belong to the transfer itself.
             return False
-        for bucket, digest in map(locate, unread):
+        for bucket, digest in map(locate, unread):  # Only the first call finds anything left to read.
             bucket += digest
         bucket, digest = locate(key)
         return (digest in bucket) == is_among
@@ -59,6 +62,7 @@ def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = F
 
 
 def _scan(node: Connection) -> Iterator[Key]:
+    """Yield the keys of all databases of one node. Its connection is back in database 0 after each page."""
     node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
     for name in node.read_info("keyspace"):
         db = int(name.removeprefix("db"))

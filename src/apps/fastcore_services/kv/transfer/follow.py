@@ -59,8 +59,10 @@ class Stream:
                 self._is_in_transaction = name == b"MULTI"
             elif name not in (b"PING", b"REPLCONF"):
                 self._pending += _translate(name, words) or [request]
-                self._db = int(words[1]) if name == b"SELECT" else self._db
-                self.written_at = self.written_at if name in BACKGROUND_COMMANDS else now
+                if name == b"SELECT":
+                    self._db = int(words[1])
+                if name not in BACKGROUND_COMMANDS:
+                    self.written_at = now
             if not self._is_in_transaction:
                 requests += self._pending
                 self._pending.clear()
@@ -74,11 +76,11 @@ def _translate(name: bytes, words: list[bytes]) -> list[bytes] | None:
     if name == b"SET" and len(words) > 4:
         for at in range(3, len(words) - 1):
             if words[at].upper() in (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"):
-                return [pack(*words[:at], *words[at + 2 :])]
+                return [pack(*words[:at], *words[at + 2 :])]  # Drop the condition and its argument.
     elif name == b"DELEX":
         return [pack("DEL", words[1])]
     elif name == b"MSETEX":
-        end = 2 + 2 * int(words[1])
+        end = 2 + 2 * int(words[1])  # The number of keys is followed by that many pairs, and then by the options.
         options = [word for word in words[end:] if word.upper() not in (b"NX", b"XX")]
         return [pack("SET", *words[at : at + 2], *options) for at in range(2, end, 2)]
     return None
@@ -96,6 +98,7 @@ class Follower:
         self._report = report
         if writer.is_taken or (not writer.is_resumed and find_key(writer.store)):
             raise TransferError("--follow requires an empty store; empty it with FLUSHALL")
+        # Without a stored position, the replica sends `PSYNC ? -1`, which asks for a snapshot.
         replication_id, offset, db = (writer.position or "? -2 0").split()
         self._feed = Feed(directory, replication_id, int(offset))
         self._stream = Stream(int(offset), int(db))
@@ -124,7 +127,7 @@ class Follower:
             while not self._catch_up():
                 pass
         except BaseException:
-            if not self._has_written:
+            if not self._has_written:  # The store is still empty, so try once to remove the marker and resume expiry.
                 self._writer.store.retry_seconds = 0
                 with contextlib.suppress(OSError, ReplyError):
                     self._writer.finish()
@@ -140,23 +143,24 @@ class Follower:
         """Apply the writes that the source has made until now, and return whether to finish."""
         began = time.monotonic()
         feed = self._feed
-        goal = self._source.read_offset(feed.replication_id)
+        source_offset = self._source.read_offset(feed.replication_id)
         while True:
             problem = self._apply()
-            if not problem and self._stream.offset >= (goal or 0):
+            if not problem and self._stream.offset >= (source_offset or 0):
                 break
             if problem or feed is not self._feed:  # The offsets may now belong to another stream.
                 self._show(problem)
                 return False
             if time.monotonic() > began + QUIET_SECONDS:
-                lag = readable_bytes(max(feed.end, goal or 0) - self._stream.offset)
+                lag = readable_bytes(max(feed.end, source_offset or 0) - self._stream.offset)
                 self._show("behind", f": {time.monotonic() - began:.0f} s, {lag} of writes to apply")
         if feed is not self._feed:
             return False
-        if goal is None:
+        if source_offset is None:
             self._show("waiting for the source to report its position")
             return False
         is_quiet = began >= self._stream.written_at + QUIET_SECONDS
+        # After `stop`, one round drains the stream. A write that arrives later proves that a client is still active.
         if self._stream.written_at > self._drained_at:
             raise TransferError("it is not safe to switch, because clients still write to the source")
         if began > self._stopped_at:
@@ -212,10 +216,11 @@ class Follower:
             yield advance
 
     def _load_snapshot(self) -> None:
+        """Load the feed's snapshot into the store, replacing any earlier keys, and start the stream at its end."""
         snapshot = self._feed.snapshot
         self._is_loading = True
         assert snapshot
-        self._writer.commit(position="")
+        self._writer.commit(position="")  # A run that is interrupted from here on must load a snapshot again.
         transfer = RdbImport({"the source's snapshot": snapshot}, self._writer, self._show_phase, {}, "replace")
         if self._has_written:
             if not transfer.contents.keys and find_key(self._writer.store):
@@ -225,6 +230,7 @@ class Follower:
         self._has_written = True
         transfer.write()
         snapshot.seek(0)  # If the source is itself a replica, its stream does not start with SELECT.
+        # The RDB's auxiliary field `repl-stream-db` holds the selected database, as a one-byte integer.
         db_field = re.search(rb"\xfa\x0erepl-stream-db\xc0(.)", snapshot.read(512), re.DOTALL)
         snapshot.close()
         db = ord(db_field[1]) if db_field else 0

@@ -84,14 +84,14 @@ def _list_partition(
     """
     found: dict[bytes, Address] = {}
     responses = 0
-    needed = 1
+    read_quorum = 1
     for address in list(nodes):
         names: list[bytes] = []
         cursor = b""
         try:
             while page := store.connection(address).execute("BACKUP", "KEYS", prefix, partition, cursor):
-                needed, cursor, *more = page
-                names += more
+                read_quorum, cursor, *page_names = page
+                names += page_names
                 if not cursor:
                     found |= dict.fromkeys(names, address)
                     responses += 1
@@ -99,7 +99,7 @@ def _list_partition(
         except OSError:
             store.disconnect(address)
             nodes.remove(address)
-    return found if responses >= needed else None
+    return found if responses >= read_quorum else None
 
 
 def list_all_keys(store: StoreClient) -> Iterator[bytes]:
@@ -120,15 +120,17 @@ def save(
     Args:
         progress: Called with the bytes written so far and the completed fraction.
     """
-    count = 0
+    key_count = 0
     with durable.replacing(file) as writer:
-        for done, names in enumerate(_list_keys(store, prefix), 1):
+        for partitions_done, names in enumerate(_list_keys(store, prefix), 1):
             for address in set(names.values()):
                 keys = [key for key, replica in names.items() if replica == address]
                 for key, replies in _read_values(store, address, keys, READ_COMMANDS[kind]):
-                    count += writer.write(b"".join(_restore_commands(kind, key, *replies))) > 0
-            progress(writer.tell(), done / PARTITIONS)
-    return LeaderlessFile(file.name, prefix, kind, count, file.stat().st_size, digest(file))
+                    written_bytes = writer.write(b"".join(_restore_commands(kind, key, *replies)))
+                    if written_bytes > 0:  # A key that has been deleted meanwhile has no commands.
+                        key_count += 1
+            progress(writer.tell(), partitions_done / PARTITIONS)
+    return LeaderlessFile(file.name, prefix, kind, key_count, file.stat().st_size, digest(file))
 
 
 def _read_values(
@@ -222,6 +224,7 @@ def load(store: StoreClient, file: Path, kind: str, is_resumed: bool) -> Iterato
                 with store.attempt(address):
                     while len(writers) < WRITERS:
                         writers.append(stack.enter_context(contextlib.closing(store.connect(address))))
+                    # Some of the commands may have run already, and not all of them are idempotent.
                     if is_resumed or failures:
                         _run(writers, _find_missing(writers, kind, commands))
                     else:
@@ -245,7 +248,7 @@ def _find_missing(writers: list[Connection], kind: str, commands: list[list[byte
     missing = []
     for command, value in zip(commands, values, strict=True):
         if kind == "siblings":
-            stored_siblings = (value or [])[1:]
+            stored_siblings = (value or [])[1:]  # The first element is the causal context.
             if command[2] not in stored_siblings:
                 missing.append(command)
             continue

@@ -44,7 +44,7 @@ class RdbImport:
         self._databases = databases
         self._existing = existing
         self.contents = Batcher(databases=databases)
-        list(self._read("validate", self.contents))
+        list(self._read("validate", self.contents))  # Reading the files validates them, and fills `contents`.
         db = max(self.contents.databases, default=0)
         try:
             writer.store.check_database(db)
@@ -107,6 +107,7 @@ class RdbImport:
         is_resumed = self._writer.is_resumed
         if self._writer.is_taken:
             raise TransferError(f"the store has an interrupted restore, or import of another source; {ADVICE}")
+        # A first run must find none of the source's keys in the store. A resumed one must find no others.
         key = find_key(self._writer.store, self._list_keys(), is_among=not is_resumed)
         if not key:
             return
@@ -121,6 +122,7 @@ class RdbImport:
         """Return the code of the function libraries to load, given how the store's own of the same name are handled."""
         libraries = {}
         for code in self.contents.libraries:
+            # A library's name is in its first line, as in `#!lua name=mylib`.
             match = re.match(rb"""#![^\n]*\s["']?(?i:name)=["']?(\w+)""", code)
             libraries[match[1] if match else code] = code
         if not libraries:

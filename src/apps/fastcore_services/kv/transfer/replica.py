@@ -54,11 +54,14 @@ class Feed:
     def read(self, size: int, timeout: float) -> bytes:
         """Return up to `size` bytes, or none if none arrive within `timeout` seconds."""
         with self._arrived:
-            self._arrived.wait_for(self._spool.tell, timeout)
+            self._arrived.wait_for(self._spool.tell, timeout)  # The file is empty unless it has unread data.
             data = os.pread(self._spool.fileno(), size, self._read_at)
             self._read_at += len(data)
             if data and self._read_at == self._spool.tell():
-                self._read_at = self._spool.truncate(self._spool.seek(0))
+                # Everything has been read, so empty the file, which would otherwise grow without bound.
+                self._spool.seek(0)
+                self._spool.truncate(0)
+                self._read_at = 0
         return data
 
     def close(self) -> None:
@@ -83,6 +86,7 @@ class Replica(threading.Thread):
         self.closed = threading.Event()
 
     def run(self) -> None:
+        """Replicate the source until `closed` is set. Reconnect after a temporary error, and stop at any other."""
         while not self.error and not self.closed.is_set():
             try:
                 with self._source.connect(self._source.address) as server:
@@ -110,12 +114,13 @@ class Replica(threading.Thread):
                     snapshot = stack.enter_context(tempfile.TemporaryFile(dir=self._directory))
                     receive_snapshot(server, snapshot, estimate, progress)
                     self.feed = Feed(self._directory, replication_id, int(offset), snapshot)
-                    stack.pop_all()
+                    stack.pop_all()  # The feed now owns the file.
             case reply:
                 raise ReplyError(f"the reply to PSYNC is {' '.join(reply)[:80]!r}")
         self.problem = ""
 
     def _receive_writes(self, server: Connection) -> None:
+        """Append the replication stream to the feed until `closed` is set. Raises ConnectionError after a silence."""
         heard_at = time.monotonic()
         acknowledged_at = 0.0
         while not self.closed.is_set():

@@ -36,21 +36,21 @@ def restore(
             "cannot restore: the store must be empty, but it already has keys. There is no interrupted restore to "
             "continue: if one was killed after it had written keys, it was already complete"
         )
-    key = None
+    foreign_key = None
     if writer.is_resumed:
-        key = find_key(store, _list_keys(directory, backup, writer.create_batcher()))
-    if key:
+        foreign_key = find_key(store, _list_keys(directory, backup, writer.create_batcher()))
+    if foreign_key:
         raise FileExistsError(
             "cannot continue the interrupted restore: the store already has keys that are not in the backup, such as "
-            f"{describe_key(*key)}; delete them, or empty the store"
+            f"{describe_key(*foreign_key)}; delete them, or empty the store"
         )
-    others = sorted(contents.databases - {0})
-    if others and store.is_sharded:
+    other_databases = sorted(contents.databases - {0})
+    if other_databases and store.is_sharded:
         raise TransferError(
-            f"cannot restore: the backup has keys in database {', '.join(map(str, others))}, but a sharded cluster has "
-            "only database 0; restore it into a standalone node or a cluster in replicated mode"
+            f"cannot restore: the backup has keys in database {', '.join(map(str, other_databases))}, but a sharded "
+            "cluster has only database 0; restore it into a standalone node or a cluster in replicated mode"
         )
-    store.check_database(max(others, default=0))
+    store.check_database(max(other_databases, default=0))
     libraries = server_state.find_libraries(store, contents.system)
     settings = [] if skip_settings else server_state.find_settings(store, contents.system)
 

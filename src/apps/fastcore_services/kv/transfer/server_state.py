@@ -19,6 +19,7 @@ CLEAR_USER = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@al
 
 def find_libraries(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes]:
     """Return the source of each library in `system`. Raises FileExistsError if `store` has a conflicting one."""
+    # A stored library is the names of its functions, followed by its source, which starts with `#!`.
     sources = {
         key.removeprefix(LIBRARY_PREFIX): value[value.index(b"#") :]
         for key, value in system.items()
@@ -53,6 +54,11 @@ def find_settings(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes]
 
 
 def _settings_requests(overrides: bytes) -> list[bytes]:
+    """Return the CONFIG SET and ACL requests that recreate the stored `overrides`.
+
+    Each override has three NUL-terminated fields, of which the first is a kind letter and a name, and the last is the
+    value. The kind `p` is a parameter. Any other is a user, who is deleted if the value is empty.
+    """
     fields = overrides.split(b"\0")
     requests = []
     for label, value in zip(fields[0::3], fields[2::3], strict=False):

@@ -72,9 +72,9 @@ class RedisSource:
         with self.connect(address) as server:
             estimate = estimate_size(server)
             info = server.read_info()
-            is_recent = int(info["redis_version"].partition(".")[0]) >= 7
+            is_redis_7 = int(info["redis_version"].partition(".")[0]) >= 7
             file.write(RDB_HEADER)
-            if is_recent:
+            if is_redis_7:
                 file.write(server.execute("FUNCTION", "DUMP")[:-PAYLOAD_FOOTER_BYTES])
             for db in _list_databases(server):
                 server.execute("SELECT", db)
@@ -82,7 +82,7 @@ class RedisSource:
                 cursor = None
                 while cursor != b"0":
                     cursor, names = server.execute("SCAN", cursor or 0, "COUNT", SCAN_COUNT)
-                    _write_keys(server, names, is_recent, file)
+                    _write_keys(server, names, is_redis_7, file)
                     progress(file.tell(), max(estimate, file.tell()))
             file.write(RDB_END)
 
@@ -155,6 +155,7 @@ def receive_snapshot(server: Connection, file: IO[bytes], estimate: int, progres
         while tail != mark:
             data = server.receive(CHUNK_BYTES)
             file.write(data)
+            # Keep the last bytes received, because the mark can be split between two reads.
             tail = (tail + data[-len(mark) :])[-len(mark) :]
             progress(file.tell(), max(estimate, file.tell()))
         file.truncate(file.tell() - len(mark))
@@ -181,5 +182,6 @@ def _write_keys(server: Connection, names: list[bytes], is_recent: bool, file: I
             continue
         if expiry >= 0:
             file.write(RDB_EXPIRES + (now_ms + expiry).to_bytes(8, "little"))
+        # DUMP returns a type byte, the value and a footer. In an RDB file, the name goes between the first two.
         file.write(payload[:1] + _encode_length(len(name)) + name)
         file.write(memoryview(payload)[1:-PAYLOAD_FOOTER_BYTES])

@@ -78,6 +78,7 @@ class Writer:
         """The number of keys that were left out because they exist."""
         for _ in range(2):  # The last transaction of an interrupted run may still commit, until this one has.
             self._marker: bytes | None = store.execute(MARKER_SLOT, "GET", MARKER)
+            # The marker has the form "SOURCE_ID NONCE POSITION".
             found_id, *rest = (self._marker or b"").decode(errors="replace").split(" ", 2)
             self.is_resumed = found_id == source_id
             self.position = "".join(rest[1:]) if self.is_resumed else ""
@@ -88,6 +89,7 @@ class Writer:
         self.is_taken = self._marker is not None and not self.is_resumed
 
     def _prepare(self, connection: Connection) -> None:
+        """Give a new connection the strongest consistency and, with shards, close the transfer's earlier ones."""
         # A weaker level could lose writes that are not repeated. Redis and nodes without a log have no such levels.
         with contextlib.suppress(ReplyError):
             connection.execute("CONSISTENCY", "READ", "linearizable", "WRITE", "flushed")
@@ -117,18 +119,18 @@ class Writer:
     def _write_in_parts(self, db: int, key: bytes, expires_ms: int, payload: bytes) -> None:
         """Upload a value that is too large for one request to a temporary list in its slot, and restore it from it."""
         slot = crc16_slot(key)
-        size = self._value_bytes // 2
+        part_bytes = self._value_bytes // 2
         names = (PARTS_PREFIX + b"%d" % number for number in itertools.count())
-        parts = next(name for name in names if crc16_slot(name) == slot)
-        self.write(join_requests([pack("DEL", parts)], db))
-        for number, start in enumerate(range(0, len(payload), size)):
+        parts_key = next(name for name in names if crc16_slot(name) == slot)
+        self.write(join_requests([pack("DEL", parts_key)], db))
+        for number, start in enumerate(range(0, len(payload), part_bytes)):
             # LTRIM removes the second copy of a part that was sent to a shard again.
-            push = pack("RPUSH", parts, payload[start : start + size])
-            trim = pack("LTRIM", parts, 0, number)
-            self.write(join_requests([push, trim, pack("PEXPIRE", parts, PARTS_TTL_MS)], db))
+            push = pack("RPUSH", parts_key, payload[start : start + part_bytes])
+            trim = pack("LTRIM", parts_key, 0, number)
+            self.write(join_requests([push, trim, pack("PEXPIRE", parts_key, PARTS_TTL_MS)], db))
         flags = ["ABSTTL", "REPLACE"] if self._replace else ["ABSTTL"]
-        restore = pack("RESTOREFROM", key, expires_ms, parts, *flags)
-        self.write(join_requests([restore, pack("DEL", parts)], db))
+        restore = pack("RESTOREFROM", key, expires_ms, parts_key, *flags)
+        self.write(join_requests([restore, pack("DEL", parts_key)], db))
 
     def commit(self, batch: Batch | None = None, position: str | None = None) -> None:
         """Run `batch` exactly once, in a transaction that also stores `position` unless that is None."""
@@ -152,7 +154,9 @@ class Writer:
         Both happen atomically, because the requests may change the credentials that a second run needs.
         """
         self.store.run_on_leaders(self._check_evictions)
-        tail = [pack("DEL", MARKER), *[pack("PAUSEEXPIRY", 0)] * bool(self._pause_ms)]
+        tail = [pack("DEL", MARKER)]
+        if self._pause_ms:
+            tail.append(pack("PAUSEEXPIRY", 0))
         self._transact(join_requests(requests), tail, None)
 
     def _transact(self, batch: Batch, tail: list[bytes], marker: bytes | None) -> None:
@@ -170,13 +174,14 @@ class Writer:
             is_sent = True
             head = pack("MULTI") + pack("SELECT", batch.db)
             connection.send(b"".join([head, batch.requests, pack("SELECT", 0), *tail, pack("EXEC")]))
+            # The four other replies are those to MULTI, the two SELECTs and EXEC.
             *queued, replies = connection.read_replies(batch.size + len(tail) + 4)
             if replies is None:
                 raise ConnectionAbortedError("a transaction of another connection has committed first")
             if isinstance(replies, ReplyError):
-                self._check_replies(batch, queued[2:])
+                self._check_replies(batch, queued[2:])  # The batch's replies follow those to MULTI and SELECT.
                 raise replies
-            return list(replies[1:])
+            return list(replies[1:])  # The first result is that of SELECT.
 
         replies = self.store.run(MARKER_SLOT, attempt)
         self._marker = marker
@@ -216,13 +221,15 @@ class Writer:
         evicted = int(info.get("evicted_keys", 0))
         is_full = 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))
         will_evict = is_full and info.get("maxmemory_policy") != "noeviction"
-        if evicted > self._evicted_before.setdefault(info.get("run_id", ""), evicted) or will_evict:
+        evicted_before = self._evicted_before.setdefault(info.get("run_id", ""), evicted)
+        if evicted > evicted_before or will_evict:
             raise TransferError(
                 "the data does not fit in the store's memory limit, so keys are evicted; raise `maxmemory`, empty the "
                 "store and start again"
             )
 
     def _check_owner(self, found: bytes | None) -> None:
+        """Raise TransferError unless the marker `found` in the store is the one that this run last saw or wrote."""
         if found is None and self._marker:
             raise TransferError(
                 f"the key {MARKER.decode()} was deleted, evicted or has expired, so the store may have lost restored "

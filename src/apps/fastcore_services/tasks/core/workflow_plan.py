@@ -136,9 +136,8 @@ def _check_joins(steps: list[_WireStep]) -> None:
 
 def _read_options(envelope: Job) -> Custom:
     """Return a workflow's options. Raise InvalidJobError if it sets one that applies only to a job."""
-    job_options = _members(b"{%b}" % envelope.custom).keys() & set(Custom.__struct_fields__).difference(
-        _WORKFLOW_OPTIONS
-    )
+    only_for_jobs = set(Custom.__struct_fields__).difference(_WORKFLOW_OPTIONS)
+    job_options = _members(b"{%b}" % envelope.custom).keys() & only_for_jobs
     fields = envelope.queue, envelope.retry, envelope.priority, envelope.reserve
     if job_options or fields != ("default", DEFAULT_RETRIES, DEFAULT_PRIORITY, RESERVE_SECONDS):
         field = f"custom.{min(job_options)}" if job_options else "queue, retry, priority or reserve_for"

@@ -155,6 +155,7 @@ def _expire(session: Session, body: ExpireRequest, logged: AuditFields) -> dict[
     logged.update(command="EXPIRE" if body.seconds else "PERSIST", keys=[_shorten(body.key)])
     if body.seconds:
         return _require_key(session.execute("EXPIRE", key, str(body.seconds)))
+    # PERSIST returns 0 both for a missing key and for one without a TTL, and only the first is an error.
     return _require_key(session.execute("PERSIST", key) or session.execute("EXISTS", key))
 
 

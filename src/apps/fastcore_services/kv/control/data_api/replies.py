@@ -45,6 +45,7 @@ class ReplyParser:
             raise ConnectionResetError("the node closed the connection")
         kind = line[:1]
         text = line[1:].removesuffix(b"\r\n")
+        # A line without its end is longer than CHUNK_BYTES, so the rest of the stream cannot be parsed.
         self.is_exhausted = not line.endswith(b"\n")
         self._bytes_left -= len(line)
         self._elements_left -= 1
@@ -63,6 +64,7 @@ class ReplyParser:
         return self._read_string(number) if kind == b"$" else self._read_array(number, depth)
 
     def _read_array(self, length: int, depth: int) -> list[Any]:
+        """Read the `length` elements of an array, or stop early and set `is_exhausted` when a limit is reached."""
         items: list[Any] = []
         while len(items) < length and not self.is_exhausted:
             if self._bytes_left <= 0 or self._elements_left <= 0 or depth == DEPTH_MAX:

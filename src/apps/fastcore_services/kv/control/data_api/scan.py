@@ -78,25 +78,29 @@ class Scan:
 
     def read_page(self, cursor: str) -> KeyPage:
         """Return the page at `cursor`, which is empty for the first page."""
-        for following in self._steps(cursor):  # noqa: B007
+        for next_cursor in self._steps(cursor):  # noqa: B007
             if len(self._found) >= PAGE_KEYS:
                 break
-        return KeyPage(describe_keys(self._session, self._found), following, list(self._warnings))
+        return KeyPage(describe_keys(self._session, self._found), next_cursor, list(self._warnings))
 
     def count_prefixes(self, cursor: str) -> PrefixPage:
         """Group the keys from `cursor` on by their text up to the first colon after the pattern's literal start."""
-        start = len(re.split(rb"[*?[]", re.sub(rb"(?s)\\.", b"-", self._pattern))[0])
+        # An escaped character matches one byte, so it is replaced by one before the literal start is measured.
+        without_escapes = re.sub(rb"(?s)\\.", b"-", self._pattern)
+        literal_bytes = len(re.split(rb"[*?[]", without_escapes)[0])
         counts = Counter[bytes]()
         counted = 0
         self._count = SPARSE_COUNT
-        for following in self._steps(cursor):  # noqa: B007
-            ends = ((key, key.find(b":", start, start + SEGMENT_BYTES_MAX) + 1) for key in self._found)
-            counts.update(key[:end] for key, end in ends if end)
-            counted = counted + len(self._found)
+        for next_cursor in self._steps(cursor):  # noqa: B007
+            for key in self._found:
+                colon = key.find(b":", literal_bytes, literal_bytes + SEGMENT_BYTES_MAX)
+                if colon >= 0:
+                    counts[key[: colon + 1]] += 1
+            counted += len(self._found)
             self._found = {}
             if counted >= COUNTED_MAX or len(counts) >= PREFIXES_MAX:
                 break
-        return PrefixPage({escape(prefix): count for prefix, count in counts.most_common(PAGE_KEYS)}, following)
+        return PrefixPage({escape(prefix): count for prefix, count in counts.most_common(PAGE_KEYS)}, next_cursor)
 
     def _steps(self, cursor: str) -> Iterator[str | None]:
         """Add keys to `_found`, and yield the next cursor after each step."""
@@ -167,7 +171,10 @@ class Scan:
         self._position = cursor if int(cursor) % GROUPS_MAX == group.number else b""
 
     def _scan_partition(self, space: Leaderless, number: int) -> None:
-        """List leaderless keys, which SCAN ignores, on as many replicas as a read needs."""
+        """List leaderless keys, which SCAN ignores, on as many replicas as a read needs.
+
+        If too few respond or the user lacks the permission, the partition is skipped with a warning.
+        """
         cluster = self._session.cluster
         cursors = []
         assert cluster is not None
@@ -190,7 +197,9 @@ class Scan:
             self._found |= dict.fromkeys(matching, LOCAL)
             cursors.append(cursor)
             if len(cursors) >= quorum:
-                self._position = next(filter(None, cursors), b"")
+                # The partition is finished only if every replica has returned an empty cursor.
+                unfinished = [cursor for cursor in cursors if cursor]
+                self._position = unfinished[0] if unfinished else b""
                 return
         if self._may_list_leaderless:
             self._skip(f"Some keys with the prefix {space.prefix} are missing, because too few replicas responded.")

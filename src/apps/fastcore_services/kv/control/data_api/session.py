@@ -26,6 +26,8 @@ Command = Sequence[str | bytes | int]
 LOCAL = 0
 """Stands for this node where a node ID is expected."""
 CONNECT_SECONDS = 3.0
+ROUTING_ROUNDS = 3
+"""Maximum number of times that a command is sent. A redirect in the last round is returned as its reply."""
 KEY_BYTES = 65_536
 BROWSING = ReplyLimits(string_bytes=KEY_BYTES, total_bytes=32 << 20, elements=1_000_000)
 DENIED = ("NOAUTH", "NOPERM", "WRONGPASS", "DENIED")
@@ -105,7 +107,7 @@ class Session(contextlib.ExitStack):
         """Send `commands` to `node` and follow redirects. Return the final node and the reply for each command."""
         results: dict[int, tuple[int, Any]] = {}
         pending = {node: list(range(len(commands)))}
-        for _ in range(3):
+        for _ in range(ROUTING_ROUNDS):
             redirected = defaultdict[int, list[int]](list)
             for target, indexes in pending.items():
                 replies = self.pipeline(target, [commands[index] for index in indexes])
@@ -148,6 +150,7 @@ class Session(contextlib.ExitStack):
             ) from None
 
     def _exchange(self, node: int, commands: Sequence[Command]) -> list[Any]:
+        """Send `commands` on the open connection to `node`, and return their replies. Raise 409 if too large."""
         connection, stream = self._connections[node]
         connection.sendall(pack_many(map(tuple, commands)))
         parser = ReplyParser(stream, BROWSING)
@@ -155,7 +158,7 @@ class Session(contextlib.ExitStack):
         for _ in commands:
             replies.append(parser.read())
             if parser.is_exhausted:
-                del self._connections[node]
+                del self._connections[node]  # It still has unread data, so it cannot be used again.
                 raise falcon.HTTPConflict(description="the store's reply is too large; use a Redis client instead")
         return replies
 
@@ -187,6 +190,7 @@ class Session(contextlib.ExitStack):
             raise
 
     def _open_local(self) -> socket.socket:
+        """Connect to this node through a socket pair, which needs neither a listener nor TLS."""
         if self.service.node is None or self.service.draining:
             raise ConnectionRefusedError("it is starting or shutting down")
         connection, server_side = socket.socketpair()
@@ -196,6 +200,7 @@ class Session(contextlib.ExitStack):
         return connection
 
     def _open_remote(self, node: int) -> socket.socket:
+        """Connect to the client port of another member of the cluster, with TLS if this node uses it."""
         members = self.cluster.nodes if self.cluster else []
         address = next((member.clients for member in members if member.id == node), "")
         if not address:

@@ -72,6 +72,7 @@ def describe_keys(session: Session, keys: Mapping[bytes, int]) -> list[KeyInfo]:
     found: dict[bytes, KeyInfo] = {}
     by_node = defaultdict[int, list[bytes]](list)
     total_bytes = 0
+    # The shortest names come first, so that only the longest are shortened if the page becomes too large.
     for key in sorted(keys, key=len):
         total_bytes += len(key)
         if isinstance(key, Truncated):
@@ -122,31 +123,32 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
     cursor_pattern = r"([0-9]{1,20}(-[0-9]{1,20})?)?" if info.type == "stream" else "[0-9]{0,20}"
     if not re.fullmatch(cursor_pattern, cursor):
         raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same value")
-    fitting = PAGE_BYTES * (info.length or 1) // (info.memory_bytes or 1)  # Elements of average size.
-    count = max(1, min(PAGE_ROWS, fitting))
+    fitting_elements = PAGE_BYTES * (info.length or 1) // (info.memory_bytes or 1)  # Elements of average size.
+    page_rows = max(1, min(PAGE_ROWS, fitting_elements))
     if info.leaderless:
         return ValuePage(info, *_read_leaderless(session, key, info.leaderless, int(cursor or 0)))
     if info.type == "string":
         return ValuePage(info, *_read_string(session, key, int(cursor or 0)))
     # The largest elements may all be on this page, and the store serves no other client while it builds a reply.
-    step = count if (info.memory_bytes or 0) <= READ_BYTES else 1
+    rows_per_read = page_rows if (info.memory_bytes or 0) <= READ_BYTES else 1
     rows: list[list[Cell]] = []
-    shown = 0
-    omitted = 0
-    for _ in range(count // step):
-        columns, more, following = _read_elements(session, key, info, cursor, step)
-        rows += more
-        for row in more:
-            shown += sum(len(cell.text) for cell in row)
-            omitted += sum(cell.omitted_bytes for cell in row)
-        is_full = len(rows) >= count or shown > PAGE_BYTES or omitted > READ_BYTES
-        if following is None or is_full:
+    shown_chars = 0
+    omitted_bytes = 0
+    for _ in range(page_rows // rows_per_read):
+        columns, new_rows, next_cursor = _read_elements(session, key, info, cursor, rows_per_read)
+        rows += new_rows
+        for row in new_rows:
+            shown_chars += sum(len(cell.text) for cell in row)
+            omitted_bytes += sum(cell.omitted_bytes for cell in row)
+        is_full = len(rows) >= page_rows or shown_chars > PAGE_BYTES or omitted_bytes > READ_BYTES
+        if next_cursor is None or is_full:
             break
-        cursor = following
-    return ValuePage(info, columns, rows, following)
+        cursor = next_cursor
+    return ValuePage(info, columns, rows, next_cursor)
 
 
 def _read_elements(session: Session, key: bytes, info: KeyInfo, cursor: str, count: int) -> Rows:
+    """Return the column names, about `count` rows from `cursor` on, and the next cursor of a collection."""
     if info.type == "stream":
         return _read_stream(session, key, cursor, count)
     start = int(cursor or 0)
@@ -172,6 +174,7 @@ def _read_string(session: Session, key: bytes, start: int) -> Rows:
 
 
 def _read_range(session: Session, key: bytes, info: KeyInfo, start: int, count: int) -> Rows:
+    """Return the column names, up to `count` rows from index `start`, and the next cursor of a list or zset."""
     last = start + count - 1
     if info.type == "list":
         columns = ["Index", "Element"]
@@ -186,7 +189,8 @@ def _read_range(session: Session, key: bytes, info: KeyInfo, start: int, count: 
 
 
 def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
-    entries = session.execute("XRANGE", key, cursor or "-", "+", "COUNT", count + 1)
+    """Return the column names, a row for each field of up to `count` entries, and the next cursor of a stream."""
+    entries = session.execute("XRANGE", key, cursor or "-", "+", "COUNT", count + 1)  # The extra entry is the cursor.
     rows: list[list[Cell]] = []
     total_bytes = 0
     for index, (entry_id, items) in enumerate(entries):
@@ -196,10 +200,10 @@ def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
         if index == count or total_bytes > PAGE_BYTES:
             return STREAM_COLUMNS, rows, entry_id.decode()
         rows += [[_cell(entry_id), *map(_cell, field)] for field in _group(shown, 2)]
-        more = len(items) // 2 - STREAM_FIELDS_MAX
-        if more > 0:
-            noun = "field" if more == 1 else "fields"
-            rows.append([_cell(entry_id), Cell("…"), Cell(f"({more} more {noun})")])
+        omitted_fields = len(items) // 2 - STREAM_FIELDS_MAX
+        if omitted_fields > 0:
+            noun = "field" if omitted_fields == 1 else "fields"
+            rows.append([_cell(entry_id), Cell("…"), Cell(f"({omitted_fields} more {noun})")])
     return STREAM_COLUMNS, rows, None
 
 
@@ -213,7 +217,7 @@ def _read_leaderless(session: Session, key: bytes, kind: str, start: int) -> Row
         items = sorted(session.execute("SMEMBERS", key))
     else:
         column = "Sibling"
-        items = (session.execute("SIBLINGS", key) or [])[1:]
+        items = (session.execute("SIBLINGS", key) or [])[1:]  # The first element is the causal context.
     end = start + PAGE_ROWS
     rows = [[_cell(item)] for item in items[start:end]]
     next_cursor = str(end) if end < len(items) else None
@@ -236,5 +240,5 @@ def _cell(data: bytes, limit: int = CELL_BYTES) -> Cell:
         whole = shown[:consumed]
     text = as_text(whole, allowed="\t\r\n")
     if text is not None:
-        return Cell(text, False, size - len(whole))
-    return Cell(escape(shown), True, size - len(shown))
+        return Cell(text, is_escaped=False, omitted_bytes=size - len(whole))
+    return Cell(escape(shown), is_escaped=True, omitted_bytes=size - len(shown))

@@ -257,9 +257,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             candidates = taken
         to_push_again = [job for job in candidates if job.jid not in holders]
         if to_push_again and not is_repeated:
-            for job, reply in zip(
-                to_push_again, self._push_distinct(to_push_again, now, is_repeated=True), strict=True
-            ):
+            second_replies = self._push_distinct(to_push_again, now, is_repeated=True)
+            for job, reply in zip(to_push_again, second_replies, strict=True):
                 replies[job.jid] = reply
         return replies
 
