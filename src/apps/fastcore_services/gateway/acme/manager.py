@@ -63,6 +63,7 @@ class AcmeManager:
 
     @contextlib.contextmanager
     def _logging_storage_errors(self, subject: str) -> Iterator[None]:
+        """Suppress a storage error. It is logged only if it differs from that of the last poll for `subject`."""
         previous = self._storage_errors.pop(subject, None)
         try:
             yield
@@ -104,20 +105,23 @@ class AcmeManager:
             gevent.sleep(self._poll_seconds)
 
     def _order_if_due(self, domain: str) -> None:
-        attempts, wait = in_thread(self._storage.attempts, domain)
-        if wait or not in_thread(self._storage.needs_order, domain):
+        """Order the domain's certificate unless it must back off. The caller must hold the domain's lock."""
+        attempts, backoff_seconds = in_thread(self._storage.attempts, domain)
+        # Another process may have obtained the certificate before this one took the lock.
+        if backoff_seconds or not in_thread(self._storage.needs_order, domain):
             return
         # Record the attempt first, so that a crash loop or a full disk cannot exhaust the CA's rate limits.
         in_thread(self._storage.record_attempts, domain, attempts + 1)
         log.info("acme: ordering a certificate for %s", domain)
-        reason = self._run_helper(domain)
-        self._orders["failed" if reason else "issued"].inc()
-        if not reason:
+        failure = self._run_helper(domain)
+        self._orders["failed" if failure else "issued"].inc()
+        if not failure:
             log.info("acme: obtained a certificate for %s", domain)
             return
+        # The same attempt is recorded again, so that the backoff starts when the order has failed.
         in_thread(self._storage.record_attempts, domain, attempts + 1)
-        _, wait = in_thread(self._storage.attempts, domain)
-        log.error("acme: cannot obtain a certificate for %s: %s; retrying in %.0f s", domain, reason, wait)
+        _, backoff_seconds = in_thread(self._storage.attempts, domain)
+        log.error("acme: cannot obtain a certificate for %s: %s; retrying in %.0f s", domain, failure, backoff_seconds)
 
     def _run_helper(self, domain: str) -> str | None:
         """Order a certificate, and return the reason if that fails."""
@@ -128,6 +132,7 @@ class AcmeManager:
                 cleanup.callback(helper.stop)
                 with gevent.Timeout(ORDER_SECONDS, TimeoutError(f"the order must finish within {ORDER_SECONDS} s")):
                     helper.send_settings(self._settings.model_dump())
+                    # The helper prints nothing but the reason of a failure.
                     output = helper.stdout.read(REASON_BYTES_MAX).decode(errors="replace")
                     reason = " ".join(output.split())
                     if reason:

@@ -19,6 +19,7 @@ from fastcore_services.gateway.config.acme import Acme
 
 
 def _log_in(settings: Acme, storage: Storage, key: JWK) -> client.ClientV2:
+    """Return an ACME client for the account of `key`, which is registered if the CA does not know it yet."""
     verify: Any = settings.ca_file or True
     network = client.ClientNetwork(key, alg=ES256, verify_ssl=verify, user_agent="fastcore")
     authority = client.ClientV2(client.ClientV2.get_directory(settings.directory_url, network), network)
@@ -50,6 +51,7 @@ def order_certificate(settings: Acme, domain: str) -> None:
 
 
 def _describe(error: Exception) -> str:
+    """Return the reason of a failed order, in the CA's words if the error carries them."""
     if isinstance(error, errors.ValidationError):
         reasons = []
         for authorization in error.failed_authzrs:
@@ -60,6 +62,7 @@ def _describe(error: Exception) -> str:
 
 
 def _exit_with_worker() -> None:
+    """End this process once the worker has closed its standard input."""
     os.read(0, 1)
     os._exit(1)
 

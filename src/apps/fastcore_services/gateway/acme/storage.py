@@ -103,12 +103,12 @@ class Storage:
         """Return the number of unsuccessful orders, and the seconds until the next. Changed settings reset both."""
         with contextlib.suppress(FileNotFoundError, ValueError, TypeError):
             file = self._directory / f"{domain}.attempts"
-            count, at, digest = json.loads(read(str(file)))
+            count, attempted_at, digest = json.loads(read(str(file)))
             if digest == self._settings_digest:
-                backoff = 4 ** min(count - 1, 10)
-                delay = min(self._settings.RETRY_SECONDS * backoff, RETRY_MAX_SECONDS)
+                factor = 4 ** min(count - 1, 10)
+                delay = min(self._settings.RETRY_SECONDS * factor, RETRY_MAX_SECONDS)
                 # The absolute value bounds the wait after the clock was set back.
-                return count, max(0, delay - abs(time.time() - at))
+                return count, max(0, delay - abs(time.time() - attempted_at))
         return 0, 0
 
     def record_attempts(self, domain: str, count: int) -> None:

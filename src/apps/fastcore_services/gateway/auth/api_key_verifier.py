@@ -17,6 +17,7 @@ class ApiKeyVerifier:
         self._owner_of = owner_of
 
     def verify(self, credential: bytes, now: float) -> Identity:
+        """Return the identity of a configured key or of a consumer's key. Raises CredentialError for any other."""
         # An attacker cannot choose the hash, so the timing of the lookups reveals nothing about valid keys.
         digest = hashlib.sha256(credential).hexdigest()
         if key := self._by_digest.get(digest):

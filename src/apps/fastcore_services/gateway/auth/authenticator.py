@@ -242,6 +242,7 @@ class AuthService:
         number = next(self._numbers)
         source = credential(number, name, provider, demands)
         if jwt := provider.jwt:
+            # Public-key signatures are costly to check, and a JWK Set may contain public keys.
             is_costly = bool(remote or jwt.jwks_file) or any(key.alg in jwk.PUBLIC for key in jwt.keys)
             key_set_version = key_set.value if key_set else None
             source = replace(source, verify=results.verify, is_costly=is_costly, key_set=key_set_version)
@@ -293,19 +294,19 @@ class AuthService:
         if provider and provider not in self._providers:
             raise KeyError(provider)
         if token:
-            mark = token_tag(token.encode())
+            revoked_hash = token_tag(token.encode())
             seconds = seconds or self._time_left(token.encode(), now)
         elif jti:
-            mark = tag("jti", provider or ALL_PROVIDERS, jti)
+            revoked_hash = tag("jti", provider or ALL_PROVIDERS, jti)
         else:
-            mark = tag("sub", provider or ALL_PROVIDERS, sub)
+            revoked_hash = tag("sub", provider or ALL_PROVIDERS, sub)
         seconds = min(seconds or DEFAULT_REVOCATION_SECONDS, MAX_REVOCATION_SECONDS)
-        self.revocations.add(mark, seconds, now)
-        self.verified.invalidate_tag(mark)
-        self.on_revoke(RevocationRecord(mark.hex(), now, now + seconds))
+        self.revocations.add(revoked_hash, seconds, now)
+        self.verified.invalidate_tag(revoked_hash)
+        self.on_revoke(RevocationRecord(revoked_hash.hex(), now, now + seconds))
         if self._file is not None:
             try:
-                in_thread(self._file.append, mark, now, now + seconds)
+                in_thread(self._file.append, revoked_hash, now, now + seconds)
             except OSError as error:
                 log.error("auth.revocations: cannot save a revocation: %s", describe_error(error))
                 raise NotSavedError(describe_error(error), now + seconds) from None
@@ -370,6 +371,7 @@ class AuthService:
     # --- Verification ---
 
     def _run(self) -> None:
+        """Verify queued credentials whenever the proxy engine signals that there are some. This never returns."""
         maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
         while True:
             self._wakeup.wait()
@@ -379,10 +381,11 @@ class AuthService:
                 self._dispatch(*queued)
                 maybe_yield()
 
-    def _dispatch(self, number: int, key: bytes, client: int) -> None:
+    def _dispatch(self, provider_number: int, key: bytes, client: int) -> None:
+        """Start verifying the credential with the cache key `key`, in its own greenlet if that may have to wait."""
         # Only the auth providers of the current and the previous configuration are kept. If this credential stayed in
         # the queue through two reloads, its provider may no longer exist, so reject it.
-        state = self._by_number.get(number)
+        state = self._by_number.get(provider_number)
         if state is None:
             self.authenticator.complete(key, engine.pack_auth_result("unavailable"))
             return
@@ -396,7 +399,8 @@ class AuthService:
         """Verify a pending credential, and resume the requests that wait for it."""
         if state.remote:  # The engine queues a JWT only if its key is missing.
             state.remote.fetch()
-        self.authenticator.complete(key, self._verify_in_turn(state, key, client) or engine.pack_auth_result("busy"))
+        auth_result = self._verify_in_turn(state, key, client)
+        self.authenticator.complete(key, auth_result or engine.pack_auth_result("busy"))
 
     def _verify_in_turn(self, state: ProviderState, key: bytes, client: int) -> bytes | None:
         """Wait for a permit and verify the credential. Return None without a permit, or if no request waits."""
@@ -439,6 +443,7 @@ class AuthService:
 
 
 def _remote_keys(name: str, jwt: Jwt, key_set: KeySetVersion) -> RemoteKeys:
+    """Return a provider's JWK Set, which is fetched from `jwks_url` or else found by OpenID Connect discovery."""
     if jwt.jwks_url is not None:
         fetch = fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file)
     else:
@@ -460,6 +465,7 @@ def _open_cache(region: Region, section: str, capacity: int, **options: int) -> 
     try:
         return SharedCache(region, section=section, capacity=capacity, **options)
     except ValueError:
+        # If the section exists, it was created with other sizes, so attach to it as it is.
         if section not in region.sections():
             raise
         log.warning("auth.memory: the auth caches keep their size until the next restart")
@@ -502,8 +508,9 @@ def with_bearer_keys(sources: list[Credential]) -> tuple[Credential, ...]:
         if source.source != "bearer_key":
             ordered.append(source)
         if source.source in ("header", "query", "bearer_key"):
-            at = next((at for at, each in enumerate(ordered) if each.source == "bearer"), len(ordered))
-            ordered.insert(at, replace(source, source="bearer_key", name=""))
+            token_positions = (position for position, each in enumerate(ordered) if each.source == "bearer")
+            before_first_token = next(token_positions, len(ordered))
+            ordered.insert(before_first_token, replace(source, source="bearer_key", name=""))
     return tuple(ordered)
 
 

@@ -53,6 +53,7 @@ class PasswordHasher:
             self._process.kill()
 
     def _call(self, request: object) -> bool:
+        """Send a request to the helper, starting it if necessary, and return whether the password matched."""
         if self._process is None:
             # A separate process group keeps Ctrl-C from ending the helper while the worker drains.
             self._process = HelperProcess(f"{__package__}.password_hashes", stdout=subprocess.PIPE, process_group=0)

@@ -21,6 +21,7 @@ class ForwardVerifier:
 
     def verify(self, credential: bytes, now: float) -> Identity:
         """Return the identity in `credential`, which consists of the service's header lines."""
+        # Every line ends with CRLF, so the last piece is empty.
         lines = credential.replace(b"\t", b" ").split(b"\r\n")[:-1]
         values: dict[str, list[bytes]] = {}
         forwarded = b""

@@ -55,8 +55,10 @@ def main() -> None:
     for encoded, hashed, decoys in map(json.loads, sys.stdin):
         password = bytes.fromhex(encoded)
         is_correct = hashed is not None and _matches(password, hashed)
-        for decoy in () if is_correct else decoys:
-            _matches(password, decoy)
+        if not is_correct:
+            # The decoys make every rejection take equally long, whether or not the user exists.
+            for decoy in decoys:
+                _matches(password, decoy)
         print(json.dumps(is_correct), flush=True)
 
 

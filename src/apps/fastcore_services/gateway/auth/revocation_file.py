@@ -72,18 +72,19 @@ class RevocationFile:
         try:
             with self._locked():
                 lines = self._read_lines()
-                valid = dict(self._parse_lines(lines))
-                live = unexpired(valid.values(), now)
-                expired = len(valid) - len(live)
-                if expired > max(EXPIRED_LINES_MAX, len(live)):
-                    kept = [text for number, text in enumerate(lines, 1) if number not in valid]
+                records_by_line = dict(self._parse_lines(lines))
+                live = unexpired(records_by_line.values(), now)
+                obsolete_count = len(records_by_line) - len(live)
+                if obsolete_count > max(EXPIRED_LINES_MAX, len(live)):
+                    # Compact the file. The lines that could not be parsed stay in it.
+                    kept = [text for number, text in enumerate(lines, 1) if number not in records_by_line]
                     kept += map(_encode, live)
                     durable.write(self._path, b"".join(text + b"\n" for text in kept))
                 if missing := not_covered(enforced, live):
                     durable.append_line(self._path, b"\n".join(map(_encode, missing)))
         except OSError as error:
-            valid = dict(self._parse_lines(self._read_lines()))
-            live = unexpired(valid.values(), now)
+            records_by_line = dict(self._parse_lines(self._read_lines()))
+            live = unexpired(records_by_line.values(), now)
             log.error(
                 "auth.revocations: cannot update the revocation file: %s; new revocations may not be saved",
                 describe_error(error),
@@ -123,13 +124,14 @@ class RevocationFile:
         """Yield the valid lines with their numbers, and log the others."""
         for number, text in enumerate(lines, 1):
             try:
-                line = RevocationRecord(**json.loads(text.decode()))
-                bytes.fromhex(line.mark)
-                line.until - line.at
+                record = RevocationRecord(**json.loads(text.decode()))
+                # These two expressions only validate: they raise unless the mark is hex and the times are numbers.
+                bytes.fromhex(record.mark)
+                record.until - record.at
             except (ValueError, TypeError) as error:
                 log.error("%s:%d: invalid revocation record: %s", self._path, number, error)
             else:
-                yield number, line
+                yield number, record
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

@@ -138,9 +138,11 @@ class Revocations(RevocationCheck):
         now = time.time()
         for line in unexpired(lines, now):
             mark = bytes.fromhex(line.mark)
-            own = [self._saved[mark]] if mark in self._saved else []
-            new += not_covered([line], unexpired([*own, *self._find(mark)], now))
-            (self._saved[mark],) = unexpired([*own, line], now)
+            own_copy = [self._saved[mark]] if mark in self._saved else []
+            already_enforced = unexpired([*own_copy, *self._find(mark)], now)
+            new += not_covered([line], already_enforced)
+            # `unexpired` merges the records of one mark into a single one.
+            (self._saved[mark],) = unexpired([*own_copy, line], now)
         try:
             for line in new:
                 if (seconds := line.until - time.time()) > 0:
@@ -157,6 +159,7 @@ class Revocations(RevocationCheck):
             pass
         else:
             return new
+        # The table lacks some of `new`, so later workers must not rely on it alone until those have expired.
         self._incomplete_until = max(self._incomplete_until, *(line.until for line in new))
         self._index.set(_COMPLETE, b"0")
         return new
@@ -167,6 +170,7 @@ class Revocations(RevocationCheck):
 
         Returns False, and the caller must retry, if another worker holds the index's lock or took the free slot first.
         """
+        # The index is a hash table with linear probing, whose slots are cache keys.
         first = zlib.crc32(mark)
         for number in range(first, first + INDEX_SLOTS):
             slot = b"%d" % (number % INDEX_SLOTS)

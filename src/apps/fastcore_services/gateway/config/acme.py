@@ -63,9 +63,12 @@ def check_acme(acme: Acme, has_cleartext_listener: bool) -> Iterator[Finding]:
     if problem:
         yield (*at, "ca_file"), problem
     directory = acme.account_directory().absolute()
-    existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
-    if not os.access(existing, os.W_OK | os.X_OK) or not existing.is_dir():
-        yield (*at, "storage"), f"cannot write to {existing}; storage must be a directory that the gateway's user owns"
+    nearest_existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+    if not os.access(nearest_existing, os.W_OK | os.X_OK) or not nearest_existing.is_dir():
+        yield (
+            (*at, "storage"),
+            f"cannot write to {nearest_existing}; storage must be a directory that the gateway's user owns",
+        )
     elif file := next(_inaccessible_files(directory), None):
         yield (*at, "storage"), f"cannot use {file}; the gateway's user must own the files in the storage"
 

@@ -42,6 +42,7 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
 
     if settings.file is None and "users" not in settings.model_fields_set:
         yield at, "basic must have file or users"
+    # Each entry is (key path, "FILE:LINE: " or "" for messages, user name, password hash).
     entries: list[tuple[Path, str, str, str]] = [
         (("users", user), "", user, hashed) for user, hashed in settings.users.items()
     ]
@@ -60,6 +61,7 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
             if not user or ":" in user or user in seen:
                 raise ValueError("the user name must be unique and not empty, and must not contain ':'")
             seen.add(user)
+            # `_read_htpasswd` decodes the bytes that are not UTF-8 as surrogates.
             if re.search("[\ud800-\udfff]", user):
                 raise ValueError("the user name must be UTF-8 text")
             hashes[user] = cost_class(hashed), hashed

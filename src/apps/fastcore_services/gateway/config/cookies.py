@@ -19,6 +19,7 @@ ATTRIBUTES = {
 
 
 def _attributes(given: Any) -> dict[str, bool | str]:
+    """Validate cookie attributes. In the result, False removes one, True sets a flag, and text sets a value."""
     if not isinstance(given, dict):
         raise ValueError("the attributes must be a mapping, as in `{Secure: true, SameSite: Lax}`")
     attributes: dict[str, bool | str] = {}
@@ -27,12 +28,12 @@ def _attributes(given: Any) -> dict[str, bool | str]:
             raise ValueError(f"unknown cookie attribute {name!r}: must be one of {', '.join(ATTRIBUTES)}")
         pattern = ATTRIBUTES[name]
         text = str(value)
-        word = text.lower()
-        if word == "false":
+        lowercase = text.lower()
+        if lowercase == "false":
             attributes[name] = False
-        elif not pattern and word == "true":
+        elif not pattern and lowercase == "true":
             attributes[name] = True
-        elif pattern and word != "true" and re.fullmatch(pattern, text):
+        elif pattern and lowercase != "true" and re.fullmatch(pattern, text):
             attributes[name] = text
         else:
             allowed = f"match {pattern}" if pattern else "true"

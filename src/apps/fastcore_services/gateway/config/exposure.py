@@ -25,16 +25,16 @@ def describe_public_routes(settings: Gateway) -> list[str]:
 
 def find_exposures(before: Gateway, after: Gateway) -> list[str]:
     """Return a line for each route of `after` that serves more requests without credentials than `before` did."""
-    old = {_identity(route): route for route in before.routes}
-    new = {_identity(route): route for route in after.routes}
+    old_routes = {_identity(route): route for route in before.routes}
+    new_routes = {_identity(route): route for route in after.routes}
     is_filter_weaker = _admits_more(before.ip_filter, after.ip_filter)
     exposures = {}
     for index, route in enumerate(after.routes):
-        previous = old.get(_identity(route))
+        previous = old_routes.get(_identity(route))
         if is_public(route) and (previous is None or is_filter_weaker or _is_weaker(route, previous)):
             exposures[index] = _describe(after, index)
     # A public route also grows without changing, if it inherits the requests of a stricter one that is gone.
-    gone = [index for index, route in enumerate(before.routes) if _identity(route) not in new]
+    gone = [index for index, route in enumerate(before.routes) if _identity(route) not in new_routes]
     gone = [index for index in gone if access_guards_of(before.routes[index])]
     router = router_of(after, lambda: None).build() if gone else None
     inherited: dict[int, list[str]] = {}

@@ -37,13 +37,16 @@ class _Rule:
 
         This follows the rules in fc/proxy/router.h, as far as they compare a route with a prefix route.
         """
-        own = [pattern for pattern in self.hosts if _includes(pattern, host)]
-        if not own:
+        matching_patterns = [pattern for pattern in self.hosts if _includes(pattern, host)]
+        if not matching_patterns:
             return None
         route = self.route
-        specificity = max((not pattern.startswith("*"), len(pattern)) for pattern in own)
+        # An exact name beats a wildcard, and a longer pattern beats a shorter one.
+        specificity = max((not pattern.startswith("*"), len(pattern)) for pattern in matching_patterns)
         conditions = [*route.headers, *route.query, *filter(None, (route.methods, route.scheme, route.listeners))]
-        return route.priority, *specificity, route.path is None, len(route.path or ""), len(conditions)
+        is_not_prefix_route = route.path is None
+        prefix_length = len(route.path or "")
+        return route.priority, *specificity, is_not_prefix_route, prefix_length, len(conditions)
 
 
 def find_bypasses(prefixes: Sequence[ProtectedPrefix], settings: Gateway) -> Iterator[tuple[Group, int]]:
@@ -56,6 +59,7 @@ def find_bypasses(prefixes: Sequence[ProtectedPrefix], settings: Gateway) -> Ite
         rule = _Rule(index, route)
         by_literal[rule.paths.prefixes[-1]].append(rule)
     for prefix in prefixes:
+        # This rule stands for the whole prefix. It is not among the flat routes, so it has no index.
         own = _Rule(-1, prefix.route)
         members = [settings.routes[index] for index in prefix.group.members]
         protected = [prefix.route, *filter(access_guards_of, members)]
@@ -64,6 +68,7 @@ def find_bypasses(prefixes: Sequence[ProtectedPrefix], settings: Gateway) -> Ite
         for segments in own.paths.prefixes:
             candidates += by_literal[segments]
         for other in candidates:
+            # Members, internal routes and routes with all of the group's checks bypass nothing.
             if other.index in prefix.group.members or other.route.internal or prefix.checks <= other.checks:
                 continue
             if _takes_requests(other, own, candidates) and _exposes(other, own, protected, aliases):

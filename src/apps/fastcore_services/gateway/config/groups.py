@@ -49,6 +49,7 @@ class RouteTree(Layout):
         Includes(loaded).insert()
 
     def flatten(self) -> None:
+        """Replace `routes` in the loaded data with the flat routes, and report the errors in groups and `defaults`."""
         loaded = self._loaded
         data = self._loaded.data
         self._findings += _misplaced_defaults(data)
@@ -67,18 +68,19 @@ class RouteTree(Layout):
         loaded.add_problems(loaded.written_problem(*finding) for finding in self._findings)
 
     def written_path(self, path: Path) -> Path:
+        """Translate a path into the flat routes to the path at which the user wrote that value."""
         if len(path) < 2 or path[0] != "routes":
             return path
         index = path[1]
         if not isinstance(index, int) or index >= len(self._places):
             return path
-        at, origins = self._places[index]
-        inner = path[2:]
+        route_at, origins = self._places[index]
+        key_path = path[2:]
         # The longest prefix that has an origin tells where the value was inherited from.
-        for end in range(len(inner), 0, -1):
-            if origin := origins.get(inner[:end]):
-                return (*origin, *inner[end:])
-        return (*at, *inner)
+        for end in range(len(key_path), 0, -1):
+            if origin := origins.get(key_path[:end]):
+                return (*origin, *key_path[end:])
+        return (*route_at, *key_path)
 
     def is_inherited(self, path: Path) -> bool:
         """Return whether the value at `path` of a flat route is written outside that route."""
@@ -94,14 +96,18 @@ class RouteTree(Layout):
 
     def origins(self) -> Origins:
         """Return for each flat route where its values are written. The empty path stands for the route itself."""
-        result = []
+        by_route = []
         for at, origins in self._places:
-            texts: dict[Path, str] = {(): self._position(at)}
+            descriptions: dict[Path, str] = {(): self._position(at)}
             for path, origin in origins.items():
-                level = "route" if origin[: len(at)] == at else self._groups[origin[: -len(path)]]
-                texts[path] = f"{level} ({self._position(origin)})"
-            result.append(texts)
-        return result
+                if origin[: len(at)] == at:
+                    level = "route"
+                else:
+                    group_at = origin[: -len(path)]
+                    level = self._groups[group_at]
+                descriptions[path] = f"{level} ({self._position(origin)})"
+            by_route.append(descriptions)
+        return by_route
 
     def _position(self, written: Path) -> str:
         return self._loaded.written_override(written) or str(self._loaded.document.position(written))
@@ -111,25 +117,28 @@ class RouteTree(Layout):
         for index, entry in enumerate(entries):
             here = (*at, index)
             if not isinstance(entry, dict):
+                # Keep the malformed entry, so that validation reports it.
                 self._routes.append(entry)
                 self._places.append((here, {}))
                 continue
             stated = {key: value for key, value in entry.items() if key not in NOT_POLICIES}
-            own = policies.nested(stated, here)
-            matching = self._narrowed(conditions, entry, here)
+            own_policies = policies.nested(stated, here)
+            own_conditions = self._narrowed(conditions, entry, here)
             if "routes" in entry or "include" in entry:
                 if self._check_group(entry, here):
                     self._groups[here] = f"group {entry.get('name') or dotted(here)}"
-                    first = len(self._routes)
-                    self._add(entry["routes"], (*here, "routes"), matching, own)
+                    first_member = len(self._routes)
+                    self._add(entry["routes"], (*here, "routes"), own_conditions, own_policies)
                     # A group without a path or host of its own only shares policies, and claims no URLs.
                     if entry.get("path") or entry.get("host"):
-                        self._prefix_groups.append(Group(here, matching, own, range(first, len(self._routes))))
+                        self._prefix_groups.append(
+                            Group(here, own_conditions, own_policies, range(first_member, len(self._routes)))
+                        )
                 continue
-            own.drop_inapplicable(entry)
+            own_policies.drop_inapplicable(entry)
             name = {"name": entry["name"]} if "name" in entry else {}
-            self._routes.append(name | matching.values | own.values)
-            self._places.append((here, matching.origins | own.origins))
+            self._routes.append(name | own_conditions.values | own_policies.values)
+            self._places.append((here, own_conditions.origins | own_policies.origins))
 
     def _add_remainders(self) -> None:
         """Add a route for the rest of each group's prefix where one is needed, so that its access checks cover it."""
@@ -159,6 +168,7 @@ class RouteTree(Layout):
         errors = [
             ((*at, key), f"{key} cannot be set on a group; set it on a route") for key in ROUTE_ONLY if key in group
         ]
+        # Each level adds "routes" and an index to the path.
         if len(at) > 2 * DEPTH_MAX:
             errors.append((at, f"groups and includes must not be nested deeper than {DEPTH_MAX} levels"))
         elif "include" in group:
@@ -181,11 +191,11 @@ class RouteTree(Layout):
 
     def _narrowed(self, outer: Policies, entry: dict[str, Any], at: Path) -> Policies:
         """Return the match conditions of `entry` combined with the `outer` ones, which it can only narrow."""
-        result = Policies(dict(outer.values), dict(outer.origins))
+        combined = Policies(dict(outer.values), dict(outer.origins))
         prefix = outer.values.get("path")
         matchers = [key for key in MATCHERS if entry.get(key) is not None]
         if matchers:
-            result.drop("path")
+            combined.drop("path")
         for key in matchers:
             value = entry[key]
             if isinstance(prefix, str) and isinstance(value, str):
@@ -193,8 +203,8 @@ class RouteTree(Layout):
                     self._findings.append(((*at, key), "a regex must match the whole path after the group's prefix"))
                     value = respell_regex(value)
                 value = _under_prefix(prefix, key, value)
-            result.values[key] = value
-            result.origins[key,] = (*at, key)
+            combined.values[key] = value
+            combined.origins[key,] = (*at, key)
         for key in CONDITIONS:
             value = entry.get(key)
             inherited = outer.values.get(key)
@@ -205,12 +215,12 @@ class RouteTree(Layout):
                     ((*at, key), f"{key} must not match more than, or differ from, that of its group")
                 )
             if isinstance(value, dict) and isinstance(inherited, dict):
-                result.values[key] = inherited | value
-                result.origins |= {(key, name): (*at, key, name) for name in value}
+                combined.values[key] = inherited | value
+                combined.origins |= {(key, name): (*at, key, name) for name in value}
             else:
-                result.values[key] = value
-                result.origins[key,] = (*at, key)
-        return result
+                combined.values[key] = value
+                combined.origins[key,] = (*at, key)
+        return combined
 
 
 def _under_prefix(prefix: str, key: str, value: str) -> str:
@@ -223,12 +233,14 @@ def _under_prefix(prefix: str, key: str, value: str) -> str:
         return re.escape(unquote(stem(text))) + start
 
     def regex_rest(text: str) -> str:
+        # After the prefix, a ^ at the start of the pattern or of an alternative could never match.
         without_anchors = re.sub(r"(^(?:\(\?\w+\))?|\|)\^", r"\1", text)
         return without_anchors + end
 
     if key == "regex":
         # Alternatives need a group, or only the first one would follow the prefix.
         start, end = ("(?:", ")") if "|" in value else ("", "")
+        # `join` applies each function to its text, and concatenates the results.
         return join((prefix, regex_prefix), (value, regex_rest))
     if not value.startswith("/"):
         return value  # Validation reports it.

@@ -44,7 +44,8 @@ def guards_of(route: Route) -> set[Hashable]:
             guards.add((key, section.model_dump_json()))
     for key in ("request_headers", "request_query"):
         guards.update((key, name) for name in overwritten_names(route, key, ("remove", "rename")))
-    for name, value in route.response_headers.set.items() if route.response_headers else ():
+    set_headers = route.response_headers.set if route.response_headers else {}
+    for name, value in set_headers.items():
         if name.lower() == "content-security-policy" and "sandbox" in value:  # It keeps uploads from running scripts.
             guards.add(("sandbox", value))
     return guards
@@ -59,8 +60,8 @@ def protections_of(route: Route) -> set[Hashable]:
         protections.add(response.model_dump_json())
     for key in ("request_headers", "request_query", "response_headers"):
         if transforms := getattr(route, key):
-            kind = "remove" if key == "response_headers" else "set"
-            protections.update((key, edit) for edit in transforms.edits() if edit.kind == kind)
+            protective_kind = "remove" if key == "response_headers" else "set"
+            protections.update((key, edit) for edit in transforms.edits() if edit.kind == protective_kind)
     return protections
 
 
@@ -81,12 +82,12 @@ def number_backends(settings: Gateway, maybe_yield: Callable[[], None]) -> dict[
     for name, upstream in settings.upstreams.items():
         servers[name] = {_server(target.address) for target in upstream.targets}
         maybe_yield()
-    users: Counter[Hashable] = Counter()
+    upstreams_per_server: Counter[Hashable] = Counter()
     for own_servers in servers.values():
-        users.update(own_servers)
+        upstreams_per_server.update(own_servers)
     numbers: dict[str | None, int] = {}
     for number, (name, own_servers) in enumerate(servers.items(), 1):
-        if all(users[server] == 1 for server in own_servers):
+        if all(upstreams_per_server[server] == 1 for server in own_servers):
             numbers[name] = number
     return numbers
 
@@ -109,4 +110,5 @@ def find_aliases(settings: Gateway) -> dict[str, set[str]]:
 
 
 def _server(address: Address) -> Hashable:
+    """Return a value that identifies a server. All spellings of the loopback address count as one host."""
     return address.port if address.host.startswith(("127.", "::1", "localhost")) else address

@@ -22,27 +22,27 @@ _Reads = Iterator[tuple[Path, str]]
 
 def check_header_policies(settings: Gateway) -> Iterator[Finding]:
     """Yield an error for each policy that names an identity or forwarding header and can never get its value."""
-    setters: dict[str, set[str]] = {}
+    providers_by_header: dict[str, set[str]] = {}
     for name, provider in settings.auth.providers.items():
         for header in provider.identity_headers:
-            setters.setdefault(fold_header_name(header), set()).add(name)
+            providers_by_header.setdefault(fold_header_name(header), set()).add(name)
     reads = list(_shared_reads(settings))
     for index, route in enumerate(settings.routes):
-        for key, header in _route_reads(route, settings):
-            at = ("routes", index, *key)
+        for key_path, header in _route_reads(route, settings):
+            at = ("routes", index, *key_path)
             reads.append((at, header))
             folded = fold_header_name(header)
-            providers = setters.get(folded, set())
-            problem = _identity_problem(route, key, header, providers) if providers else None
+            providers = providers_by_header.get(folded, set())
+            problem = _identity_problem(route, key_path, header, providers) if providers else None
             if problem:
                 message = f"{header} is set by the auth provider {min(providers)!r}, {problem}"
-                is_transform = len(key) > 1 and key[1] in ("set", "add", "default")
+                is_transform = len(key_path) > 1 and key_path[1] in ("set", "add", "default")
                 yield at, Inapplicable(message) if is_transform else message
-            elif folded == "authorization" and key[0] != "headers" and _replaces_authorization(route, settings):
+            elif folded == "authorization" and key_path[0] != "headers" and _replaces_authorization(route, settings):
                 yield at, "this route's auth provider replaces Authorization, so a policy must not read the client's"
     for at, header in reads:
         folded = fold_header_name(header)
-        if FORWARDING.fullmatch(folded) and folded not in setters and not settings.trusted_proxies:
+        if FORWARDING.fullmatch(folded) and folded not in providers_by_header and not settings.trusted_proxies:
             yield at, f"{header} is accepted only from `trusted_proxies`, which must list the proxy that sends it"
 
 

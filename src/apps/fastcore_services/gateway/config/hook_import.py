@@ -62,12 +62,13 @@ def find_import_errors(names: Iterable[str], directory: str | None) -> dict[str,
     except OSError as error:
         output = b""
         failure = f"cannot start a process to try the import: {error.strerror}"
-    results = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
-    stuck = next((name for name in untried if name not in results), None)
-    if stuck:
-        results[stuck] = f"{stuck}: {failure}"
-    _importable.update((name, directory) for name, message in results.items() if not message)
-    return {name: message for name, message in results.items() if message}
+    # The helper prints one message per hook, which is empty on success. If it dies, the later ones are missing.
+    messages = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
+    first_unanswered = next((name for name in untried if name not in messages), None)
+    if first_unanswered:
+        messages[first_unanswered] = f"{first_unanswered}: {failure}"
+    _importable.update((name, directory) for name, message in messages.items() if not message)
+    return {name: message for name, message in messages.items() if message}
 
 
 def forget_imports() -> None:

@@ -50,18 +50,18 @@ class Includes:
             return entries
         return [self._entry(entry, (*at, index), files) for index, entry in enumerate(entries)]
 
-    def _entry(self, entry: Any, at: Path, files: tuple[str, ...]) -> Any:
-        """Return `entry` with its includes resolved. `files` is the chain of files that leads to it."""
+    def _entry(self, entry: Any, at: Path, include_chain: tuple[str, ...]) -> Any:
+        """Return `entry` with its includes resolved. `include_chain` is the files that lead to it."""
         if not isinstance(entry, dict) or not entry.keys() & {"routes", "include"} or len(at) > 2 * DEPTH_MAX:
             return entry
-        members = self._entries(entry.get("routes", []), (*at, "routes"), files)
+        members = self._entries(entry.get("routes", []), (*at, "routes"), include_chain)
         if "include" in entry and isinstance(members, list):
             try:
-                for file in self._find(entry["include"], files[-1]):
-                    if file in files:
+                for file in self._find(entry["include"], include_chain[-1]):
+                    if file in include_chain:
                         raise ValueError(f"{file} must not include itself, directly or through other files")
                     for member in self._parse(file, (*at, "routes"), len(members)):
-                        members.append(self._entry(member, (*at, "routes", len(members)), (*files, file)))
+                        members.append(self._entry(member, (*at, "routes", len(members)), (*include_chain, file)))
             except (OSError, ValueError) as error:
                 self._loaded.problems.append(self._loaded.problem((*at, "include"), describe_error(error)))
         return {key: value for key, value in entry.items() if key != "include"} | {"routes": members}
@@ -79,6 +79,7 @@ class Includes:
             raise ValueError(f"{pattern} must be in the directory of the main config file, or below it")
         if "*" in str(FilePath(pattern).parent):
             raise ValueError(f"{pattern} must have wildcards only in its file name")
+        # This pseudo-file holds the names of the matching files, each followed by a NUL byte.
         listing = f"{LISTING}{path}"
         self._loaded.versions.setdefault(listing, file_version(listing))
         _verify_trusted(str(path.parent))
@@ -88,6 +89,7 @@ class Includes:
         return [os.fsdecode(name) for name in names]
 
     def _read(self, file: str) -> bytes:
+        """Read and record an included file. Raises ValueError if all of them together exceed the limits."""
         self._files += 1
         bytes_max = Bounds().file_bytes
         bytes_left = max(0, bytes_max - self._bytes)

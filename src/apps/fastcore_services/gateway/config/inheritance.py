@@ -36,25 +36,26 @@ class Policies:
 
     def nested(self, own: dict[str, Any], at: Path) -> "Policies":
         """Return these policies, overridden by the `own` ones of the group or route that is written at `at`."""
-        result = Policies(dict(self.values), dict(self.origins))
+        combined = Policies(dict(self.values), dict(self.origins))
         # An empty value, as in a forgotten `auth:`, must not switch a policy off.
         own = {key: value for key, value in own.items() if value is not None}
         if own.keys() & ACTIONS:
-            result.drop(*ACTIONS)
+            # A nearer action, such as `redirect`, replaces the inherited one even if that is of another kind.
+            combined.drop(*ACTIONS)
         for key, value in own.items():
             if _boolean(value) is False and _can_be_off(key):
-                result.drop(key)
-                result.origins[key,] = (*at, key)
-            elif key in result.values:
-                outer = _expanded(key, result.values[key])
+                combined.drop(key)
+                combined.origins[key,] = (*at, key)
+            elif key in combined.values:
+                outer = _expanded(key, combined.values[key])
                 inner = _expanded(key, value)
                 if isinstance(outer, dict) and isinstance(inner, dict):
                     outer, inner = _without_conflicts(key, outer, inner)
-                result.values[key] = result._merge(outer, inner, (key,), at)
+                combined.values[key] = combined._merge(outer, inner, (key,), at)
             else:
-                result.values[key] = value
-                result.origins[key,] = (*at, key)
-        return result
+                combined.values[key] = value
+                combined.origins[key,] = (*at, key)
+        return combined
 
     def drop(self, *keys: str) -> None:
         for key in self.values.keys() & keys:
@@ -69,6 +70,7 @@ class Policies:
         cache = _mapping(values.get("cache"))
         if "static" in values and not hooks.get("on_request"):
             unused.add("hooks")
+        # A route that forwards nothing keeps only the policies that its files or its request hook can use.
         if not values.keys() & {"upstream", "split"}:
             unused |= set(UPSTREAM_ONLY_KEYS)
             if "static" in values:
@@ -79,10 +81,12 @@ class Policies:
             elif hooks.get("on_request"):
                 unused -= set(REQUEST_HOOK_KEYS)
                 self._drop_response_hook(own)
+        # Cache hits would bypass the edits, and a cache per user needs authentication.
         edits_responses = "response_json" in values or hooks.get("on_response")
         lacks_user = cache.get("per_user") and "auth" not in values
         if edits_responses or lacks_user:
             unused.add("cache")
+        # What the route states itself stays, so that validation can report it.
         self.drop(*(unused - own.keys()))
 
     def _drop_response_hook(self, own: dict[str, Any]) -> None:
@@ -93,6 +97,7 @@ class Policies:
     def _merge(self, outer: Any, inner: Any, path: Path, at: Path) -> Any:
         """Return the inherited value `outer` overridden by `inner`, which is written at `at`, and update `origins`."""
         if isinstance(outer, dict) and isinstance(inner, dict):
+            # Mappings are merged by member. Each member gets its own origin, and those that `outer` lacks lose theirs.
             self._split_origin(path, outer)
             depth = len(path)
             stale = [old for old in self.origins if old[:depth] == path and old[depth] not in outer]
@@ -100,19 +105,21 @@ class Policies:
                 del self.origins[old]
             nearer = {}
             for key, value in inner.items():
+                # An empty value directly under a policy counts as not written. Deeper down, it overrides.
                 keeps_inherited = value is None and key in outer and depth <= 1
                 if not keeps_inherited:
                     nearer[key] = self._merge(outer.get(key), value, (*path, key), at)
             return outer | nearer
+        # These lists extend the inherited ones. Any other value replaces the inherited one.
         if len(path) == 2 and path[1] in ACCUMULATED:
-            first = listed(outer)
-            second = listed(inner)
-            if isinstance(first, list) and isinstance(second, list) and second:
-                self._split_origin(path, range(len(first)))
-                added = [index for index, item in enumerate(second) if item not in first]
-                for position, index in enumerate(added, len(first)):
+            inherited_items = listed(outer)
+            own_items = listed(inner)
+            if isinstance(inherited_items, list) and isinstance(own_items, list) and own_items:
+                self._split_origin(path, range(len(inherited_items)))
+                added_indexes = [index for index, item in enumerate(own_items) if item not in inherited_items]
+                for position, index in enumerate(added_indexes, len(inherited_items)):
                     self.origins[(*path, position)] = (*at, *path, index)
-                return first + [second[index] for index in added]
+                return inherited_items + [own_items[index] for index in added_indexes]
         self._forget(path)
         self.origins[path] = (*at, *path)
         return inner

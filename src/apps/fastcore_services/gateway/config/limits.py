@@ -21,7 +21,9 @@ from fastcore_services.common.config.yaml_source import Path
 
 
 def _source(value: str) -> str:
+    """Validate one part of a rate limit key, such as `ip` or `header:NAME`. A header name becomes lowercase."""
     kind, colon, name = value.partition(":")
+    # SOURCES tells for each kind whether it takes a name after a colon.
     if kind not in SOURCES or bool(colon) != SOURCES[kind]:
         choices = (f"{source}:NAME" if named else source for source, named in SOURCES.items())
         raise ValueError(f"invalid rate limit key {value!r}: must be one of {', '.join(choices)}")
@@ -129,10 +131,10 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
     assert limit.rate is not None
     if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:
         yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
-    most = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
-    if limit.cost > most:
+    capacity = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
+    if limit.cost > capacity:
         bound = "burst" if limit.burst else "limit"
-        yield (*at, "cost"), f"cost {limit.cost} must not exceed the {bound} of {most}"
+        yield (*at, "cost"), f"cost {limit.cost} must not exceed the {bound} of {capacity}"
 
 
 def check_limit_names(at: Path, names: Sequence[str], known: Collection[str]) -> Iterator[Finding]:

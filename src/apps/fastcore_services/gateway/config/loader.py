@@ -62,12 +62,14 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
     for at, text in _findings(loaded, environ, tree, warn):
         if isinstance(text, validation.Inapplicable) and tree.is_inherited(at):
             continue
+        # An error in an inherited value is found once per route, but is written, and reported, only once.
         written = (tree.written_path(at), text)
         if written not in reported:
             reported.add(written)
             yield at, located(at, text)
     if not loaded.settings:
         return
+    # The search for bypasses needs valid settings.
     if not reported:
         for group, index in find_bypasses(tree.protected, loaded.settings):
             text = (
@@ -163,6 +165,7 @@ def _auth_findings(
     environ: Mapping[str, str],
     warn: Callable[[Path, str], None],
 ) -> Iterator[Finding]:
+    """Yield the errors in the `valid` auth providers and in the routes' `auth`. `defined` names all providers."""
     for name, provider in valid.items():
         yield from provider_keys.check_provider(name, provider, warn)
     yield from provider_keys.check_claim_headers(valid)
@@ -172,6 +175,7 @@ def _auth_findings(
 
 
 def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Iterator[Finding]:
+    """Yield the errors in the rate limits, and in the references to them from `defaults` and the routes."""
     known = _as_dict(loaded.data.get("rate_limits"))
     for name, limit in _valid_sections(RateLimit, known.items()).items():
         yield from check_limit(name, limit, has_redis=loaded.data.get("redis") is not None)
@@ -191,6 +195,7 @@ def _as_list(value: Any) -> list[Any]:
 
 
 def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[Any, Kind]:
+    """Parse each (key, raw section) as `kind`, and return those that are valid by key."""
     sections = {}
     for key, raw in items:
         try:

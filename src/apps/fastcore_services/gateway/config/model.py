@@ -91,6 +91,7 @@ def _absolute_path(value: str) -> str:
 
 
 def _hash_source(value: str) -> str:
+    """Validate the name of the request value that is hashed to choose a target or a share."""
     kind, _, name = value.partition(":")
     if kind in ("header", "query", "cookie"):
         if not name:

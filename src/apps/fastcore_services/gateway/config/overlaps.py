@@ -25,31 +25,31 @@ def find_overlaps(
     `aliases` is the result of `find_aliases`.
     """
     backends: dict[int, set[str]] = {}
-    guarded: set[str] = set()
+    guarded_backends: set[str] = set()
     for index, route in routes.items():
         backends[index] = set()
         for name in upstreams_of(route):
             backends[index].update(aliases.get(name, [name]))
         if index in protected:
-            guarded |= backends[index]
-    paths = {index: RoutePaths(route) for index, route in routes.items() if backends[index] & guarded}
+            guarded_backends |= backends[index]
+    paths = {index: RoutePaths(route) for index, route in routes.items() if backends[index] & guarded_backends}
     # Routes overlap only if the literal prefix of one starts with that of the other, so most pairs are never compared.
-    at = defaultdict[object, list[int]](list)
-    below = defaultdict[object, list[int]](list)
+    open_at_prefix = defaultdict[object, list[int]](list)
+    open_below_prefix = defaultdict[object, list[int]](list)
     for index in sorted(paths.keys() - protected):
         *ancestors, prefix = paths[index].prefixes
         for backend in backends[index]:
-            at[backend, prefix].append(index)
+            open_at_prefix[backend, prefix].append(index)
             for ancestor in ancestors:
-                below[backend, ancestor].append(index)
+                open_below_prefix[backend, ancestor].append(index)
     for index in sorted(paths.keys() & protected):
         own = paths[index]
         candidates = []
         for backend in sorted(backends[index]):
             for prefix in own.prefixes:
-                candidates += at[backend, prefix]
+                candidates += open_at_prefix[backend, prefix]
             if not own.route.path:
-                candidates += below[backend, own.prefixes[-1]]
+                candidates += open_below_prefix[backend, own.prefixes[-1]]
         for other in dict.fromkeys(candidates):
             if example := _find_request(own, paths[other], other, router):
                 yield index, other, example
@@ -70,26 +70,29 @@ def _find_request(own: RoutePaths, other: RoutePaths, other_index: int, router: 
     """Describe a request that matches the protected route `own` but is routed to `other`, if there is one."""
     if not (own.literal.startswith(other.literal) or other.literal.startswith(own.literal)):
         return None
-    first = own.route
-    second = other.route
-    if second.priority < first.priority or not other.may_enter(own):
+    protected_route = own.route
+    open_route = other.route
+    if open_route.priority < protected_route.priority or not other.may_enter(own):
         return None
-    hosts = _common_hosts(first, second)
+    hosts = _common_hosts(protected_route, open_route)
     if not hosts or own.encloses(other):
         return None
     # Where both routes have a condition, the request meets that of the protected one. The router checks the other.
-    accepted = first.methods or second.methods or ("GET",)
+    accepted = protected_route.methods or open_route.methods or ("GET",)
     methods = [method for method in accepted if method != "OPTIONS"]
-    headers = sample_values(second.headers | first.headers)
-    query = urlencode(sample_values(second.query | first.query))
-    scheme = first.scheme or second.scheme or "http"
-    listeners = first.listeners or second.listeners or (None,)
+    headers = sample_values(open_route.headers | protected_route.headers)
+    query = urlencode(sample_values(open_route.query | protected_route.query))
+    scheme = protected_route.scheme or open_route.scheme or "http"
+    listeners = protected_route.listeners or open_route.listeners or (None,)
     for method, host, path, listener in product(methods, hosts, map(quote, own.common(other)), listeners):
-        name = host.replace("*", "www")
-        if router.match(method, name, path, query, headers, scheme=scheme, listener=listener).index == other_index:
+        sample_host = host.replace("*", "www")
+        if (
+            router.match(method, sample_host, path, query, headers, scheme=scheme, listener=listener).index
+            == other_index
+        ):
             # The values of conditions can be secrets.
-            conditions = ", ".join(second.headers | second.query)
-            url = path if host == "*" else f"{scheme}://{name}{path}"
+            conditions = ", ".join(open_route.headers | open_route.query)
+            url = path if host == "*" else f"{scheme}://{sample_host}{path}"
             note = f" (depending on {conditions})" if conditions else ""
             return f"{method} {url}{note}"
     return None

@@ -66,8 +66,8 @@ def respell_path(path: str) -> str | None:
     if "*" not in _BRACES.sub("", path) and not _FOREIGN_PARAMETER.search(path):
         return None
     path = _FOREIGN_PARAMETER.sub(r"{\1\2}", path)
-    start = re.sub(r"/\.?\*+$", "", path)  # This is the path without a final wildcard.
-    segments = [f"{{segment{at}}}" if part == "*" else part for at, part in enumerate(start.split("/"))]
+    stem = re.sub(r"/\.?\*+$", "", path)  # This is the path without a final wildcard.
+    segments = [f"{{segment{at}}}" if part == "*" else part for at, part in enumerate(stem.split("/"))]
     template = "/".join(segments)
     if "*" in _BRACES.sub("", template):  # Only a regex can match a part of a segment.
         pattern = path.replace(".", r"\.")
@@ -76,7 +76,7 @@ def respell_path(path: str) -> str | None:
         return f"regex: '{pattern}'"
     if "{" not in template:
         return f"path: '{template or '/'}'"
-    if start != path:
+    if stem != path:
         template += "/{rest*}"
     return f"template: '{template}'"
 
@@ -88,6 +88,7 @@ def respell_regex(pattern: str) -> str:
     """
     body = re.sub(r"^\(\?[a-z]+\)", "", pattern)
     # Each alternative is a list of characters, classes and whole groups.
+    # Each list starts with an empty item, which is dropped below unless the alternative has no other.
     branches = [[""]]
     depth = 0
     for token in _REGEX_TOKEN.findall(body):
@@ -116,6 +117,7 @@ def _respell_branch(items: list[str]) -> str:
     body = items[1:] if has_start else items
     first = body[0] if body else ""
     is_first_optional = len(body) > 1 and body[1] in ("?", "*", "{")
+    # The first item may match "/" if it has a slash, a dot, a negated or wide class, a hex escape or an optional group.
     may_match_slash = re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
     lacks_slash = not is_first_optional and not may_match_slash
     is_bare_suffix = has_end and not has_start and not re.search(r"\.[*+]", text)
@@ -123,6 +125,7 @@ def _respell_branch(items: list[str]) -> str:
         text = "^/" + "".join(body)
     elif lacks_slash or is_bare_suffix:
         text = ".*" + text
+    # The end needs no wildcard if it is anchored, or already is `.*` or `.+`.
     is_end_covered = has_end or re.search(r"(?<!\\)\.[*+][)?|$]*$", text)
     if (has_start or lacks_slash) and not is_end_covered:
         text += ".*"
