@@ -154,6 +154,7 @@ def _without_same_names(
     """Remove the inherited transforms of each name that `inner` has. A null value only removes the inherited one."""
 
     def names(transforms: dict[str, Any]) -> set[str]:
+        """Return the folded names of all headers or parameters that `transforms` mentions."""
         found: set[str] = set()
         for group in map(listed, transforms.values()):
             if isinstance(group, dict | list):
@@ -161,6 +162,7 @@ def _without_same_names(
         return found
 
     def kept(group: Any, is_kept: Any) -> Any:
+        """Return the entries of one action, such as `set`, for which `is_kept(folded name, value)` holds."""
         group = listed(group)
         if isinstance(group, dict):
             return {name: value for name, value in group.items() if is_kept(fold(name), value)}
@@ -168,14 +170,14 @@ def _without_same_names(
             return [name for name in group if is_kept(fold(str(name)), name)]
         return group
 
-    inherited = names(outer)
-    own = names(inner)
+    inherited_names = names(outer)
+    own_names = names(inner)
 
     def is_not_replaced(name: str, _: Any) -> bool:
-        return name not in own
+        return name not in own_names
 
     def is_not_removal(name: str, value: Any) -> bool:
-        return value is not None or name not in inherited
+        return value is not None or name not in inherited_names
 
     kept_outer = {action: kept(group, is_not_replaced) for action, group in outer.items()}
     kept_inner = {action: kept(group, is_not_removal) for action, group in inner.items() if group != []}

@@ -40,6 +40,7 @@ def check_provider(name: str, provider: Provider, warn: Callable[[Path, str], No
 
 
 def _check_api_keys(at: Path, keys: ApiKeys) -> Iterator[Finding]:
+    """Yield the errors in a provider's `api_keys`: where requests carry the key, and the list of keys."""
     if keys.query is not None and "header" in keys.model_fields_set:
         yield at, "api_keys must have at most one of header, query"
     if keys.header.lower() in ("host", "cookie", "connection"):
@@ -85,20 +86,20 @@ def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
         if route.auth is None:
             continue
         at = ("routes", index, "auth")
-        (*others, last) = route.auth.providers
-        if services.keys() & others:
+        (*earlier_providers, last_provider) = route.auth.providers
+        if services.keys() & earlier_providers:
             yield at, "a forward_auth provider must be the last in the list, because it handles every request"
-        if last not in services:
+        if last_provider not in services:
             continue
         if route.auth.scopes:
             yield (*at, "scopes"), "scopes cannot be combined with forward_auth, which grants none"
-        by_user = (
+        distinguishes_users = (
             (route.cache and route.cache.per_user)
             or (route.split and route.split.by == "user")
             or user_limits.intersection(route.rate_limits)
         )
-        if by_user and not services[last].subject_header:
-            yield at, f"this route distinguishes users, so the provider {last!r} must set forward_auth.subject"
+        if distinguishes_users and not services[last_provider].subject_header:
+            yield at, f"this route distinguishes users, so the provider {last_provider!r} must set forward_auth.subject"
 
 
 def _check_introspection(at: Path, settings: Introspection) -> Iterator[Finding]:
@@ -120,7 +121,9 @@ def check_route_auth(at: Path, settings: RouteAuth, known: set[str]) -> Iterator
 def check_claim_headers(providers: Mapping[str, Provider]) -> Iterator[Finding]:
     """Yield an error for each header that is configured both to carry API keys and to forward a token claim."""
     key_headers = {
-        p.api_keys.header.lower().replace("_", "-") for p in providers.values() if p.api_keys and not p.api_keys.query
+        provider.api_keys.header.lower().replace("_", "-")
+        for provider in providers.values()
+        if provider.api_keys and not provider.api_keys.query
     }
     for name, provider in providers.items():
         for header in provider.identity_headers:

@@ -45,10 +45,11 @@ def find_shadows(routes: Mapping[int, Route], router: Router, settings: Gateway 
 
     `router` must have been built from `routes`.
     """
-    pairs = sorted(schemes_by_listener(settings), key=str) if settings else []
+    # An arrival is a (listener name, scheme) with which a request can reach the gateway.
+    all_arrivals = sorted(schemes_by_listener(settings), key=str) if settings else []
     for index, route in routes.items():
         winners = []
-        arrivals = [pair for pair in pairs if _accepts(route, *pair)]
+        arrivals = [arrival for arrival in all_arrivals if _accepts(route, *arrival)]
         if not arrivals:
             schemes = (route.scheme,) if route.scheme else ("http", "https")
             arrivals = list(itertools.product(route.listeners or (None,), schemes))
@@ -58,8 +59,10 @@ def find_shadows(routes: Mapping[int, Route], router: Router, settings: Gateway 
                 break
             winners.append(winner)
         else:
+            # Other routes took every sample.
             yield Shadow(index, frozenset(winners), complete=True)
             continue
+        # The first sample of a prefix route is the prefix itself, which a template or a regex may take alone.
         if not winners or route.path is None:
             continue
         first_winner = routes[winners[0]]
@@ -71,20 +74,22 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
     """Yield (route, fallback) if a more general route to the same upstream takes the schemes or listeners that a route
     excludes. Both are positions in the config file.
     """
-    pairs = sorted(schemes_by_listener(settings), key=str)
+    arrivals = sorted(schemes_by_listener(settings), key=str)
     redirects = https_redirect_of(settings) is not None
     for index, route in routes.items():
-        for listener, scheme in pairs:
+        for listener, scheme in arrivals:
             if _accepts(route, listener, scheme):
                 continue
-            found = next(match_samples(route, router, listener, scheme))
-            if found is None:
+            # See where the route's first sample goes if it arrives in a way that the route excludes.
+            fallback_index = next(match_samples(route, router, listener, scheme))
+            if fallback_index is None:
                 continue
-            other = routes[found]
+            other = routes[fallback_index]
             is_redirected = redirects and scheme == "http" and other.scheme != "http"
+            # A second route for the same path and host was written for exactly these requests.
             is_deliberate = next(_paths(other)) == next(_paths(route)) and other.host == route.host
             if other.upstream and other.upstream == route.upstream and not is_redirected and not is_deliberate:
-                yield index, found
+                yield index, fallback_index
                 break
 
 
@@ -99,8 +104,8 @@ def match_samples(route: Route, router: Router, listener: str | None, scheme: st
     for host in route.host or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
             for path in _paths(route):
-                name = host.replace("*", _WORD)
-                yield router.match(method, name, path, query, headers, scheme=scheme, listener=listener).index
+                sample_host = host.replace("*", _WORD)
+                yield router.match(method, sample_host, path, query, headers, scheme=scheme, listener=listener).index
 
 
 def _hides(winner: Route, route: Route) -> bool:
@@ -151,8 +156,8 @@ def _paths(route: Route) -> Iterator[str]:
         pattern = pattern.removesuffix("/") + "/{rest*}"
     for segment in _SEGMENTS:
         filled = re.sub(r"\{\w+\}", segment, pattern)
-        start, *after_catch_all = re.split(r"\{\w+\*\}", filled, maxsplit=1)
-        yield start
+        before_catch_all, *after_catch_all = re.split(r"\{\w+\*\}", filled, maxsplit=1)
+        yield before_catch_all
         if after_catch_all:
             for depth in _DEPTHS:
-                yield start + "/".join([segment] * depth)
+                yield before_catch_all + "/".join([segment] * depth)

@@ -100,23 +100,25 @@ class Remainders:
         )
         # The remainder must not take precedence over a member.
         priorities = [_priority(self._routes[index]) for index in group.members]
-        lowest = min(priorities, default=_priority(remainder.values))
-        if lowest < _priority(remainder.values):
-            remainder.values["priority"] = lowest
+        lowest_priority = min(priorities, default=_priority(remainder.values))
+        if lowest_priority < _priority(remainder.values):
+            remainder.values["priority"] = lowest_priority
         # Members can complete a mapping, such as `auth`. The group alone cannot apply it, so it admits nobody.
         incomplete = _find_incomplete(remainder.values)
         remainder.drop(*incomplete)
-        own = _validate(remainder.values)
-        if own is not None:
-            checks = {"denied"} if "auth" in incomplete else access_guards_of(own)
-            self.protected.append(ProtectedPrefix(group, own, checks))
-        needs = {host: self._find_need(group, own, host) for host in _hosts(remainder.values)}
+        group_route = _validate(remainder.values)
+        if group_route is not None:
+            checks = {"denied"} if "auth" in incomplete else access_guards_of(group_route)
+            self.protected.append(ProtectedPrefix(group, group_route, checks))
+        needs = {host: self._find_need(group, group_route, host) for host in _hosts(remainder.values)}
         hosts = [host for host, need in needs.items() if need is not _Need.NOTHING]
         if not hosts:
             return None
+        # Limit the remainder to the hosts that need one.
         if len(hosts) < len(needs):
             written = listed(remainder.values["host"])
             remainder.values["host"] = [host for host in written if fold_host(host) in hosts]
+        # Without an action, the remainder only runs the checks and then responds with 404 or 405.
         if incomplete or _Need.REJECT in needs.values():
             remainder.drop(*ACTIONS)
         remainder.drop_inapplicable({})
@@ -124,10 +126,15 @@ class Remainders:
         return remainder
 
     def _find_need(self, group: Group, own: Route | None, host: str) -> _Need:
+        """Decide what the remainder of `group` must do on `host`. `own` is the group as a route, or None if invalid.
+
+        Raises OpenPrefixError if a route outside the group has the same conditions but lacks its checks.
+        """
         if own is None or own.path is None:
             return _Need.REJECT
         checks = access_guards_of(own)
         for index, route in self._routes_at(unquote(own.path), host, own.priority):
+            # A route with the same conditions already takes every request that the remainder would get.
             if covers(route, own) and covers(own, route):
                 if index in group.members or index >= self._written or _enforces(route, own):
                     return _Need.NOTHING
@@ -135,6 +142,7 @@ class Remainders:
         displaced = self._find_displaced(group, own, host)
         if not displaced:
             return _Need.REJECT
+        # The enclosing routes already run all of the group's checks.
         if checks and all(checks <= access_guards_of(route) for route in displaced):
             return _Need.NOTHING
         if all(_can_replace(own, route) for route in displaced):
@@ -256,6 +264,7 @@ def _validate(route: dict[str, Any]) -> Route | None:
 
 
 def _with_scalars(value: Any, at: Path, rejected: list[Path]) -> Any:
+    """Return a copy of `value`, in which the references at the `rejected` paths are numbers or booleans."""
     if isinstance(value, dict):
         return {key: _with_scalars(item, (*at, key), rejected) for key, item in value.items()}
     if isinstance(value, list):

@@ -62,10 +62,10 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
                 if plan not in settings.plans:
                     yield (*at, "auth", "claims", "plan"), f"unknown plan {plan!r}"
         providers = settings.auth.providers
-        offered = [providers[name].claims for name in route.auth.providers if name in providers]
+        claims_per_provider = [providers[name].claims for name in route.auth.providers if name in providers]
         # A provider with no list of claims can have any claim.
-        if offered and all(offered):
-            known = set().union(*offered)
+        if claims_per_provider and all(claims_per_provider):
+            known = set().union(*claims_per_provider)
             needed = {*route.auth.claims, *claims_read(settings, route)}
             for claim in sorted(needed - known):
                 yield at, f"no provider of this route has the claim {claim!r}; they have {', '.join(sorted(known))}"

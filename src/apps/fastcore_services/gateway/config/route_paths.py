@@ -12,6 +12,9 @@ from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.model import Route
 
 BACKTRACKING_SECONDS = 0.2  # Unlike RE2, `regex` can take exponential time. An ordinary pattern takes microseconds.
+# Arbitrary values for example paths. A regex may require a file name to consist of digits, or of letters.
+SAMPLE_SEGMENT = "1"
+SAMPLE_FILE_NAMES = ("1", "a")
 
 
 class RoutePaths:
@@ -22,18 +25,20 @@ class RoutePaths:
         self.regex = Regex(route.regex) if route.regex else None
         if self.regex:
             directory, _, _ = self.regex.literal.rpartition(b"/")
-            text = quote(directory)
+            pattern = quote(directory)
         else:
-            text = route.exact or route.template or (route.path or "").removesuffix("/")
-        self.has_rest = text.endswith("*}") or not (route.exact or route.template)
-        parts = re.sub(r"/\{\w+\*\}", "", text).split("/")
+            pattern = route.exact or route.template or (route.path or "").removesuffix("/")
+        # Whether any further segments may follow, as after a prefix, a regex's literal part or `{rest*}`.
+        self.has_rest = pattern.endswith("*}") or not (route.exact or route.template)
+        parts = re.sub(r"/\{\w+\*\}", "", pattern).split("/")
         self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
-        literal_segments = self.segments.index(None) if None in self.segments else len(self.segments)
+        literal_count = self.segments.index(None) if None in self.segments else len(self.segments)
         if self.regex:
             self.literal = self.regex.literal.decode(errors="ignore")
         else:
-            self.literal = unquote(route.path or text.partition("{")[0])
-        self.prefixes = [tuple(self.segments[: end + 1]) for end in range(literal_segments)]
+            self.literal = unquote(route.path or pattern.partition("{")[0])
+        # The leading literal segments, at each length: /a/b/{id} has ("",), ("", "a") and ("", "a", "b").
+        self.prefixes = [tuple(self.segments[: end + 1]) for end in range(literal_count)]
 
     @cached_property
     def samples(self) -> list[str]:
@@ -65,26 +70,33 @@ class RoutePaths:
 
     def may_enter(self, other: "RoutePaths") -> bool:
         """Return False only if none of these paths starts with the literal segments of `other`."""
-        segments = other.prefixes[-1]
+        other_literals = other.prefixes[-1]
         if self.route.regex:
-            start = "/".join(map(str, segments))
-            return self.contains(start) or _may_start_with(self.route.regex, start + "/")
-        if len(self.segments) < len(segments) and not self.has_rest:
+            other_prefix = "/".join(map(str, other_literals))
+            return self.contains(other_prefix) or _may_start_with(self.route.regex, other_prefix + "/")
+        if len(self.segments) < len(other_literals) and not self.has_rest:
             return False
-        return all(own in (None, segment) for own, segment in zip(self.segments, segments, strict=False))
+        return all(own in (None, segment) for own, segment in zip(self.segments, other_literals, strict=False))
 
     def common(self, other: "RoutePaths") -> Iterator[str]:
-        """Yield some paths that both routes match. For a regex, this tries the words that it contains."""
+        """Yield example paths that both routes match.
+
+        This guesses likely paths and keeps those that match, so finding none does not prove that there is none.
+        """
+        # At each position, use the literal segment of either route. If neither has one, any value will do.
         segments = []
         for own_segment, other_segment in zip_longest(self.segments, other.segments):
             literal = other_segment if own_segment is None else own_segment
-            segments.append("1" if literal is None else literal)
-        start = "/".join(segments)
-        words = re.findall(r"\w+", f"{self.route.regex or ''} {other.route.regex or ''}")
-        ends = ["", "/", "/1"]
-        ends += [separator + word for separator, word in product(("/", "/1.", "/a."), words)]
-        for end in ends:
-            path = start + end
+            segments.append(SAMPLE_SEGMENT if literal is None else literal)
+        stem = "/".join(segments)
+
+        suffixes = ["", "/", f"/{SAMPLE_SEGMENT}"]
+        # A word in a regex is probably a segment or a file extension, such as "php", so try it as both.
+        regex_words = re.findall(r"\w+", f"{self.route.regex or ''} {other.route.regex or ''}")
+        as_segment = [f"/{word}" for word in regex_words]
+        as_extension = [f"/{name}.{word}" for name, word in product(SAMPLE_FILE_NAMES, regex_words)]
+        for suffix in suffixes + as_segment + as_extension:
+            path = stem + suffix
             if path and self.contains(path) and other.contains(path):
                 yield path
 

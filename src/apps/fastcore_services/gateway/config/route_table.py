@@ -58,6 +58,7 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
     builder = RouterBuilder()
     backends = number_backends(settings, maybe_yield)
     for index, route in enumerate(settings.routes):
+        # 0 means that the route's servers may also be those of another upstream.
         backend = 0 if route.mirror else backends.get(route.upstream, 0)
         add_rule(builder, index, route, guards_of(route), backend)
         maybe_yield()
@@ -77,7 +78,7 @@ def check_table(
     they are invalid. `remainders` are those of `RouteTree`.
     """
     builder = RouterBuilder()
-    added = {}
+    valid_routes = {}
     protected = set()
     for index, route in routes.items():
         matchers = (route.path, route.exact, route.template, route.regex)
@@ -85,7 +86,7 @@ def check_table(
             continue  # Skip a route that does not have exactly one path matcher. check_route_shape reports that error.
         try:
             add_rule(builder, index, route, set())
-            added[index] = route
+            valid_routes[index] = route
         except ValueError as error:
             yield ("routes", index), str(error)
             continue
@@ -100,7 +101,7 @@ def check_table(
     except ValueError as error:
         yield ("routes",), str(error)
         return
-    fallbacks = find_fallbacks(added, router, settings) if settings else ()
+    fallbacks = find_fallbacks(valid_routes, router, settings) if settings else ()
     for index, fallback in fallbacks:
         route = routes[index]
         guards = access_guards_of(routes[fallback])
@@ -112,7 +113,7 @@ def check_table(
             )
     advice = "give this route a higher priority"
     reported = set()
-    for shadow in find_shadows(added, router, settings):
+    for shadow in find_shadows(valid_routes, router, settings):
         if shadow.index in remainders:
             continue
         at = ("routes", shadow.index)
@@ -129,7 +130,7 @@ def check_table(
         elif unprotected:
             warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
     aliases = find_aliases(settings) if settings else {}
-    for index, other, example in find_overlaps(added, protected, router, aliases):
+    for index, other, example in find_overlaps(valid_routes, protected, router, aliases):
         if index not in reported and index not in remainders:
             warn(
                 ("routes", index),
@@ -158,7 +159,7 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
     `index` is the route's position in the config file. `guards` identifies its protections, such as authentication and
     rate limits (see `guards_of`).
     """
-    stripped_prefix = (route.rewrite.strip_prefix or "").strip("/")
+    prefix_to_strip = (route.rewrite.strip_prefix or "").strip("/")
     builder.add(
         index=index,
         hosts=route.host,
@@ -179,7 +180,7 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         overwritten_headers=overwritten_names(route, "request_headers"),
         overwritten_query=overwritten_names(route, "request_query"),
         backend=backend,
-        strips_prefix=bool(route.path and stripped_prefix and not route.hooks),
+        strips_prefix=bool(route.path and prefix_to_strip and not route.hooks),
         name=route_name(index, route),
     )
 

@@ -140,6 +140,7 @@ def check_static(at: Path, static: Static, warn: Callable[[Path, str], None]) ->
         for key in sorted(static.model_fields_set & {"index", "fallback", "try_files", "follow_symlinks", "dotfiles"}):
             yield (*at, key), f"{key} has no effect without `directory`"
     if static.directory and "{host}" in path:
+        # The host is unknown here, so check the directory that contains the hosts' directories.
         before_host, _, _ = path.partition("{host}")
         parent, _, _ = before_host.rpartition("/")
         path = parent or "."

@@ -7,12 +7,13 @@ from pydantic_core import CoreSchema, core_schema
 
 
 def _schema(source: Any, handler: GetCoreSchemaHandler) -> CoreSchema:
-    enabled = handler.generate_schema(get_args(source)[0])
+    """Return the schema of `T | Literal[False]`. It passes False through, and treats any other value as a T."""
+    enabled_schema = handler.generate_schema(get_args(source)[0])
     return core_schema.no_info_wrap_validator_function(
         lambda value, validate: value if value is False else validate(value),
-        enabled,
+        enabled_schema,
         serialization=core_schema.wrap_serializer_function_ser_schema(
-            lambda value, serialize: value if value is False else serialize(value), schema=enabled
+            lambda value, serialize: value if value is False else serialize(value), schema=enabled_schema
         ),
     )
 

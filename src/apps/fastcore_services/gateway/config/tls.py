@@ -79,6 +79,7 @@ def check_gateway_tls(tls: GatewayTls) -> Iterator[Finding]:
         # Imported lazily, because cryptography is slow to import.
         from fastcore_services.gateway.acme.keys import placeholder_certificate
 
+        # ACME may not have issued a certificate yet, so a placeholder stands in for it.
         yield from check_tls(tls, ("tls",), placeholder_certificate())
     elif tls.listen:
         yield from check_tls(tls, ("tls",))

@@ -64,10 +64,10 @@ def parse_template(text: str) -> tuple[Part, ...]:
         raise ValueError("the template must not contain control characters other than tab")
     parts: list[Part] = []
     literal = ""
-    last = 0
+    consumed = 0
     for match in _PLACEHOLDERS.finditer(text):
-        literal += text[last : match.start()]
-        last = match.end()
+        literal += text[consumed : match.start()]
+        consumed = match.end()
         token = match[0]
         placeholder = match[1]
         if token in ("{{", "}}"):
@@ -79,7 +79,7 @@ def parse_template(text: str) -> tuple[Part, ...]:
                 parts.append(Part("literal", literal))
             literal = ""
             parts.append(_parse_placeholder(placeholder))
-    literal += text[last:]
+    literal += text[consumed:]
     if literal or not parts:
         parts.append(Part("literal", literal))
     return tuple(parts)
@@ -269,34 +269,34 @@ def check_transforms(
     if transforms is None:
         return
     is_query = at[-1] == "request_query"
-    first: dict[str, str] = {}
-    for key in ("remove", "rename", "set", "add", "default"):
-        for name in getattr(transforms, key):
+    action_by_name: dict[str, str] = {}
+    for action in ("remove", "rename", "set", "add", "default"):
+        for name in getattr(transforms, action):
             try:
                 _check_name(name, is_query)
-                if key == "rename":
+                if action == "rename":
                     _check_name(transforms.rename[name], is_query)
             except ValueError as error:
-                position = transforms.remove.index(name) if key == "remove" else name
-                yield (*at, key, position), str(error)
+                position = transforms.remove.index(name) if action == "remove" else name
+                yield (*at, action, position), str(error)
             folded_name = name if is_query else name.lower()
-            other = first.setdefault(folded_name, key)
-            if other != key:
-                yield (*at, key), f"{name} is already listed under {other}"
-    for key in ("set", "add", "default"):
-        values: dict[str, str] = getattr(transforms, key)
+            first_action = action_by_name.setdefault(folded_name, action)
+            if first_action != action:
+                yield (*at, action), f"{name} is already listed under {first_action}"
+    for action in ("set", "add", "default"):
+        values: dict[str, str] = getattr(transforms, action)
         for name, value in values.items():
-            yield from check_parts((*at, key, name), parse_template(value), in_response, placeholder_error)
+            yield from check_parts((*at, action, name), parse_template(value), in_response, placeholder_error)
     if not is_query and not in_response:
-        others = {
+        names_by_action = {
             "add": transforms.add,
             "default": transforms.default,
             "rename": (*transforms.rename, *transforms.rename.values()),
         }
-        for key, names in others.items():
+        for action, names in names_by_action.items():
             for name in names:
                 if fold_header_name(name) in _FORWARDING:
-                    yield (*at, key), f"{name} is written by the gateway and must be changed with set or remove"
+                    yield (*at, action), f"{name} is written by the gateway and must be changed with set or remove"
     if len(transforms.edits()) > EDITS_MAX:
         yield at, f"at most {EDITS_MAX} transforms are allowed"
 

@@ -89,6 +89,7 @@ def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
     at = ("routes", index)
     for choices in (MATCHERS, ACTIONS):
         given = [key for key in choices if raw.get(key) is not None]
+        # `static` may accompany an upstream, which then gets the requests for missing files.
         if "static" in given and given[0] in ("upstream", "split"):
             given.remove("static")
         if not given:
@@ -109,9 +110,9 @@ def check_route_transforms(index: int, route: Route) -> Iterator[Finding]:
             return Inapplicable(f"{{{part.kind}}} requires `auth` on this route")
         return None
 
-    yield from check_transforms((*at, "request_headers"), route.request_headers, False, placeholder_error)
-    yield from check_transforms((*at, "request_query"), route.request_query, False, placeholder_error)
-    yield from check_transforms((*at, "response_headers"), route.response_headers, True, placeholder_error)
+    for key in ("request_headers", "request_query", "response_headers"):
+        in_response = key == "response_headers"
+        yield from check_transforms((*at, key), getattr(route, key), in_response, placeholder_error)
     yield from check_cors((*at, "cors"), route.cors)
     yield from check_compress((*at, "compress"), route.compress)
     yield from check_json((*at, "request_json"), route.request_json)
@@ -122,7 +123,8 @@ def check_route_transforms(index: int, route: Route) -> Iterator[Finding]:
         yield (*at, "response_json"), "response_json cannot be combined with `cache`, because cache hits bypass it"
     yield from check_respond((*at, "respond"), route.respond)
     if route.redirect is not None:
-        yield from check_parts((*at, "redirect", "to"), parse_template(route.redirect.to), False, placeholder_error)
+        parts = parse_template(route.redirect.to)
+        yield from check_parts((*at, "redirect", "to"), parts, in_response=False, placeholder_error=placeholder_error)
     if route.upstream is None and route.split is None:
         yield from _check_without_upstream(at, route)
     elif route.static is not None:
@@ -166,9 +168,9 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
                 (*at, "split", "by"),
                 "split.by must be random, client_ip, user, header:NAME, cookie:NAME or query:NAME",
             )
-    escape = None if route.regex is None else re.search(r"%[0-9A-Fa-f]{2}", route.regex)
-    if escape:
-        written = escape.group()
+    percent_escape = None if route.regex is None else re.search(r"%[0-9A-Fa-f]{2}", route.regex)
+    if percent_escape:
+        written = percent_escape.group()
         yield (*at, "regex"), f"{written} must be written as \\x{written[1:]}: a regex matches the decoded path"
     yield from _check_rewrite((*at, "rewrite"), route)
     for group in ("headers", "query"):
@@ -178,6 +180,7 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
 
 
 def _check_rewrite(at: Path, route: Route) -> Iterator[Finding]:
+    """Yield the errors in a route's `rewrite`, such as a parameter or a prefix that its path does not have."""
     rewrite = route.rewrite
     for key in ("path", "add_prefix"):
         segments = (getattr(rewrite, key) or "").split("/")

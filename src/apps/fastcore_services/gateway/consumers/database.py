@@ -79,10 +79,13 @@ class Database:
             if not path.exists():
                 durable.create(path, b"")
             self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
-            found = self._value("PRAGMA user_version")
-            if found not in (0, FORMAT):
-                raise OSError(f"the database has format {found}, but this version of fastcore requires {FORMAT}")
-            schema = "" if found else _SCHEMA
+            stored_format = self._value("PRAGMA user_version")
+            if stored_format not in (0, FORMAT):
+                raise OSError(
+                    f"the database has format {stored_format}, but this version of fastcore requires {FORMAT}"
+                )
+            # A new database has format 0.
+            schema = "" if stored_format else _SCHEMA
             self._db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {schema}")
 
     @contextlib.contextmanager
@@ -120,6 +123,7 @@ class Database:
     def search(self, text: str, after: str, limit: int) -> list[Record]:
         """Return the consumers after the name `after` whose name contains `text`, or that have it as plan or group."""
         matches = "instr(lower(id), lower(?1)) OR instr(data, '\"' || ?1 || '\"')"
+        # The IDs of keys start with "#", which sorts before "$", so this selects only consumers.
         return self._records(f"id > max(?2, '$') AND ({matches}) ORDER BY id LIMIT ?3", text, after, limit)
 
     def changes(self, after: int | None) -> tuple[int, list[str]]:
@@ -146,6 +150,7 @@ class Database:
         """
         obsolete = []
         with self.writing():
+            # The position advances only if it still is `old`.
             update = "UPDATE state SET cursor = ?, loaded = loaded OR ? WHERE cursor = ?"
             if not self._db.execute(update, (new, at_end, old)).rowcount:
                 return None
@@ -153,9 +158,10 @@ class Database:
                 self._db.execute("UPDATE records SET shared = ''")
             for data in found:
                 self._store(record := decode(data), data)
-                shared = self._value("SELECT shared FROM records WHERE id = ?", record.id)
-                if shared not in ("", data):
-                    obsolete.append(min(shared, data))
+                shared_version = self._value("SELECT shared FROM records WHERE id = ?", record.id)
+                # Redis has two versions of this record, and needs only the newer one.
+                if shared_version not in ("", data):
+                    obsolete.append(min(shared_version, data))
                 self._db.execute("UPDATE records SET shared = ?1 WHERE id = ?2 AND shared < ?1", (data, record.id))
         return obsolete
 

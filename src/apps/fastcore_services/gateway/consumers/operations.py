@@ -56,6 +56,7 @@ def generate_key() -> str:
 def find(database: Database, name: str) -> Record:
     """Return the consumer `name`."""
     consumer = database.get(name)
+    # A record whose owner has another name is a key.
     if consumer is None or not consumer.live or consumer.owner != name:
         raise RefusedError(404, f"there is no consumer {name!r}")
     return consumer
@@ -84,13 +85,15 @@ def save(database: Database, given: NewConsumer, plans: Collection[str], at: str
         raise RefusedError(409, f"the consumer {given.name!r} already exists - at `{at}.name`")
     if not exists:
         _revoke_keys(database, given.name)  # Another gateway may have added one while the name was being deleted.
-    base = old if old and exists else Record(given.name, given.name, created=int(time.time()))
-    consumer = change(database, base, given, plans, at)
+    current = old if old and exists else Record(given.name, given.name, created=int(time.time()))
+    consumer = change(database, current, given, plans, at)
     keys = given.keys
     if keys is UNSET:
         keys = () if exists else (NewKey(),)
-    added = [add_key(database, given.name, key, f"{at}.keys[{index}]", merge=exists) for index, key in enumerate(keys)]
-    return describe(database, consumer) | {"keys": added}
+    added_keys = [
+        add_key(database, given.name, key, f"{at}.keys[{index}]", merge=exists) for index, key in enumerate(keys)
+    ]
+    return describe(database, consumer) | {"keys": added_keys}
 
 
 def change(database: Database, old: Record, given: ConsumerChange, plans: Collection[str], at: str = "$") -> Record:
@@ -121,18 +124,18 @@ def add_key(database: Database, name: str, given: NewKey, at: str = "$", *, merg
         raise RefusedError(400, f"key and sha256 are mutually exclusive - at `{at}`")
     secret = given.key or generate_key()
     digest = given.sha256 or hashlib.sha256(secret.encode()).hexdigest()
-    key_id = KEY_PREFIX + digest.lower()
+    record_id = KEY_PREFIX + digest.lower()
     at = f"{at}.sha256" if given.sha256 else f"{at}.key"
-    old = database.get(key_id)
-    if old and merge and old.owner == name:
-        if not old.live:  # Loading an old file again must not undo a revocation.
+    existing = database.get(record_id)
+    if existing and merge and existing.owner == name:
+        if not existing.live:  # Loading an old file again must not undo a revocation.
             raise RefusedError(409, f"this key of {name!r} has been revoked - at `{at}`")
-        return _describe_key(old)
-    if old and old.live:
-        raise RefusedError(409, f"the key already belongs to {old.owner!r} - at `{at}`")
+        return _describe_key(existing)
+    if existing and existing.live:
+        raise RefusedError(409, f"the key already belongs to {existing.owner!r} - at `{at}`")
     if len(database.keys_of(name)) >= KEYS_MAX:
         raise RefusedError(409, f"a consumer must have at most {KEYS_MAX} keys - at `{at}`")
-    key = Record(key_id, name, created=int(time.time()), key_id=secrets.token_hex(6))
+    key = Record(record_id, name, created=int(time.time()), key_id=secrets.token_hex(6))
     database.put(key)
     description = _describe_key(key)
     if not given.key and not given.sha256:

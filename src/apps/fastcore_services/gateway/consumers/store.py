@@ -78,7 +78,7 @@ class ConsumerStore:
             self.refresh()
 
     def refresh(self) -> None:
-        """Make all workers of this gateway see the committed changes."""
+        """Make all workers of this gateway see the committed changes. A failure sets `problem`, and is logged once."""
         try:
             self._read(self._invalidate)
         except OSError as error:
@@ -90,15 +90,16 @@ class ConsumerStore:
 
     def _invalidate(self, database: Database) -> None:
         """Drop the cached auth results that the changes to the database since the last call have made obsolete."""
-        saved = self._verified.get(_APPLIED)
-        applied = int(saved) if saved else None
-        last, changed = database.changes(applied)
-        if last == applied:
+        stored_number = self._verified.get(_APPLIED)
+        applied_transaction = int(stored_number) if stored_number else None
+        last_transaction, changed_consumers = database.changes(applied_transaction)
+        if last_transaction == applied_transaction:
             return
         # A client may have tried a key before it existed. This must come first; see auth/result_cache.pxi.
         self._refused.clear()
-        if applied is None or last < applied:
+        # Without a number, or with one that this database has not reached, the changes are unknown.
+        if applied_transaction is None or last_transaction < applied_transaction:
             self._verified.clear()
-        for name in changed:
+        for name in changed_consumers:
             self._verified.invalidate_tag(tag("sub", ALL_PROVIDERS, name))
-        self._verified.set(_APPLIED, b"%d" % last)
+        self._verified.set(_APPLIED, b"%d" % last_transaction)

@@ -169,6 +169,7 @@ class _Control:
         resp.media = self._service.routes()
 
     def upstreams(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """List the upstreams. A target that `fastcore up` supervises also gets the state of its process."""
         states = {process["address"]: process["state"] for process in _supervised_processes()}
         resp.media = self._service.upstreams()
         for upstream in resp.media:
@@ -180,6 +181,7 @@ class _Control:
         resp.media = self._service.limits()
 
     def reset_limit(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Restore the quota of one key of a rate limit, and record that in the request's audit entry."""
         reset = decode_body(req, Reset)
         name, key, provider = msgspec.structs.astuple(reset)
         try:

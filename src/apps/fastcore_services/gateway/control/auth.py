@@ -83,6 +83,7 @@ class AuthViews:
         resp.media = self._service.auth_providers()
 
     def revoke(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Revoke the credential that the body selects. Respond with 202 if that is not yet saved or shared."""
         document = msgspec.to_builtins(decode_body(req, Revocation))
         kinds = [kind for kind in KINDS if kind in document]
         if len(kinds) != 1:
@@ -94,7 +95,7 @@ class AuthViews:
         # Leave the token out of the audit log, because it is a secret.
         audited = {key: value for key, value in selector.items() if key != "token"}
         details(req).update(revoked=kind, **audited)
-        unsaved = ""
+        save_error = ""
         try:
             seconds = parse_duration(document["for"]) / 1000 if "for" in document else None
             until = self._service.revoke(selector, seconds)
@@ -115,11 +116,11 @@ class AuthViews:
                 "lock; try again"
             ) from None
         except NotSavedError as error:
-            unsaved, until = error.args
+            save_error, until = error.args
         if until is None:
             raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
         resp.media = {"revoked": kind, "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
         share_and_report(self._service, "revocations", req, resp, REVOCATION_NOT_SHARED)
-        if unsaved:
+        if save_error:
             resp.status = falcon.HTTP_202
-            resp.media["detail"] = f"{NOT_SAVED}: {unsaved}"
+            resp.media["detail"] = f"{NOT_SAVED}: {save_error}"

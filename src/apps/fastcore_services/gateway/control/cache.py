@@ -68,6 +68,7 @@ class CacheViews:
         resp.media = self._service.cache_statistics() or {"enabled": False}
 
     def purge(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Purge the responses that the body selects, record that in the audit entry, and tell the other gateways."""
         document = msgspec.to_builtins(decode_body(req, Purge))
         soft = document.pop("soft")
         kinds = [kind for kind, value in document.items() if value]
@@ -77,10 +78,10 @@ class CacheViews:
         selector = {} if kind == "all" else {kind: document[kind]}
         details(req).update(selector or {"all": True}, soft=soft)
         try:
-            done = self._service.purge_cache(selector, soft)
+            has_cache = self._service.purge_cache(selector, soft)
         except ValueError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
-        if not done:
+        if not has_cache:
             raise falcon.HTTPConflict(description="cannot purge: no route has a cache")
         resp.media = {"purged": kind, "soft": soft}
         share_and_report(self._service, "purges", req, resp)

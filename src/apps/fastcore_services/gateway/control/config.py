@@ -130,6 +130,7 @@ class ConfigViews:
         resp.etag = str(number)
 
     def history(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """List the recorded configurations, the active one, and the one that each worker process runs."""
         resp.media = {
             "active": self._configuration.number,
             "workers": {str(pid): number for pid, number in self._configuration.running().items()},
@@ -147,9 +148,10 @@ class ConfigViews:
         }
 
     def compare(self, req: falcon.Request, resp: falcon.Response, to: int | None, **query: Any) -> None:
+        """Show the differences between two configurations. `from` is a keyword, so it arrives in `query`."""
         after = self._configuration.number if to is None else to
-        numbers = [entry.number for entry in self._configuration.entries() if entry.number < after]
-        before = max(numbers, default=after) if query["from"] is None else query["from"]
+        earlier_numbers = [entry.number for entry in self._configuration.entries() if entry.number < after]
+        before = max(earlier_numbers, default=after) if query["from"] is None else query["from"]
         resp.media = {
             "from": before,
             "to": after,
@@ -164,6 +166,7 @@ class ConfigViews:
         _respond_to_change(req, resp, lambda: self._configuration.put(text, by=by, save=save, expect=expect))
 
     def roll_back(self, req: falcon.Request, resp: falcon.Response, save: bool) -> None:
+        """Restore an earlier configuration. Either the body or the query can turn off saving it to the file."""
         body = decode_body(req, Rollback)
         by = _author(req)
         number = body.number
@@ -187,6 +190,7 @@ def _author(req: falcon.Request) -> str:
 
 
 def _expected_number(req: falcon.Request) -> int | None:
+    """Return the configuration number that If-Match requires to be active, or None if any will do."""
     tags = req.if_match
     if not tags or tags == ["*"]:
         return None

@@ -41,14 +41,16 @@ class ConsumerViews:
 
     def __init__(self, service: ConsumerService):
         self._service = service
-        changing = partial(Endpoint, responses={200: "saved and applied", 202: NOT_SHARED}, errors=ERRORS)
-        adding = partial(changing, method="POST", responses={201: "a generated key is shown once", 202: NOT_SHARED})
-        one = "/consumers/{name}"
+        change_endpoint = partial(Endpoint, responses={200: "saved and applied", 202: NOT_SHARED}, errors=ERRORS)
+        add_endpoint = partial(
+            change_endpoint, method="POST", responses={201: "a generated key is shown once", 202: NOT_SHARED}
+        )
+        consumer_path = "/consumers/{name}"
         self.endpoints = (
             Endpoint("/plans", "List the names of the plans.", self.plans, schema={"type": "array"}),
             Endpoint("/consumers", "List consumers by name.", self.search, schema={"type": "array"}, query=SEARCH),
-            adding("/consumers", "Create a consumer.", self.create, body=NewConsumer),
-            changing(
+            add_endpoint("/consumers", "Create a consumer.", self.create, body=NewConsumer),
+            change_endpoint(
                 "/consumers",
                 "Create or change many consumers, and add their keys.",
                 self.load,
@@ -57,11 +59,11 @@ class ConsumerViews:
                 body_bytes=8 << 20,
                 query={"dry_run": Parameter("true only checks the request", bool, False)},
             ),
-            Endpoint(one, "Show a consumer.", self.show, errors={404: ERRORS[404]}),
-            changing(one, "Change a consumer.", self.change, method="PUT", body=ConsumerChange),
-            changing(one, "Delete a consumer and revoke its keys.", self.delete, method="DELETE"),
-            adding(one + "/keys", "Generate or import a key.", self.add_key, body=NewKey),
-            changing(one + "/keys/{key_id}", "Revoke a key.", self.revoke_key, method="DELETE"),
+            Endpoint(consumer_path, "Show a consumer.", self.show, errors={404: ERRORS[404]}),
+            change_endpoint(consumer_path, "Change a consumer.", self.change, method="PUT", body=ConsumerChange),
+            change_endpoint(consumer_path, "Delete a consumer and revoke its keys.", self.delete, method="DELETE"),
+            add_endpoint(consumer_path + "/keys", "Generate or import a key.", self.add_key, body=NewKey),
+            change_endpoint(consumer_path + "/keys/{key_id}", "Revoke a key.", self.revoke_key, method="DELETE"),
         )
 
     def plans(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -88,6 +90,7 @@ class ConsumerViews:
         self._write(req, resp, lambda db: operations.save(db, given, plans, "$", merge=False))
 
     def load(self, req: falcon.Request, resp: falcon.Response, dry_run: bool) -> None:
+        """Create or update a batch of consumers in one transaction. A dry run rolls it back and shows no consumers."""
         batch: list[NewConsumer] = decode_body(req, Batch)
         save = partial(operations.save, plans=self._service.settings.plans, merge=True)
         if dry_run:
@@ -102,6 +105,7 @@ class ConsumerViews:
         self._write(req, resp, save_all, commit=not dry_run)
 
     def change(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        """Change the plan, groups or scopes of the consumer `name`."""
         given = decode_body(req, ConsumerChange)
         plans = self._service.settings.plans
 
@@ -130,6 +134,10 @@ class ConsumerViews:
         *,
         commit: bool = True,
     ) -> None:
+        """Run `operation` in a transaction and respond with its result. Then refresh the caches and
+        share the change.
+        """
+
         def transact(db: Database) -> dict[str, Any]:
             with db.writing(commit=commit):
                 return operation(db)
@@ -149,6 +157,7 @@ class ConsumerViews:
         share_and_report(self._service, "consumers", req, resp)
 
     def _run(self, operation: Callable[[Database], T]) -> T:
+        """Run `operation` in the database's thread, and translate its errors to HTTP errors."""
         try:
             return self._store().execute(operation)
         except operations.RefusedError as error:

@@ -24,7 +24,8 @@ def share_and_report(
     service: Sharer, feature: str, req: falcon.Request, resp: falcon.Response, not_shared: str = NOT_SHARED
 ) -> None:
     """Share the change that `req` has made, and add the result to the response and the audit log."""
-    if (error := service.share(feature)) is None:
+    error = service.share(feature)  # This is "" on success.
+    if error is None:  # Without Redis, there are no other gateways.
         return
     resp.media["shared"] = not error
     details(req)["shared"] = resp.media["shared"]

@@ -82,32 +82,35 @@ class StatisticsViews:
         )
 
     def recent(self, req: falcon.Request, resp: falcon.Response, kind: Kind) -> None:
-        hidden = set()  # The paths of these routes contain secrets.
+        """List the last failed or slow requests, with the paths masked that contain a secret."""
+        masked_routes = set()  # The paths of these routes contain secrets.
         for index, route in enumerate(self._service.settings.routes):
             if any((key,) in route.masks for key in PATH_KEYS):
-                hidden.add(route_name(index, route))
+                masked_routes.add(route_name(index, route))
         described = []
         for request in self._service.recent_requests(kind):
             fields = msgspec.to_builtins(request)
-            if request.route in hidden:
+            if request.route in masked_routes:
                 fields["path"] = "***"
             described.append(fields)
         resp.media = described
 
     def series(self, req: falcon.Request, resp: falcon.Response, span: str, route: str | None) -> None:
+        """Return the time series of one route, or of all requests. A column that was not counted is all null."""
         history = self._service.history
         series = requested_span(span, history)
         label = None
-        unknown = set[str]()
+        unknown_columns = set[str]()
         if route is not None:
             settings = self._service.settings
-            found = settings.routes[_find_route(settings, route)]
-            unknown = self._unknown_columns(settings, route, found, history.counts.read())
+            route_settings = settings.routes[_find_route(settings, route)]
+            unknown_columns = self._unknown_columns(settings, route, route_settings, history.counts.read())
             label = history.counts.id_of(route) or ""  # No step has the empty label, so the route appears idle.
         columns = series.to_columns(COLUMNS, DIGITS, label)
-        resp.media = columns | {column: [None] * len(columns["at"]) for column in unknown}
+        resp.media = columns | {column: [None] * len(columns["at"]) for column in unknown_columns}
 
     def routes(self, req: falcon.Request, resp: falcon.Response, offset: int, limit: int, **query: Any) -> None:
+        """Search and sort the routes, and respond with one page of their totals and rates."""
         settings = self._service.settings
         history = self._service.history
         counts = history.counts.read()
@@ -121,33 +124,33 @@ class StatisticsViews:
             route = settings.routes[index]
             name = route_name(index, route)
             route_id = history.counts.id_of(name)
-            unknown = dict.fromkeys(self._unknown_columns(settings, name, route, counts))
+            unknown_as_null = dict.fromkeys(self._unknown_columns(settings, name, route, counts))
             per_second = latest.get(route_id or "", history.counts.zero)
             rates = dict(zip(COUNTERS, map(_number, per_second), strict=False))
             return {
                 "route": describe_route(index, route),
                 "rate_limits": route.rate_limits,
-                "totals": None if "requests" in unknown else totals(counts.get(name)) | unknown,
-                "rates": None if "requests" in unknown else rates | unknown,
+                "totals": None if "requests" in unknown_as_null else totals(counts.get(name)) | unknown_as_null,
+                "rates": None if "requests" in unknown_as_null else rates | unknown_as_null,
             }
 
-        found = list(_search(settings, query["search"].lower()))
+        indexes = list(_search(settings, query["search"].lower()))
         if query["name"] is not None:
             wanted = _find_route(settings, query["name"])
-            found = [index for index in found if index == wanted]
+            indexes = [index for index in indexes if index == wanted]
         sort = query["sort"]
         if sort is not None:
-            keys = {}
-            for index in found:
+            sort_values = {}
+            for index in indexes:
                 values = counts.get(route_name(index, settings.routes[index]))
                 if values is not None:
-                    keys[index] = totals(values)[sort] or 0
+                    sort_values[index] = totals(values)[sort] or 0
                 checkpoint()
-            found.sort(key=lambda index: -keys.get(index, 0))
+            indexes.sort(key=lambda index: -sort_values.get(index, 0))
         resp.media = {
             "configured": len(settings.routes),
-            "matching": len(found),
-            "routes": [describe(index) for index in found[offset : offset + limit]],
+            "matching": len(indexes),
+            "routes": [describe(index) for index in indexes[offset : offset + limit]],
             "totals": totals(history.counts.total(counts.values())),
             "unrouted": totals(counts.get(UNROUTED)),
             "other": totals(counts.get(OTHER_ROUTES)),
@@ -157,8 +160,10 @@ class StatisticsViews:
         """Return the columns in which the route may have been counted together with other routes."""
         source = self._service.history.counts
         # A missing series means zero, unless the registry is full and its substitute has counted something.
-        shared = {column for column, count in zip(COUNTERS, counts.get(OTHER_ROUTES, ()), strict=False) if count}
-        missing = shared - source.measured(name)
+        overflowed_columns = {
+            column for column, count in zip(COUNTERS, counts.get(OTHER_ROUTES, ()), strict=False) if count
+        }
+        missing = overflowed_columns - source.measured(name)
         if "requests" in missing:
             return set(COLUMNS)
         applies = {"cache_hits": route.cache, "cache_misses": route.cache, "rate_limited": route.rate_limits}

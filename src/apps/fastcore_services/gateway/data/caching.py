@@ -46,24 +46,24 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
     Raises:
         ValueError: The cache exists already, and a route's `max_body` exceeds the entry size that it was created with.
     """
-    largest = 0
+    largest_body = 0
     for route in settings.routes:
         if route.cache:
-            largest = max(largest, route.cache.max_body)
+            largest_body = max(largest_body, route.cache.max_body)
         maybe_yield()
-    if not largest:
+    if not largest_body:
         return None
     memory = settings.cache.memory
-    item = largest + HEAD_BYTES
+    entry_bytes = largest_body + HEAD_BYTES
     if SECTION in region.sections():
         cache = SharedCache(region, section=SECTION)
-        if item > cache.item_max:
+        if entry_bytes > cache.item_max:
             raise ValueError(f"raising cache.max_body above {cache.item_max - HEAD_BYTES} bytes needs a restart")
         return cache
     # Use fewer cache shards if responses can be large, because an entry must fit into half of one shard.
-    shards = max(1, min(SHARDS, memory // (3 * item)))
+    shards = max(1, min(SHARDS, memory // (3 * entry_bytes)))
     # Allow larger entries than are needed now, so that a reload can raise `max_body`.
-    item_max = max(item, min(memory // (3 * shards), ITEM_MAX_BYTES))
+    item_max = max(entry_bytes, min(memory // (3 * shards), ITEM_MAX_BYTES))
     try:
         return SharedCache(
             region, section=SECTION, capacity=memory, item_max=item_max, shards=shards, tag_slots=TAG_SLOTS

@@ -86,34 +86,38 @@ class HookRunner:
         Returns None if the route has neither. Raises ValueError if a hook cannot be imported.
         """
         hooks = route.hooks or Hooks()
-        requests = route.request_json
-        responses = route.response_json
-        request_json: list[Step] = [("request_json", self._editor(requests))] if requests else []
-        response_json: list[Step] = [("response_json", self._editor(responses))] if responses else []
-        first = self._steps(hooks.on_request) + request_json
-        last = response_json + self._steps(hooks.on_response)
-        if not first and not last:
+        request_transforms = route.request_json
+        response_transforms = route.response_json
+        request_json: list[Step] = [("request_json", self._editor(request_transforms))] if request_transforms else []
+        response_json: list[Step] = (
+            [("response_json", self._editor(response_transforms))] if response_transforms else []
+        )
+        request_steps = self._steps(hooks.on_request) + request_json
+        response_steps = response_json + self._steps(hooks.on_response)
+        if not request_steps and not response_steps:
             return None
         # With `on_failure: pass`, a request or response is forwarded even if its hook fails. The route's JSON
         # transforms must then be run without the hook, or the sensitive fields that they remove would leak.
-        falls_back = hooks.on_failure == "pass" and bool(requests or responses)
+        falls_back = hooks.on_failure == "pass" and bool(request_transforms or response_transforms)
         request_body = hooks.request_body
         request_types: Literal["all", "json"] = "all"
-        if requests:
-            request_body = max(request_body, requests.max_bytes)
-            if requests.other_types == "pass" and not hooks.request_body:
+        if request_transforms:
+            request_body = max(request_body, request_transforms.max_bytes)
+            if request_transforms.other_types == "pass" and not hooks.request_body:
                 request_types = "json"
         response_body = hooks.response_body
-        if responses:
-            response_body = max(response_body, responses.max_bytes)
+        if response_transforms:
+            response_body = max(response_body, response_transforms.max_bytes)
         return RouteHooks(
-            request=self._register(first, hooks.timeout, request_json if falls_back else None),
-            response=self._register(last, hooks.timeout, response_json if falls_back else None),
+            request=self._register(request_steps, hooks.timeout, request_json if falls_back else None),
+            response=self._register(response_steps, hooks.timeout, response_json if falls_back else None),
             request_body=request_body,
             response_body=response_body,
             fail_open=hooks.on_failure == "pass" and not falls_back,
             request_types=request_types,
-            response_types=RESPONSE_TYPES[responses.other_types] if responses and not hooks.response_body else "all",
+            response_types=RESPONSE_TYPES[response_transforms.other_types]
+            if response_transforms and not hooks.response_body
+            else "all",
         )
 
     def _steps(self, name: str | None) -> list[Step]:
@@ -135,8 +139,8 @@ class HookRunner:
         if key not in self._numbers:
             on_failure = None if fallback is None else Pipeline(timeout / 1000, fallback, None)
             _, first_function = steps[0]
-            is_only_editor = len(steps) == 1
-            editor = first_function if is_only_editor and isinstance(first_function, JsonEditor) else None
+            has_one_step = len(steps) == 1
+            editor = first_function if has_one_step and isinstance(first_function, JsonEditor) else None
             self._pipelines.append(Pipeline(timeout / 1000, steps, on_failure, editor))
             self._numbers[key] = len(self._pipelines) - 1
         return self._numbers[key]
@@ -145,6 +149,7 @@ class HookRunner:
         """Transform a small JSON body immediately, or else start a greenlet. This runs on the reactor."""
         editor = self._pipelines[call.function].editor
         edited = None
+        # `body_start` is set only for a body that is too large to be buffered.
         if editor and call.body_start is None:
             body = call.body or b""
             edited = editor.edit_inline(call.head, body, call.response)
@@ -158,6 +163,7 @@ class HookRunner:
             call.change(new_head, new_body)
 
     def _call(self, call: HookCall) -> None:
+        """Run the pipeline of `call`, and its fallback if that fails. If neither succeeds, the call fails."""
         process_log.request_fields.set(call.log_fields)
         pipeline = self._pipelines[call.function]
         if self._try_execute(pipeline, call):
@@ -233,9 +239,9 @@ class HookRunner:
 
 def _transform(editor: JsonEditor, call: HookCall, message: Request | Response) -> DirectResponse | None:
     """Apply a JSON transform to `message`. Return the response that refuses a request, or None."""
-    start = call.body_start
-    if start is not None:
-        editor.response(Response(call.head, start), is_complete=False)
+    oversized_start = call.body_start
+    if oversized_start is not None:
+        editor.response(Response(call.head, oversized_start), is_complete=False)
     elif call.body is not None:
         if isinstance(message, Request):
             return editor.request(message)

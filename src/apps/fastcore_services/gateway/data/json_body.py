@@ -62,9 +62,10 @@ class JsonEditor:
         self._other_types = transforms.other_types
         pointers = (*transforms.project, *transforms.remove, *transforms.rename)
         last_segments = [split_pointer(pointer)[-1] for pointer in pointers]
-        names = "|".join(map(re.escape, last_segments)) or "(?!)"  # Without names, the pattern matches nothing.
-        self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
-        self._any_name = re.compile(names.encode())
+        name_pattern = "|".join(map(re.escape, last_segments)) or "(?!)"  # Without names, the pattern matches nothing.
+        # This finds an edited member in other text, even if its quotes are escaped for a string or for HTML.
+        self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({name_pattern})\1\s*:'.encode())
+        self._any_name = re.compile(name_pattern.encode())
 
     def edit_inline(self, head: bytes, body: bytes, is_response: bool) -> tuple[bytes, bytes] | None:
         """Return the transformed head and body if the body is empty, or small, uncompressed, valid and declared JSON.
@@ -72,9 +73,10 @@ class JsonEditor:
         Returns None for any other message, which `request` or `response` must then transform or refuse.
         """
         if not body:
+            # A partial response must be refused even if it is empty.
             return None if head.startswith(b"HTTP/1.1 206") else (head, body)
-        simple = SIMPLE_HEAD.fullmatch(head)
-        if not simple:
+        head_match = SIMPLE_HEAD.fullmatch(head)
+        if not head_match:
             return None
         transform = self._response_transform if is_response else self._request_transform
         try:
@@ -83,7 +85,7 @@ class JsonEditor:
             return None
         if edited is None:
             return None
-        new_head = b"%bContent-Length: %d\r\n\r\n" % (simple[1], len(edited))
+        new_head = b"%bContent-Length: %d\r\n\r\n" % (head_match[1], len(edited))
         return new_head, edited
 
     def request(self, request: Request) -> DirectResponse | None:
@@ -111,6 +113,7 @@ class JsonEditor:
             )
         if not is_complete:
             self._check_start(response)
+        # The digests describe the original body, so they must go once it has been transformed.
         elif self._transform_body(response, self._response_transform, self._other_types or "detect"):
             for name in DIGEST_HEADERS:
                 response.headers.pop(name, None)
@@ -123,19 +126,19 @@ class JsonEditor:
         if not message.body:
             return False
         content_type = message.headers.get("content-type", "").lower()
-        is_declared = JSON_TYPE.fullmatch(content_type) is not None
-        if not is_declared and other_types == "refuse":
+        is_declared_json = JSON_TYPE.fullmatch(content_type) is not None
+        if not is_declared_json and other_types == "refuse":
             raise MediaTypeError("Content-Type must be application/json or application/*+json")
-        if not is_declared and other_types == "pass":
+        if not is_declared_json and other_types == "pass":
             return False
         body = _decompressed(message, self._bytes_max)
-        if not is_declared and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
+        if not is_declared_json and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
             raise MediaTypeError(
                 "this route is configured to remove or rename fields of the body, so the Content-Type must be JSON, "
                 "not another format such as XML or YAML"
             )
         try:
-            if not is_declared and not CONTAINER_START.match(body):
+            if not is_declared_json and not CONTAINER_START.match(body):
                 raise ValueError(
                     "this route cannot transform JSON fields that are embedded in other text, such as HTML or JSONP; "
                     "the body must be a plain JSON document"
@@ -144,7 +147,8 @@ class JsonEditor:
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
             message.body = transform.apply_inline(body) or self._run(transform.apply, body)
         except ValueError:
-            if is_declared or self._contains_json(body):
+            # Only a body that neither claims to be JSON nor seems to embed any is safe to forward unchanged.
+            if is_declared_json or self._contains_json(body):
                 raise
             return False
         message.headers.pop("content-encoding", None)
@@ -207,6 +211,7 @@ def _gunzip(data: bytes, bytes_max: int) -> bytes:
     """
     output = b""
     for _ in range(GZIP_MEMBERS_MAX):
+        # wbits=31 selects the gzip format. One byte beyond the limit is enough to detect an excess.
         member = zlib.decompressobj(wbits=31)
         try:
             output += member.decompress(data, bytes_max + 1 - len(output))

@@ -144,6 +144,7 @@ cdef class Tree:
     # --- parsing ---
 
     cdef Node *parse(self, str text) except NULL:
+        """Copy `text` into the arena, at 4 bytes per character, and parse it. Raises ValueError unless it is JSON."""
         cdef size_t length = len(text)
         cdef Node *root
         self.start = <uint32_t *>PyUnicode_AsUCS4(text, self.allocate(length + 1, 4), length + 1, True)
@@ -151,6 +152,7 @@ cdef class Tree:
         self.length += length
         with nogil:
             root = self.parse_value(0)
+            # Only whitespace may follow. The position tells the final NUL from one inside the text.
             if self.peek() != 0 or self.at != self.start + length:
                 self.fail_syntax()
         return root
@@ -175,6 +177,7 @@ cdef class Tree:
         return 0 if self.accept(character) else self.fail_syntax()
 
     cdef Node *parse_value(self, int depth) except NULL nogil:
+        """Parse the next value. A new node is zeroed, so its kind is SCALAR unless it is set here."""
         cdef Node *node = <Node *>self.allocate(1, sizeof(Node))
         cdef uint32_t first = self.peek()
         node.text.start = self.at
@@ -196,6 +199,7 @@ cdef class Tree:
         return node
 
     cdef int parse_children(self, Node *parent, int depth) except -1 nogil:
+        """Parse an array or an object from bracket to bracket, and link its children to `parent` in their order."""
         cdef uint32_t closing = c']' if parent.kind == ARRAY else c'}'
         cdef Node **link = &parent.first
         cdef const Name *name = NULL
@@ -237,6 +241,7 @@ cdef class Tree:
         return 0
 
     cdef const Name *parse_name(self) except NULL nogil:
+        """Parse a member name. It is kept as written for the output, and without quotes and escapes for comparison."""
         cdef Name *name = <Name *>self.allocate(1, sizeof(Name))
         self.peek()
         name.quoted.start = self.at
@@ -272,6 +277,7 @@ cdef class Tree:
         return 0
 
     cdef int skip_number(self) except -1 nogil:
+        """Advance past a JSON number (RFC 8259, section 6), validating its sign, digits, fraction and exponent."""
         self.accept(c'-')
         if not self.accept(c'0'):
             self.skip_digits()
@@ -316,6 +322,7 @@ cdef class Tree:
                 fail(b"does not exist, and cannot be created because its parent is not a JSON object", token.name)
             if link == NULL:
                 fail(b"is not a member or element; nothing can be set there", token.name)
+            # `set` creates what is missing as an empty object, whose text "{}" has 2 characters.
             link[0] = self.add_node(token.name if node.kind == OBJECT else NULL, 2)
             link[0].kind = OBJECT
         if position + 1 < operation.length:
@@ -362,6 +369,7 @@ cdef class Tree:
         return 0
 
     cdef Node *add_node(self, const Name *name, size_t value_length) except NULL nogil:
+        """Allocate a node, and count the characters that it adds to the output against the limit."""
         cdef size_t length = value_length + 1  # The value is followed by a comma, and a name by a colon.
         if name != NULL:
             length += name.quoted.length + 1
@@ -479,6 +487,7 @@ cdef Node **find_child(Node *parent, const Token *token) except? NULL nogil:
     cdef Node *member = parent.first
     cdef int64_t index = 0
     if parent.kind == OBJECT:
+        # Reject a member that differs from the token only in case, unless the settings also spell it that way.
         while token.spellings != NULL and member != NULL:
             if is_same_ignoring_case(member.name, token.name) and find_member(token.spellings, member.name)[0] == NULL:
                 fail(b"must not be written in this letter case", member.name)
@@ -550,6 +559,7 @@ cdef class JsonTransform:
         steps += [(REMOVE, split_pointer(pointer), None) for pointer in remove]
         steps += [(RENAME, split_pointer(pointer), name) for pointer, name in rename.items()]
         steps += [(SET, split_pointer(pointer), value) for pointer, value in set.items()]
+        # For each parent path, collect the member names that the operations use there, as the keys of a dict.
         spellings = {}
         for action, tokens, argument in steps:
             if not tokens:
@@ -572,6 +582,7 @@ cdef class JsonTransform:
                 names = spellings[tokens[:position]] if refuse_other_case and action != PROJECT else None
                 operation.tokens[position] = self._make_token(token, names)
             if action == RENAME:
+                # Parsing an object with this one member yields the name in its quoted and its decoded form.
                 operation.new_name = self._parse({argument: 0}).first.name
             elif action == SET:
                 operation.value = self._parse(argument)
@@ -582,7 +593,9 @@ cdef class JsonTransform:
         return self._settings.parse(json.dumps(value, ensure_ascii=False, separators=(",", ":")))
 
     cdef Token _make_token(self, str text, dict spellings) except *:
+        """Compile one token of a pointer. `spellings` has the accepted letter cases as keys, or is None for all."""
         cdef Token token
+        # Parsing an object with this one member yields the name in its quoted and its decoded form.
         token.name = self._parse({text: 0}).first.name
         if INDEX.fullmatch(text):
             token.index = int(text)
@@ -627,6 +640,7 @@ cdef class JsonTransform:
         with nogil:
             for i in range(self._count):
                 tree.apply(&self._operations[i], 0, root)
+                # The projections come first and only mark nodes. After the last one, drop what is unmarked.
                 if i + 1 == self._projections:
                     prune(root)
             output = <uint32_t *>tree.allocate(tree.length, 4)

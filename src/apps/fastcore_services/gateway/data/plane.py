@@ -99,6 +99,7 @@ class DataPlane:
             self._tracer = Tracer(settings.tracing, self._region, self.metrics_registry, PREFIX, exporter)
             self.proxy.use_tracing(self._tracer.queue, sample=settings.tracing.sample, trust=settings.tracing.trust)
         self._share_health()
+        # Only the first generation of workers delays readiness until the first health checks have run.
         self._is_starting = worker.generation == 1
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX, self._region)
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
@@ -264,14 +265,15 @@ class DataPlane:
         Returns whether the key had used any of its quota. Raises OSError if the limit is shared through Redis and Redis
         is unreachable; the quota has then been reset on this machine only.
         """
+        # A user has one key per auth provider. Reset all local ones first, because the calls to Redis may fail.
         keys = self._limits.expand_key(key, provider)
         had_usage = False
-        for each in keys:
-            had_usage |= self._limits.reset(name, each)
-        for each in keys:
-            shared = self._limits.shared_key(name, each)
-            if shared is not None and self._quotas is not None:
-                had_usage |= self._quotas.reset(*shared)
+        for provider_key in keys:
+            had_usage |= self._limits.reset(name, provider_key)
+        for provider_key in keys:
+            redis_key = self._limits.shared_key(name, provider_key)
+            if redis_key is not None and self._quotas is not None:
+                had_usage |= self._quotas.reset(*redis_key)
         return had_usage
 
     def cache_statistics(self) -> dict[str, Any] | None:
@@ -310,6 +312,7 @@ class DataPlane:
                 continue
             if unknown := member.checker.unknown():
                 pending.append(f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}")
+        # Start-up ends for good once every target has been checked.
         self._is_starting = bool(pending)
         return pending
 
@@ -385,6 +388,7 @@ class DataPlane:
             )
 
     def _prepare_auth(self, settings: Gateway) -> None:
+        """Start the auth service, or prepare the running one for `settings`. Connect it to Redis if there is one."""
         if self.auth is not None:
             self.auth.prepare(settings)
         else:
@@ -402,6 +406,7 @@ class DataPlane:
         return self._hooks
 
     def _move_log(self, path: str) -> None:
+        """Switch the access log to `path`, or close it for "off". If opening fails, the old destination stays."""
         if path == "off":
             self.proxy.close_log()
             return
@@ -421,6 +426,7 @@ class DataPlane:
             self._limits.save_quotas(periodic=True)
 
     def _publish_forever(self) -> None:
+        """Do the worker's periodic housekeeping and publish its metrics, once per second."""
         while True:
             background.wait_for_tick(PUBLISH_SECONDS)
             self._limits.reclaim()
@@ -430,8 +436,9 @@ class DataPlane:
             self.proxy.sweep()
             self._publish()
             self._engine_metrics.report(self.settings)
-            names = {"route": self.history.counts.names, "limit": self.settings.rate_limits}
-            if self._cleanup.run(names, self._upstreams):
+            names_in_use = {"route": self.history.counts.names, "limit": self.settings.rate_limits}
+            # If series of removed routes, limits or targets were freed, those that found no room can register now.
+            if self._cleanup.run(names_in_use, self._upstreams):
                 self._engine_metrics.prune()
                 self.proxy.retry_metrics()
 

@@ -62,9 +62,9 @@ class ListenerTls(TlsWatcher):
 
     def publish(self) -> None:
         """Update the TLS metrics. Only one worker reports certificate expiry, as gauges are summed over workers."""
-        for name, value in self.context.stats().items():
-            self._counters[name].inc(value - self._seen[name])
-            self._seen[name] = value
+        for name, total in self.context.stats().items():
+            self._counters[name].inc(total - self._seen[name])
+            self._seen[name] = total
         self._failing.set(self.failing)
         for file, expiry in self._expiries.items():
             self._expiry_gauge(file).set(expiry if self._metrics.is_leader() else 0)

@@ -91,6 +91,7 @@ class DryRun(contextlib.ExitStack):
         message = self._send()
         self._proxy.close_log()
         entry = json.loads(log.read_bytes())
+        # A status line means that the gateway responded itself. The log has "UPSTREAM/TARGET" otherwise.
         upstream = None if message.startswith(b"HTTP/") else entry["upstream"].partition("/")[0]
         return Outcome(entry.get("route"), upstream, message, self._proxy.last_cache_key[ROUTE_ID_BYTES:])
 
@@ -121,6 +122,7 @@ class DryRun(contextlib.ExitStack):
         return self._upstreams[name]
 
     def _auth(self, auth: RouteAuth) -> engine.RouteAuth:
+        """Convert a route's `auth` for the engine. Forward auth loses its service, so that no server is contacted."""
         providers = self._settings.auth.providers
         sources = []
         for name in auth.providers:
@@ -135,14 +137,16 @@ class DryRun(contextlib.ExitStack):
     def _accept_credentials(self) -> None:
         """Complete each pending authentication with a user whose claims and headers are placeholders."""
         while queued := self._authenticator.take():
-            number, key, _ = queued
-            provider = list(self._settings.auth.providers.values())[number]
-            lines = "".join(f"{name}: <{provider.headers.get(name, name)}>\r\n" for name in provider.identity_headers)
-            claims = "".join(f"{path}\t<{path}>\n" for path in demands_of(self._settings).claims).encode()
-            result = engine.pack_auth_result(
-                "ok", subject=b"<user>", claims=claims, fields=lines.encode(), user_id=USER_ID
+            provider_number, key, _ = queued
+            provider = list(self._settings.auth.providers.values())[provider_number]
+            header_lines = "".join(
+                f"{name}: <{provider.headers.get(name, name)}>\r\n" for name in provider.identity_headers
             )
-            self._authenticator.complete(key, result)
+            claims = "".join(f"{path}\t<{path}>\n" for path in demands_of(self._settings).claims).encode()
+            auth_result = engine.pack_auth_result(
+                "ok", subject=b"<user>", claims=claims, fields=header_lines.encode(), user_id=USER_ID
+            )
+            self._authenticator.complete(key, auth_result)
 
     def _send(self) -> bytes:
         """Send the request, and return the start of the forwarded request or else of the response."""
@@ -160,9 +164,11 @@ class DryRun(contextlib.ExitStack):
             while b"\r\n\r\n" not in message:
                 self._step(deadline)
                 with contextlib.suppress(BlockingIOError):
+                    # If the engine connects to the upstream, read the forwarded request instead of the response.
                     source = sockets.enter_context(self._backend.accept()[0])
                 with contextlib.suppress(BlockingIOError):
                     message += source.recv(1 << 17, socket.MSG_DONTWAIT)
+        # Let the engine finish the request, now that its sockets are closed.
         while self._proxy.active:
             self._step(deadline)
         return message
@@ -175,6 +181,7 @@ class DryRun(contextlib.ExitStack):
 
 
 def _for_dry_run(route: Route) -> Route:
+    """Return a copy of `route` that sends one request to one upstream at once, and always logs it."""
     # The request has no body, so the engine must not wait for one.
     buffering = route.buffering.model_copy(update={"requests": False})
     return route.model_copy(
