@@ -118,10 +118,11 @@ class EngineMetrics:
             self._publish_upstream(member.engine, is_leader, published)
             if member.model.grpc:
                 self._publish_grpc(member.engine)
+        # The keys are (upstream, endpoint, metric). A gauge that was not published again belongs to a removed target.
         for removed in self._endpoint_gauges.keys() - published:
             self._endpoint_gauges.pop(removed).set(0)
-        current = {series[:2] for series in published}
-        if any(series[:2] not in current for series in self._counters):
+        published_endpoints = {series[:2] for series in published}
+        if any(series[:2] not in published_endpoints for series in self._counters):
             self.prune()
 
     def prune(self) -> None:
@@ -131,9 +132,11 @@ class EngineMetrics:
             current.add((member.engine, ""))  # The series of the upstream as a whole.
             for endpoint in member.engine.endpoints():
                 current.add((member.engine, endpoint["address"]))
+        # The keys are (upstream, address, counter). Totals without an upstream belong to the whole proxy.
         self._totals = {key: total for key, total in self._totals.items() if key[0] is None or key[:2] in current}
         names = {(engine.name, address) for engine, address in current}
         self._failed_at = {key: at for key, at in self._failed_at.items() if key in names}
+        # Dropped series are registered again on their next use. By then, those that overflowed may fit.
         self._counters = {}
         for gauge in self._endpoint_gauges.values():
             if gauge.overflowed:
@@ -155,7 +158,7 @@ class EngineMetrics:
                 **{key: self._metrics.gauge(f"{name}_{key}", upstream=engine.name) for key in ADAPTIVE_GAUGES},
                 "shed": self._metrics.counter(f"{name}_shed", upstream=engine.name),
             }
-            view["adaptive"] = {key: _own_value(one) for key, one in series.items()}
+            view["adaptive"] = {key: _own_value(metric) for key, metric in series.items()}
         return view
 
     def report(self, settings: Gateway) -> None:
@@ -191,6 +194,7 @@ class EngineMetrics:
     # --- Internals ---
 
     def _target(self, upstream: str, endpoint: dict[str, Any], workers: list[WorkerReport]) -> dict[str, Any]:
+        """Describe one endpoint for /upstreams. Counts and the last connect failure cover all workers."""
         labels = {"upstream": upstream, "endpoint": endpoint["address"]}
         summed = {key: _own_value(self._counter(key, labels)) for key in ENDPOINT_COUNTERS}
         summed |= {key: _own_value(self._gauge(key, labels)) for key in ENDPOINT_GAUGES}
@@ -235,6 +239,7 @@ class EngineMetrics:
                 self._upstream_gauge(engine, key, text, published).set(adaptive[key])
         health = engine.health()
         for key, text in UPSTREAM_COUNTERS.items():
+            # All counters but that of denied retries belong to the circuit breaker.
             if key == "denied" or "breaker" in health:
                 self._count_upstream(engine, key, text, health[key])
         if "breaker" in health:
@@ -243,6 +248,7 @@ class EngineMetrics:
             self._upstream_gauge(engine, "breaker_open", text, published).set(int(is_leader and is_open))
 
     def _publish_grpc(self, engine: Upstream) -> None:
+        """Copy an upstream's gRPC call counts by status, and count and log its PING timeouts."""
         for status, total in zip(GRPC_STATUSES, engine.grpc_calls(), strict=True):
             if total or status in ("OK", "UNAVAILABLE"):  # Series are limited, so the others appear on first use.
                 counter = self._metrics.counter(

@@ -60,8 +60,8 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
     versions = {launch.file: file_version(launch.file)} if launch.file else {}
     with acting_as(account) as files:
         verify_installation(launch)
-        result, settings, history = _plan(launch, drops_root=True)
-        versions |= result.included_versions
+        base_plan, settings, history = _plan(launch, drops_root=True)
+        versions |= base_plan.included_versions
     watched = (versions | files.versions) if settings.reload.watch else {}
     tls_files = watched_tls_files(settings, files)
     watched |= tls_files
@@ -77,13 +77,14 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
                 return False
             forget_imports()
             compiled = compile_text(read_settings(launch.file), launch.file, launch.flags)
-            new = compiled.general_settings()
+            new_settings = compiled.general_settings()
+            # Compare the files that root has read for the workers, apart from the config file itself.
             ignore_config_file = {launch.file: b""}
             only_config_changed = (
-                not changes_needing_new_workers(settings, new)
-                and compiled.versions.keys() == result.included_versions.keys()
+                not changes_needing_new_workers(settings, new_settings)
+                and compiled.versions.keys() == base_plan.included_versions.keys()
                 and (new_files.contents | ignore_config_file) == (files.contents | ignore_config_file)
-                and watched_tls_files(new, new_files).keys() == tls_files.keys()
+                and watched_tls_files(new_settings, new_files).keys() == tls_files.keys()
             )
             if only_config_changed:
                 history.propose(compiled)
@@ -93,9 +94,11 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
         accepted_files.save(proposed.files(launch.file))
         return True
 
-    result = replace(result, restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations})
+    base_plan = replace(
+        base_plan, restart_only={**base_plan.restart_only, "auth.revocations": settings.auth.revocations}
+    )
     watch = MasterWatch(watched, versions | files.versions, propose, history.has_proposal)
-    return switch_account(result, account, files, watch)
+    return switch_account(base_plan, account, files, watch)
 
 
 def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
@@ -111,7 +114,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     settings, route_cache = compiled.settings({}, no_yield)
     cpus = available_cpus()
     workers = settings.workers or cpus.usable
-    source = "configured" if settings.workers else "one per CPU"
+    workers_source = "configured" if settings.workers else "one per CPU"
     # Size shared memory for all CPUs in the affinity mask, because the cgroup CPU quota may be raised before a reload.
     size_region(settings.workers or cpus.affinity, table_bytes(settings), settings.metric_series)
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
@@ -135,8 +138,8 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     options = service_options("gateway", settings, workers=workers, connections=settings.limits.connections)
     config_source = ConfigSource(file, flags, history, entry, compiled, settings, route_cache, drops_root)
     connections_max = connection_limit(proxied=True)
-    limits = ResourceLimits("gateway", cpus, workers, source, settings.limits, "connections", connections_max)
-    result = Plan(
+    limits = ResourceLimits("gateway", cpus, workers, workers_source, settings.limits, "connections", connections_max)
+    gateway_plan = Plan(
         options,
         LogSettings.of(settings),
         functools.partial(GatewayApp, config_source),
@@ -148,7 +151,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
         included=frozenset(compiled.included),
         included_versions=compiled.versions,
     )
-    return result, settings, history
+    return gateway_plan, settings, history
 
 
 def _record_reload(history: History, compiled: Compiled, versions: dict[str, str]) -> None:

@@ -126,9 +126,15 @@ class DataPlane:
             self._tls = ListenerTls(settings.tls, protocols, self._region, self.metrics_registry, PREFIX, self._acme)
         by_address = {listener.address: listener for listener in (*settings.listen, *settings.tls.listen)}
         for sock in data_listeners:
-            own = by_address[assigned[sock]]
-            context = self._tls.context if self._tls and own in settings.tls.listen else None
-            self.proxy.listen(sock, context, name=own.name, https=own.behind_tls, proxy_protocol=own.proxy_protocol)
+            configured = by_address[assigned[sock]]
+            context = self._tls.context if self._tls and configured in settings.tls.listen else None
+            self.proxy.listen(
+                sock,
+                context,
+                name=configured.name,
+                https=configured.behind_tls,
+                proxy_protocol=configured.proxy_protocol,
+            )
         store = open_store(self._region, self.metrics_registry.series_max)
         self._workers = WorkerReports(store, self.metrics_registry)
         self._recent = RecentRequests(self.proxy, store, self.metrics_registry)

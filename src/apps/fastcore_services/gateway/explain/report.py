@@ -72,6 +72,10 @@ def explain_active(settings: Gateway, request: Request, origins: Origins) -> Exp
 
 
 def _explain(settings: Gateway, request: Request, is_secret: Callable[[str], bool], origins: Origins) -> Explanation:
+    """Run `request` through a copy of `settings` with masked secrets, and describe the outcome in sections.
+
+    `is_secret` tells by the name of a header or parameter whether its value must be masked.
+    """
     settings = _mask_inserted_values(settings)
     routes = tuple(_mask_secrets(route, is_secret) for route in settings.routes)
     settings = settings.model_copy(update={"routes": routes})
@@ -79,10 +83,11 @@ def _explain(settings: Gateway, request: Request, is_secret: Callable[[str], boo
     with DryRun(settings, request) as dry_run:
         outcome = dry_run.run()
         selected = names.index(outcome.route) if outcome.route in names else None
+        # `origins[index][()]`, with the empty path, is the position of the route itself in the config file.
         reasons = _other_routes(dry_run, routes, selected, _closest_routes(routes, request))
-        others = [f"{names[index]} ({origins[index][()]}): {reason}" for index, reason in reasons]
-    if others and len(routes) > EXAMINED_ROUTES_MAX:
-        others.append(
+        passed_over = [f"{names[index]} ({origins[index][()]}): {reason}" for index, reason in reasons]
+    if passed_over and len(routes) > EXAMINED_ROUTES_MAX:
+        passed_over.append(
             f"Of {len(routes)} routes, only the {EXAMINED_ROUTES_MAX} with the most similar paths were examined."
         )
     route = None
@@ -97,7 +102,7 @@ def _explain(settings: Gateway, request: Request, is_secret: Callable[[str], boo
     message_title = f"Request to upstream {outcome.upstream}" if outcome.upstream else "Response"
     sections = {
         "Route": [heading],
-        "Routes not selected": others,
+        "Routes not selected": passed_over,
         "Policies": list(_policies(settings, route)),
         "Origins": origin_lines,
         "Cache key": _cache_key(route, outcome) if route else [],
@@ -158,8 +163,9 @@ def _closest_routes(routes: tuple[Route, ...], request: Request) -> list[int]:
     target = raw_target.decode(errors="replace")
 
     def similarity(index: int) -> int:
+        """Return the length of the route's literal path prefix, or -1 if the request does not start with it."""
         matchers = (getattr(routes[index], key) for key in PATH_KEYS)
-        path = next(filter(None, matchers), "/")
+        path = next((matcher for matcher in matchers if matcher), "/")
         literal, *_ = re.split(r"[{(\[\\]", path.lstrip("^"))
         return len(literal) if target.startswith(literal) else -1
 
@@ -173,6 +179,7 @@ def _other_routes(
     """Yield why each route before the selected one was passed over, and each later route whose path matches."""
 
     def holds(key: str, value: Any) -> bool:
+        """Return whether the request matches a route that has only this one condition."""
         fields: dict[str, Any] = {"path": None if key in PATH_KEYS else "/", key: value}
         return dry_run.matches(Route(respond=Respond()).model_copy(update=fields))
 
@@ -198,6 +205,7 @@ def _other_routes(
 
 
 def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:
+    """Yield a line for each policy that applies: the top-level ones, then the route's in order of execution."""
     for key in ("https_redirect", "ip_filter"):
         if section := getattr(settings, key):
             yield f"{key} (top level): {_format(section)}"
@@ -217,9 +225,11 @@ def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:
 
 
 def _origins(route: Route, origins: dict[Path, str]) -> Iterator[str]:
+    """Yield a line for each value of the route that says where it is written, or where it is switched off."""
     for path in sorted(filter(None, origins), key=dotted):
         is_off = len(path) == 1 and Route.field_name(path[0]) not in route.model_fields_set
-        yield f"{dotted(path)}: {'switched off by ' * is_off}{origins[path]}"
+        remark = "switched off by " if is_off else ""
+        yield f"{dotted(path)}: {remark}{origins[path]}"
 
 
 def _format(value: Any) -> str:
@@ -263,6 +273,7 @@ def _lines(data: bytes) -> list[str]:
 
 
 def _notes(settings: Gateway, route: Route, outcome: Outcome) -> Iterator[str]:
+    """Yield the ways in which a real request on this route could differ from the dry run."""
     if route.only_checks:
         yield "The request is under the prefix of a group, so it must pass the group's checks, but matches no member."
     if route.auth:

@@ -34,6 +34,7 @@ def build_request(
     """Return the request as a gateway with `settings` would receive it. Raises ValueError if it could not."""
     listener = _listener(settings, url, listener_name)
     https = url.scheme == "https" or _serves_https(settings, listener)
+    # Only a peer on a Unix socket without the PROXY protocol has no IP address.
     if not listener.address.path or listener.proxy_protocol:
         client = client or ip_address("127.0.0.1")
     elif client:
@@ -44,8 +45,8 @@ def build_request(
 def parse_url(text: str) -> SplitResult:
     """Parse a URL, or a path on http://localhost. Raises ValueError if it is malformed."""
     without_fragment, _, _ = text.partition("#")
-    before, _, query = without_fragment.partition("?")
-    url = split_url(f"http://localhost{before}" if text.startswith("/") else before)
+    before_query, _, query = without_fragment.partition("?")
+    url = split_url(f"http://localhost{before_query}" if text.startswith("/") else before_query)
     if url.scheme not in ("http", "https") or not url.hostname or "@" in url.netloc or not query.isprintable():
         raise ValueError("the URL must have the form http://HOST/PATH, https://HOST/PATH or /PATH")
     host, colon, port = url.netloc.partition(":")
@@ -63,6 +64,7 @@ def parse_header(line: str) -> str:
 
 
 def _head(method: str, url: SplitResult, headers: Sequence[str]) -> bytes:
+    """Serialize an HTTP/1.1 request head. The URL supplies the Host header unless `headers` has one."""
     target = url.path or "/"
     if url.query:
         target += f"?{url.query}"

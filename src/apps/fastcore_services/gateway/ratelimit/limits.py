@@ -77,18 +77,21 @@ class RouteLimits:
         if self.engine is None:
             specs = [limit.limit(name) for name, limit in settings.rate_limits.items()]
             plans = [settings.plans[name].rate_limits for name in sorted(settings.plans)]
-            key, usage, shift = (None, b"", 0) if RESTORED in region.sections() else in_thread(self._file.load)
+            # Only the first worker loads the saved usage. Later ones find it in shared memory.
+            is_restored = RESTORED in region.sections()
+            hash_key, usage, clock_shift = (None, b"", 0) if is_restored else in_thread(self._file.load)
             self.engine = Limits(
                 region,
                 specs,
                 plans=plans,
-                hash_key=key,
+                hash_key=hash_key,
                 capacity=settings.rate_limit_keys,
                 metrics=metrics,
                 prefix=prefix,
             )
             if usage:
-                in_thread(self.engine.import_usage, usage, shift)
+                in_thread(self.engine.import_usage, usage, clock_shift)
+            # Creating the section marks the usage as restored.
             region.section(RESTORED, 8).release()
         if self.engine.capacity < settings.rate_limit_keys:
             log.warning(
@@ -126,11 +129,13 @@ class RouteLimits:
         """Write the usage to disk if there are quotas. A periodic snapshot is written by the first worker that asks."""
         if self.engine is None or not self.engine.has_quotas:
             return
-        with self._region.section(RESTORED) as section, section.cast("d") as due:
+        # The section holds one double that all workers share: the monotonic time of the next snapshot.
+        with self._region.section(RESTORED) as section, section.cast("d") as next_snapshot:
             started = time.monotonic()
-            if started >= due[0] or not periodic:
-                due[0] = started + 1  # This keeps the other workers from saving at the same time.
-                due[0] = started + in_thread(self._file.save, self.engine)
+            if started >= next_snapshot[0] or not periodic:
+                next_snapshot[0] = started + 1  # This keeps the other workers from saving at the same time.
+                interval = in_thread(self._file.save, self.engine)
+                next_snapshot[0] = started + interval
 
     def reclaim(self) -> None:
         """Release the concurrency permits held by dead workers."""
@@ -138,18 +143,19 @@ class RouteLimits:
             self._reclaimed.inc(self.engine.reclaim())
 
     def publish(self) -> None:
+        """Count the requests whose key did not fit into the table since the last call, and warn once a minute."""
         if self.engine is not None:
-            full = self.engine.full
-            self._full.inc(full - self._seen_full)
-            if full > self._seen_full and time.monotonic() >= self._next_warning:
+            full_count = self.engine.full
+            self._full.inc(full_count - self._seen_full)
+            if full_count > self._seen_full and time.monotonic() >= self._next_warning:
                 self._next_warning = time.monotonic() + FULL_WARNING_SECONDS
                 log.warning(
                     "rate limits: the table is full, so on_table_full has decided %d requests in this worker; raise "
                     "rate_limit_keys (%d)",
-                    full,
+                    full_count,
                     self.engine.capacity,
                 )
-            self._seen_full = full
+            self._seen_full = full_count
 
     def view(self) -> dict[str, Any]:
         """Return the data for the /limits endpoint, with counters summed over all workers."""
@@ -204,8 +210,8 @@ class RouteLimits:
         providers = self._settings.auth.providers
         if provider is not None and provider not in providers:
             raise ValueError(f"unknown auth provider {provider!r}")
-        verified = [source for source in values if self._is_verified(source)]
-        if not verified:
+        identity_sources = [source for source in values if self._is_verified(source)]
+        if not identity_sources:
             return [values]
         names = list(providers) if provider is None else [provider]
         # This is the format of identity_value in cext/proxy/limits/rate_limit.c. Consumers have no prefix.
@@ -214,7 +220,7 @@ class RouteLimits:
             prefixes.append("")
         keys = []
         for prefix in prefixes:
-            prefixed = {source: prefix + values[source] for source in verified}
+            prefixed = {source: prefix + values[source] for source in identity_sources}
             keys.append(values | prefixed)
         return keys
 

@@ -79,6 +79,7 @@ class QuotaClient:
         return {"unreachable": self.queue.unreachable, "waiting": self.queue.waiting}
 
     def _run(self) -> None:
+        """Fetch quota for the queued requests in batches, and wait out Redis outages. This never returns."""
         while True:
             # Wait for requests that need quota. Even if none arrive, wake up periodically to check whether another
             # worker has marked Redis unreachable. If so, this worker also probes Redis until it is back.
@@ -89,7 +90,8 @@ class QuotaClient:
             epoch = self.queue.epoch
             batch = self.queue.take()
             try:
-                if batch.count and not epoch & 1:
+                is_redis_down = epoch & 1
+                if batch.count and not is_redis_down:
                     self._request_units(batch, epoch)
             finally:
                 batch.done()
@@ -100,6 +102,7 @@ class QuotaClient:
                 self._await_redis()
 
     def _request_units(self, batch: Batch, epoch: int) -> None:
+        """Ask Redis for the quota that `batch` needs, and record the grants. `epoch` was read before the batch."""
         commands = batch.commands(self._prefix, BUCKET_HASH, WINDOW_HASH, self._settings.timeout * 1_000_000)
         self._requested.inc(batch.count)
         try:
@@ -121,6 +124,7 @@ class QuotaClient:
         return True
 
     def _await_redis(self) -> None:
+        """Probe Redis until this or another worker has marked it as reachable."""
         self._unreachable.set(1)
         while self.queue.unreachable:
             epoch = self.queue.epoch

@@ -44,8 +44,9 @@ class QuotaFile:
         except OSError as error:
             log.error("cannot read %s: %s; quotas start unused", self._path, describe_error(error))
             return None, b"", 0
-        _, key, offset = _HEAD.unpack_from(content)
-        return key, content[_HEAD.size :], offset - _clock_offset()
+        _, hash_key, saved_clock_offset = _HEAD.unpack_from(content)
+        # The records have monotonic times, and that clock restarts at boot, so they are shifted through Unix time.
+        return hash_key, content[_HEAD.size :], saved_clock_offset - _clock_offset()
 
     def save(self, limits: Limits) -> float:
         """Replace the snapshot if the usage has changed, and return the seconds until the next one is due."""

@@ -104,6 +104,7 @@ class Compiler:
             self._process.kill()
 
     def _call(self, operation: Callable[..., Any], *arguments: Any) -> Any:
+        """Run `operation` in the helper process and return its result. An idle helper is stopped after a while."""
         with self._lock:
             if self._idle_timer is not None:
                 self._idle_timer.kill(block=False)
@@ -117,6 +118,7 @@ class Compiler:
                 self._kill_process()
                 raise
             self._idle_timer = gevent.spawn_later(IDLE_SECONDS, self._kill_process)
+        # The helper returns this error instead of raising it.
         if isinstance(response, InvalidSettingsError):
             raise response
         return response
@@ -143,6 +145,7 @@ class Compiler:
         return int(self._process.pid)
 
     def _exchange(self, request: object) -> Any:
+        """Send one pickled request to the helper, and return its response. Raises OSError if the helper has died."""
         try:
             pickle.dump((root_only_files, request), self._process.stdin, PROTOCOL)
             self._process.stdin.flush()
@@ -187,6 +190,7 @@ def _describe(launch: _Launch, compiled: Compiled) -> dict[str, Any]:
 
 
 def _compare(launch: _Launch, before: Compiled, after: Compiled) -> dict[str, dict[str, Any]]:
+    """Return {"from": old value, "to": new value} for each setting that differs. An absent one is None."""
     old = _describe(launch, before)
     new = _describe(launch, after)
     absent: dict[str, Any] = {"value": None}
@@ -222,6 +226,7 @@ def _explain(launch: _Launch, compiled: Compiled, request: Request) -> dict[str,
 
 
 def main() -> None:
+    """Run the helper process: execute the worker's requests until either pipe closes."""
     # Use the worker's sys.path, so that hooks resolve to the same modules. It is set only after this module's imports,
     # because user modules could shadow them.
     sys.path[:] = sys.argv[1:]

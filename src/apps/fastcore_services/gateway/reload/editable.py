@@ -37,9 +37,11 @@ def hide_secrets(loaded: Loaded[Gateway], text: str, digest: str) -> Any:
             secret.add(written)
         else:
             public.add(written)
+    # A value that is secret in one place is hidden wherever it occurs.
     public -= secret
 
     def hide(path: Path, value: Any) -> Any:
+        """Return `value` if it is known to reveal nothing, or else a placeholder."""
         if isinstance(value, bool | None) or value in public or _REFERENCE.fullmatch(str(value)):
             return value
         if _is_structure(path) and "${" not in str(value):
@@ -83,6 +85,7 @@ def _placeholder(digest: str, path: Path) -> str:
 
 
 def _is_masked(shown: Any, path: Path) -> bool:
+    """Return whether /config masks any part of the value at `path`. `shown` is the masked dump of the settings."""
     # A short form makes `path` end before the value does, and a masked mapping makes it longer.
     for step in path:
         try:

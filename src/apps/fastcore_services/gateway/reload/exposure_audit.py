@@ -33,6 +33,7 @@ class ExposureAudit:
         self._wanted.set()
 
     def run(self) -> None:
+        """Audit the pending entries at start and after each `request`. This never returns."""
         while True:
             self._wanted.clear()
             try:
@@ -53,7 +54,8 @@ class ExposureAudit:
             return False
         with lock:
             for number in in_thread(self._pending):
-                _report(number, self._compiler.find_exposures(self._history, number - 1, number))
+                exposed_routes = self._compiler.find_exposures(self._history, number - 1, number)
+                _report(number, exposed_routes)
                 in_thread(self._history.record_audited, number)
         return True
 

@@ -114,8 +114,8 @@ class History:
         """
         with self._lock("index"):
             entries = self.entries()
-            last = entries[-1].number if entries else 0
-            entry = Entry(last + 1, time.time(), source, by, len(compiled.routes), compiled.digest)
+            last_number = entries[-1].number if entries else 0
+            entry = Entry(last_number + 1, time.time(), source, by, len(compiled.routes), compiled.digest)
             durable.write(self.directory / f"{entry.number}.settings", pickle.dumps(compiled, PROTOCOL))
             kept = [*entries, entry][-keep:]
             index = json.dumps([asdict(kept_entry) for kept_entry in kept])
@@ -281,6 +281,7 @@ class History:
     # --- Internals ---
 
     def _lock(self, name: str, flags: int = 0) -> IO[bytes]:
+        """Take the exclusive lock `name`, and return the file whose closing releases it. `flags` may be LOCK_NB."""
         path = self.directory / f"{name}.lock"
         path.touch(0o600)  # Not durable: a lock file has no contents, so it needs no fsync.
         lock = path.open("wb")

@@ -36,6 +36,7 @@ def idle_priority(pid: int) -> Iterator[None]:
     deadline = time.monotonic() + SECONDS_MAX
 
     def check() -> None:
+        """Interrupt the waiting greenlet if the process got too little CPU time since the last check."""
         nonlocal used
         before = used
         used = _cpu_seconds(pid)

@@ -253,17 +253,17 @@ class Reloader:
         except InvalidSettingsError:
             self._rejected.inc()
             raise
-        result: dict[str, Any] = {"saved": file is not None}
+        details: dict[str, Any] = {"saved": file is not None}
         if restart_keys:
-            result["worker_restart_keys"] = restart_keys
+            details["worker_restart_keys"] = restart_keys
         if entry is None:
-            return {"active": False, **result}
+            return {"active": False, **details}
         committed = time.monotonic()
         running = self._await_workers(entry.number)
         return {
             "active": all(number >= entry.number for number in running.values()),
             "number": entry.number,
-            **result,
+            **details,
             "workers": {str(pid): number for pid, number in running.items()},
             "validation_ms": round((committed - started) * 1000, 1),
             "propagation_ms": round((time.monotonic() - committed) * 1000, 1),
@@ -320,6 +320,7 @@ class Reloader:
                 try:
                     in_thread(write_changed, previous)
                 finally:
+                    # Restoring the files must not look like an edit, which would cause another reload.
                     in_thread(self._record_current_versions, self._history.last_versions())
             raise
 
@@ -370,16 +371,16 @@ class Reloader:
         Raises:
             InvalidSettingsError: The master refused the reload.
         """
-        checked = self._history.current()
-        self._history.take_refusal()
+        last_seen_entry = self._history.current()
+        self._history.take_refusal()  # Discard the refusal of an earlier reload.
         self._start_workers(restart_keys)
         deadline = time.monotonic() + RELOAD_SECONDS
         while time.monotonic() < deadline:
             gevent.sleep(WORKER_POLL_SECONDS)
             if (reason := self._history.take_refusal()) is not None:
                 raise InvalidSettingsError(reason)
-            if (entry := self._history.current()) != checked:
-                checked = entry
+            if (entry := self._history.current()) != last_seen_entry:
+                last_seen_entry = entry
                 # A new configuration became active. Check that it is the one requested here, because the master may
                 # have been finishing an earlier reload.
                 if self._active().text == compiled.text:
@@ -401,6 +402,7 @@ class Reloader:
     # --- Watching files ---
 
     def _watch_htpasswd(self) -> None:
+        """Poll the htpasswd files, and apply changed users in this worker. A file that is being written must wait."""
         writers = WriterCheck()
         while True:
             background.wait_for_tick(HTPASSWD_POLL_SECONDS)
@@ -417,15 +419,18 @@ class Reloader:
                     log.error("cannot apply the changes in %s: %s; retrying", ", ".join(files), error)
 
     def _watch_file(self, file: Path) -> None:
+        """Reload the config file whenever it or an included file is edited. This never returns."""
         watch: DirectoryWatch | None = None
         while True:
             seconds = POLL_SECONDS
             try:
                 watch = watch or DirectoryWatch(file.parent)
-                if watch.read() is None:
+                if watch.read() is None:  # The directory is gone, so poll until it can be watched again.
                     watch = None
+                # Only one worker applies an edit. It retries for as long as a file is still being written.
                 while in_thread(self._is_edited) and self._handles_edits() and not self._check_file():
                     gevent.sleep(WRITER_POLL_SECONDS)
+                # Included files may be in other directories, which are not watched, so poll more often.
                 if len(self._history.last_versions()) > 1:
                     seconds = INCLUDE_POLL_SECONDS
             except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
@@ -435,6 +440,7 @@ class Reloader:
                 gevent.sleep(seconds)
             else:
                 with contextlib.suppress(TimeoutError):
+                    # The timeout ends at the next multiple of `seconds` on the clock.
                     wait_read(watch.fileno(), timeout=seconds - time.time() % seconds)
 
     def _is_edited(self) -> bool:
@@ -454,6 +460,7 @@ class Reloader:
         assert file is not None
         with in_thread(self._history.lock_changes):
             versions = {each: file_version(each) for each in (file, *self._history.last_versions())}
+            # The version of a missing file is empty.
             if versions[file] and versions != self._history.last_versions():
                 if self._writers.must_wait(versions):
                     return False
@@ -472,7 +479,9 @@ class Reloader:
                 return
             in_thread(sync_files, [file])
             compiled = self._compiler.compile(text)
+            # Add the newly included files to `versions`. A known one with another version has been edited meanwhile.
             is_stale = any(versions.setdefault(key, version) != version for key, version in compiled.versions.items())
+            # Forget the files that are no longer included.
             for key in versions.keys() - {file, *compiled.versions}:
                 del versions[key]
             # Skip these versions if a write has begun, or if the master has just loaded them after a SIGHUP.
@@ -494,6 +503,7 @@ class Reloader:
     # --- Applying changes from the history ---
 
     def _watch_history(self, watch: DirectoryWatch) -> None:
+        """Apply each configuration that another process adds to the history, until its directory is deleted."""
         while True:
             try:
                 with self._applying:
@@ -519,6 +529,7 @@ class Reloader:
                 return
 
     def _apply_proposal(self) -> None:
+        """Apply or refuse the edit that a root master has passed on, and then remove it."""
         with in_thread(self._history.lock_changes):
             if not self._history.has_proposal():  # It was handled or withdrawn during the wait for the lock.
                 return
@@ -570,6 +581,7 @@ class Reloader:
         return True
 
     def _record_applied(self, entry: Entry) -> None:
+        """Note that this worker now runs `entry`, in its own state, the metrics and the shared history."""
         self.number = entry.number
         self._last_attempted = self.number
         self._changes.inc()

@@ -39,6 +39,7 @@ UNSENT_BYTES_MAX = 32 << 20
 BATCH = 32
 TTL_SECONDS_MAX = 86_400
 DIGEST_BYTES = 32
+ALL_TICKETS = 2**64 - 1  # No ticket is higher, so resuming up to this one resumes every waiting request.
 
 T = TypeVar("T")
 Seconds = Annotated[float, Field(ge=0, le=2**33)]
@@ -125,6 +126,7 @@ class CacheTier:
         """Start using Redis if it accepts writes."""
         try:
             self._client.probe()
+            # Reading the log also measures Redis's clock, without which the tier is unusable.
             self._read_log([], None)
         except RedisUnavailableError as error:
             self._outage.report(str(error))
@@ -137,7 +139,7 @@ class CacheTier:
         while True:
             self._follow_purges()
             if not self._is_usable:
-                self._peers.resume(2**64 - 1)
+                self._peers.resume(ALL_TICKETS)
                 self._lookups.clear()
                 gevent.sleep(self._settings.RETRY_SECONDS)
                 self.connect()
@@ -164,6 +166,7 @@ class CacheTier:
                         self._counts["stored"].inc(len(batch))
                 except RedisUnavailableError as error:
                     self._outage.report(str(error))
+                # Each command is ("SET", key, value, "PX", expiry).
                 self._unsent_bytes -= sum(len(value) for _, _, value, *_ in batch)
 
     @property
@@ -182,6 +185,7 @@ class CacheTier:
         return f"{self._settings.prefix}:cache:{__version__}:{key.hex()}"
 
     def _on_miss(self, ticket: int, key: bytes) -> bool:
+        """Queue a lookup in Redis, and return whether the request with this `ticket` should wait for it."""
         if not self._is_usable or len(self._lookups) >= PENDING_MAX:
             self._counts["skipped"].inc()
             return False
@@ -190,14 +194,15 @@ class CacheTier:
         return True
 
     def _on_store(self, key: bytes, position: tuple[bytes, int], tags: tuple[bytes, ...], *content: Any) -> None:
+        """Queue a locally cached response for Redis. Without `tags`, an empty value replaces the entry there."""
         age, ttl, keep, kind, meta, body = content
         if self._clock_offset is None or self._outage.error or self._unsent_bytes > UNSENT_BYTES_MAX:
             self._counts["skipped"].inc()
             return
-        stored = time.monotonic() + self._clock_offset - age
+        stored_at = time.monotonic() + self._clock_offset - age
         value = b""
         if tags:
-            value = encode(key, Entry(*position, tags, stored, ttl, keep, kind, meta, body))
+            value = encode(key, Entry(*position, tags, stored_at, ttl, keep, kind, meta, body))
         fresh_seconds = min(ttl - age, TTL_SECONDS_MAX)
         expiry_ms = max(1, int(fresh_seconds * 1000))
         self._unsent.append(("SET", self._redis_key(key), value, "PX", expiry_ms))
@@ -215,19 +220,22 @@ class CacheTier:
             with self._ignoring_invalid():
                 if value:
                     entries[key] = decode(key, value)
-        records: set[bytes] = set()
+        purge_records: set[bytes] = set()
         for key, entry in entries.items():
-            records.update(entry.purge_records(key))
-        end, now, purged = self._read_log(list(records), deadline)
+            purge_records.update(entry.purge_records(key))
+        log_end, redis_now, last_purged_at = self._read_log(list(purge_records), deadline)
         hits = 0
         for key, entry in entries.items():
-            age = max(0.0, now - entry.stored)
-            is_same_epoch = entry.epoch == end.epoch == progress.cursor.epoch
-            if not purged or not is_same_epoch or age >= entry.ttl:
+            age = max(0.0, redis_now - entry.stored)
+            is_same_epoch = entry.epoch == log_end.epoch == progress.cursor.epoch
+            # Without purge positions from the entry's epoch, a purge may have been missed.
+            if not last_purged_at or not is_same_epoch or age >= entry.ttl:
                 continue
-            if all(purged[record] <= entry.sequence <= end.sequence for record in entry.purge_records(key)):
+            # Every purge that affects the entry must precede the log position at which it was fetched.
+            if all(last_purged_at[record] <= entry.sequence <= log_end.sequence for record in entry.purge_records(key)):
                 with self._ignoring_invalid():
-                    hits += self._peers.load(key, progress.stamp, entry.tags, age, *entry[4:])
+                    content = (entry.ttl, entry.keep, entry.kind, entry.meta, entry.body)
+                    hits += self._peers.load(key, progress.stamp, entry.tags, age, *content)
         self._counts["hit"].inc(hits)
         self._counts["miss"].inc(len(keys) - hits)
 

@@ -158,10 +158,13 @@ class ChangeLog:
             mode = "truncate"
         else:
             mode = ""
-        proposed = os.urandom(ID_BYTES), cursor.secret or os.urandom(ID_BYTES)
-        arguments = *cursor[:3], *proposed, mode, writer, self._records_max, *records
-        *after, found, missed, now_ms, age_ms = self._run(_EXCHANGE, *arguments)
-        return Page(Cursor(*after), found, bool(missed), now_ms / 1000, age_ms / 1000)
+        # The script uses these two only if the log must begin again.
+        new_epoch = os.urandom(ID_BYTES)
+        new_secret = cursor.secret or os.urandom(ID_BYTES)
+        position = (cursor.epoch, cursor.sequence, cursor.written_to)
+        arguments = *position, new_epoch, new_secret, mode, writer, self._records_max, *records
+        *cursor_fields, received, missed, now_ms, age_ms = self._run(_EXCHANGE, *arguments)
+        return Page(Cursor(*cursor_fields), received, bool(missed), now_ms / 1000, age_ms / 1000)
 
     def last_appends(self, records: Sequence[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
         """Return the end of the log, Redis's time, and the highest sequence number that each record may have had.

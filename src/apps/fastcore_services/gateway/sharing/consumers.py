@@ -6,6 +6,7 @@ reads the log again and appends those that it lacks.
 
 import contextlib
 import logging
+from enum import Enum, auto
 
 import gevent
 import gevent.lock
@@ -18,6 +19,14 @@ from fastcore_services.gateway.sharing.change_log import PAGE, ChangeLog, Cursor
 from fastcore_services.gateway.sharing.outage import Outage
 
 log = logging.getLogger("fastcore.gateway")
+
+
+class _Next(Enum):
+    """What must follow an exchange."""
+
+    READ = auto()  # The end of the log has not been reached.
+    SEND = auto()  # The end has been reached, but Redis may lack some records.
+    STOP = auto()
 
 
 class ConsumerExchange:
@@ -44,38 +53,43 @@ class ConsumerExchange:
                 raise RedisUnavailableError(self._outage.error)
             try:
                 # Nothing is sent until the end of the log has been reached, because Redis may have the records already.
-                at_end: bool | None = False
-                while (at_end := self._exchange(may_send=bool(at_end))) is not None:
-                    pass
+                step = _Next.READ
+                while step is not _Next.STOP:
+                    step = self._exchange(may_send=step is _Next.SEND)
             except OSError as error:
+                # A replica that was complete at some time keeps serving keys during the outage.
                 self._store.is_loading &= not self._was_loaded
                 self._outage.report(str(error))
                 raise
             self._store.is_loading = False
             self._outage.report("")
 
-    def _exchange(self, *, may_send: bool) -> bool | None:
-        """Exchange one page. Return None if nothing is left to do, or else whether the end of the log was reached."""
-        old, self._was_loaded, unsent = self._store.execute(lambda db: db.replication(PAGE))
+    def _exchange(self, *, may_send: bool) -> _Next:
+        """Read one page of the log into the database. With `may_send`, also append records that Redis lacks."""
+        old_position, self._was_loaded, unsent = self._store.execute(lambda db: db.replication(PAGE))
         sent = unsent if may_send else []
-        cursor = msgspec.msgpack.decode(old, type=Cursor) if old else Cursor()
+        cursor = msgspec.msgpack.decode(old_position, type=Cursor) if old_position else Cursor()
         page = self._changes.exchange(cursor, [data.encode() for data in sent])
-        new = msgspec.msgpack.encode(page.cursor)
+        new_position = msgspec.msgpack.encode(page.cursor)
         at_end = len(page.records) < PAGE
-        if new == old and self._was_loaded:
-            return True if unsent else None
-        found = list(filter(None, map(_valid, page.records))) + sent
-        obsolete = self._store.execute(lambda db: db.merge(old, new, found, missed=page.missed, at_end=at_end))
+        if new_position == old_position and self._was_loaded:
+            return _Next.SEND if unsent else _Next.STOP
+        received = [data for data in map(_valid, page.records) if data]
+        in_redis = received + sent
+        obsolete = self._store.execute(
+            lambda db: db.merge(old_position, new_position, in_redis, missed=page.missed, at_end=at_end)
+        )
         self._store.refresh()
         if obsolete:
             self._changes.discard([data.encode() for data in obsolete])
-        if obsolete is None or not at_end:
-            return False
+        if obsolete is None or not at_end:  # None means that another worker has moved the position.
+            return _Next.READ
         has_more_to_send = page.missed or sent != unsent or len(sent) == PAGE
-        return True if has_more_to_send else None
+        return _Next.SEND if has_more_to_send else _Next.STOP
 
 
 def _valid(packed: bytes) -> str | None:
+    """Return a record from Redis as text, or None, with a logged error, if it is malformed."""
     try:
         decode(data := packed.decode())
     except ValueError as error:

@@ -69,6 +69,7 @@ class Coordinator:
         if self._settings.wait_for_revocations and not knows_revocations:
             auth.revocations.problem = NOT_LOADED
         with gevent.Timeout(FLUSH_SECONDS, False):  # type: ignore[arg-type]
+            # An empty result means success. Repeat until the revocations count as loaded, or until Redis fails.
             while not self.flush("revocations") and auth.revocations.problem == NOT_LOADED:
                 gevent.sleep(POLL_SECONDS)
         if auth.revocations.problem == NOT_LOADED:
@@ -96,6 +97,7 @@ class Coordinator:
         return [feature for feature, outage in self._outages.items() if outage.workers.value]
 
     def stop(self) -> None:
+        """Try to send the remaining purges, and then stop all exchanges and close the connections."""
         purges = self._exchanges.get("purges")
         error = None
         if isinstance(purges, PurgeExchange) and purges.has_unsent():

@@ -87,6 +87,7 @@ class PurgeExchange:
                 self._changes.unregister(self._progress.writer, deadline)
 
     def run(self) -> None:
+        """Exchange purges at each interval, unless another worker has just done so. This never returns."""
         while True:
             gevent.sleep(POLL_SECONDS)
             progress = self.progress()
@@ -101,7 +102,9 @@ class PurgeExchange:
         written = self._peers.outbox_end
         while True:
             self._take_turn()
-            if (progress := self.progress()).attempted >= started:
+            progress = self.progress()
+            # Any worker may have made the exchange, but only one that began after this call counts.
+            if progress.attempted >= started:
                 if progress.error:
                     raise RedisUnavailableError(progress.error)
                 if progress.sent >= written:
@@ -109,6 +112,7 @@ class PurgeExchange:
             gevent.sleep(0.002)
 
     def _take_turn(self) -> None:
+        """Exchange purges with Redis, unless another worker of this machine holds the lease."""
         lease = self._name + b" lease"
         if not self._shared.add(lease, b"", ttl=LEASE_SECONDS):
             return
@@ -126,14 +130,15 @@ class PurgeExchange:
         before = self.progress()
         started = time.monotonic()
         stamp = self._peers.stamp()
-        end = self._peers.outbox_end
-        sent = min(end, before.sent + PAGE)
-        records = self._read_outbox(before.sent, sent)
+        outbox_end = self._peers.outbox_end
+        sent_up_to = min(outbox_end, before.sent + PAGE)
+        records = self._read_outbox(before.sent, sent_up_to)
         is_lost = records is None
         started_in_outage = bool(before.error) and not before.cursor.epoch
+        # None instead of records truncates the log, which makes all other gateways clear their caches.
         if records is None or started_in_outage or any(record.startswith(EVERYTHING) for record in records):
             records = None
-            sent = end
+            sent_up_to = outbox_end
         try:
             page = self._changes.exchange(before.cursor, records or (), truncate=records is None, writer=before.writer)
         except RedisUnavailableError as error:
@@ -155,9 +160,10 @@ class PurgeExchange:
             # No local entry has a withdrawal's tag, so invalidating it would only hit other tags in its hash slot.
             if not record.startswith(WITHDRAWN):
                 self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
-        new_stamp = stamp if sent == end else before.stamp
-        self._save(before, Progress(page.cursor, sent, new_stamp, started, writer=before.writer))
-        return page.missed or bool(page.records) or sent < end
+        # The stamp advances only once Redis has the whole outbox.
+        new_stamp = stamp if sent_up_to == outbox_end else before.stamp
+        self._save(before, Progress(page.cursor, sent_up_to, new_stamp, started, writer=before.writer))
+        return page.missed or bool(page.records) or sent_up_to < outbox_end
 
     def _read_outbox(self, start: int, end: int) -> list[bytes] | None:
         """Return the outbox records from `start` to `end`, or None if one was overwritten or its writer has died."""

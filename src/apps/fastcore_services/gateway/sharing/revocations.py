@@ -73,11 +73,15 @@ class RevocationExchange:
                 self._exchange(unsent)
                 while self._must_compare:
                     self._must_compare = False
-                    self._exchange(not_covered(self._auth.revocations.enforced(), unexpired(self._in_redis, 0)))
+                    # Redis may have lost records, so send those that it lacks. Time 0 merges without dropping any.
+                    enforced = self._auth.revocations.enforced()
+                    missing = not_covered(enforced, unexpired(self._in_redis, now=0))
+                    self._exchange(missing)
             except RedisUnavailableError as error:
                 self._must_compare = True
                 self._outage.report(str(error))
                 raise
+            # A new log counts as complete only after the other gateways have had time to refill it.
             if self._epoch_age > REFILL_SECONDS:
                 self._auth.revocations.mark_loaded()
                 if self._auth.revocations.problem == NOT_LOADED:
@@ -130,6 +134,7 @@ def _encode(record: RevocationRecord) -> bytes:
 
 
 def _decode(packed: bytes) -> RevocationRecord | None:
+    """Parse the result of `_encode`. Return None if the mark or the times are implausible."""
     mark = packed[_TIMES.size :]
     if not 0 < len(mark) <= MARK_BYTES_MAX:
         return None

@@ -106,11 +106,11 @@ class RouteCounts:
         counters = counts[: len(COUNTERS)]
         buckets = counts[len(COUNTERS) :]
         row = [count / seconds for count in counters]
-        ranks = list(itertools.accumulate(buckets))
-        requests = ranks[-1]
+        cumulative_counts = list(itertools.accumulate(buckets))
+        requests = cumulative_counts[-1]
         for quantile in QUANTILES.values():
             if requests > 0:
-                bucket = bisect.bisect_left(ranks, quantile * requests)
+                bucket = bisect.bisect_left(cumulative_counts, quantile * requests)
                 row.append(self._bounds[bucket])
             else:
                 row.append(math.nan)
@@ -121,8 +121,8 @@ class RouteCounts:
 
     def _discover(self) -> None:
         """Find the series that any worker has registered since the last call."""
-        changes = self._metrics.changes
-        if changes == self._changes:
+        registry_version = self._metrics.changes
+        if registry_version == self._changes:
             return
         names = self.names
         families = {family.name.removeprefix(f"{self._prefix}_"): family.samples for family in self._metrics.collect()}
@@ -139,9 +139,11 @@ class RouteCounts:
                     series.known.add(key)
                     counter = self._metrics.counter(f"{self._prefix}_{metric}", **labels)
                     status_class = labels.get("code", "")[:1]
+                    # A counter with a status code contributes to its own column and to that of its status class.
                     columns = filter(None, (column, _STATUS_COLUMNS.get(status_class)))
                     series.counters += [(COUNTERS.index(name), counter) for name in columns]
+                    # No histogram has this count, so the next `read` sums the route's counters again.
                     series.observed = -1
                 checkpoint()
         if self.names is names:  # Otherwise a reload has interrupted the search.
-            self._changes = changes
+            self._changes = registry_version

@@ -45,6 +45,7 @@ class SharedTimeSeries(TimeSeries):
         self._store.set(self._key(number), msgspec.msgpack.encode(step))
 
     def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
+        """Return the stored steps as columns: those of the route with the ID `label`, or else the totals."""
         series = TimeSeries(self.step, self._length)
         newest = int(self._clock() // self.step)
         for number in range(newest - self._length + 1, newest + 1):
@@ -115,11 +116,13 @@ class TrafficHistory(Recorder[Sample]):
                 self._previous[name] = msgspec.msgpack.decode(data)
         self._record(self._clock(), sample)
         for name, (at, previous) in self._previous.items():
+            # This span has just started a new step from `sample`, so a later leader needs it.
             if previous is sample:
                 self._encoded[name] = msgspec.msgpack.encode((at, sample))
                 self._store.set(b"previous:" + name.encode(), self._encoded[name])
 
     def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
+        """Return the row of all traffic between two samples, and the rows of the routes that had any."""
         increases = []
         rows = {}
         for route, counts in current.items():

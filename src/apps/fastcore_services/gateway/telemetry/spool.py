@@ -47,6 +47,7 @@ class SpoolMonitor:
             self._log("the directory is not writable (see buffering.directory)")
 
     def publish(self) -> None:
+        """Update the spool's metrics. Log new failures and new refusals, each at most once a minute."""
         stats = self._proxy.spool_stats()
         for name, gauge in self._gauges.items():
             gauge.set(stats[name])

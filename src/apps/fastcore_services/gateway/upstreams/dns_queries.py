@@ -48,6 +48,7 @@ def is_refused(host: str) -> bool:
     try:
         dns.resolver.Resolver().resolve(host, search=True, lifetime=TIMEOUT_SECONDS)
     except dns.resolver.NoNameservers as failure:
+        # Each failed attempt ends with the server's response, which is None if the server did not reply.
         return any(response is not None for *_, response in failure.kwargs["errors"])
     except (dns.exception.DNSException, OSError, ValueError):
         pass

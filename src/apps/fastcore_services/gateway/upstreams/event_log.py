@@ -27,6 +27,7 @@ class EventLog:
         """Take the upstream's events for the next `write`, and return whether there were any."""
         events = upstream.take_events()
         for kind, target, cause, code, count in events:
+            # A positive code is a status, and a negative one is an errno.
             if code > 0:
                 cause += f" {code}"
             elif code < 0:
@@ -44,14 +45,14 @@ class EventLog:
     def follow_breaker(self, upstream: Upstream) -> None:
         """Note that this worker has opened the upstream's breaker since the last call, or that it has closed again."""
         name = upstream.name
-        state = upstream.health()
-        if state["opened"] > self._breakers.get(name, 0):
+        health = upstream.health()
+        if health["opened"] > self._breakers.get(name, 0):
             self._open.add(name)
             self._add(f"upstream {name}: breaker opened", 1)
-        elif name in self._open and state["breaker"] == "closed":
+        elif name in self._open and health["breaker"] == "closed":
             self._open.discard(name)
             self._add(f"upstream {name}: breaker closed", 1)
-        self._breakers[name] = state["opened"]
+        self._breakers[name] = health["opened"]
 
     def write(self, *, final: bool = False) -> None:
         """Log the messages that are due. With `final`, repetitions are due too."""

@@ -92,6 +92,7 @@ class HealthChecker:
         return [view["address"] for view in self._upstream.endpoints() if view["check"] == "unknown"]
 
     def _run(self) -> None:
+        """Renew or try to take the lease, and start the due checks while this worker holds it. This never returns."""
         while True:
             pause = LEASE_RENEWAL_SECONDS
             if self._upstream.acquire_check_lease():
@@ -104,7 +105,7 @@ class HealthChecker:
     def _start_due_checks(self) -> float:
         """Start the checks that are due, and return the seconds until the next one."""
         now = time.monotonic()
-        nearest = now + LEASE_RENEWAL_SECONDS
+        next_wakeup = now + LEASE_RENEWAL_SECONDS
         for name in self._targets:
             due = self._due.get(name, now)
             if due <= now:
@@ -112,19 +113,19 @@ class HealthChecker:
                     self._probes[name] = gevent.spawn(self._probe, name, self._targets[name])
                 # Randomize the delay until the next health check. New targets all get their first check at the same
                 # moment, so the delay after that check uses a wider range to spread them out.
-                low, high = (0.9, 1.1) if name in self._due else (0.1, 1.1)
-                due = now + self._check.interval / 1000 * random.uniform(low, high)  # noqa: S311
+                min_factor, max_factor = (0.9, 1.1) if name in self._due else (0.1, 1.1)
+                due = now + self._check.interval / 1000 * random.uniform(min_factor, max_factor)  # noqa: S311
                 self._due[name] = due
-            nearest = min(nearest, due)
-        return max(0.001, nearest - now)
+            next_wakeup = min(next_wakeup, due)
+        return max(0.001, next_wakeup - now)
 
     def _probe(self, name: str, endpoint: Endpoint) -> None:
         """Check one endpoint, record the result, and log a change of its health."""
-        reason = ""
+        failure = ""
         try:
             probe_target(endpoint, self._check, self._tls, self._http2)
         except CheckFailedError as error:
-            reason = str(error)
+            failure = str(error)
         except OSError as error:
             if not self._is_skipping:
                 log.error(
@@ -137,10 +138,10 @@ class HealthChecker:
         finally:
             self._probes.pop(name, None)
         self._is_skipping = False
-        before = next((view["check"] for view in self._upstream.endpoints() if view["address"] == name), None)
-        after = self._upstream.record_check(name, not reason)
-        self._count(name, not reason)
-        if after == "unhealthy" and before != after:
-            log.warning("upstream %s: %s is unhealthy: %s", self._upstream.name, name, reason)
-        elif before == "unhealthy" and before != after:
+        old_health = next((view["check"] for view in self._upstream.endpoints() if view["address"] == name), None)
+        new_health = self._upstream.record_check(name, not failure)
+        self._count(name, not failure)
+        if new_health == "unhealthy" and old_health != new_health:
+            log.warning("upstream %s: %s is unhealthy: %s", self._upstream.name, name, failure)
+        elif old_health == "unhealthy" and old_health != new_health:
             log.warning("upstream %s: %s is healthy again", self._upstream.name, name)

@@ -50,6 +50,7 @@ def _family(host: str) -> int:
 
 
 def _probe_http1(sock: Any, endpoint: Endpoint, check: model.HealthCheck) -> None:
+    """Send a GET request and check the status line. Raises CheckFailedError unless the status is accepted."""
     host = check.host or endpoint.host_name()
     lines = [f"GET {check.path} HTTP/1.1", f"Host: {host}", f"User-Agent: {USER_AGENT}", "Connection: close"]
     request = "\r\n".join(lines) + "\r\n\r\n"
@@ -61,6 +62,7 @@ def _probe_http1(sock: Any, endpoint: Endpoint, check: model.HealthCheck) -> Non
             break
         received += chunk
     status_line, _, _ = received.partition(b"\n")
+    # The padding lets a line with fewer than two words unpack, and fail the check below.
     version, status, *_ = [*status_line.split(), b"", b""]
     if not version.startswith(b"HTTP/1.") or not status.isdigit():
         raise CheckFailedError("the response is not valid HTTP/1")

@@ -20,26 +20,26 @@ SERVING = b"\x08\x01"
 
 def probe_http2(sock: Any, endpoint: Endpoint, check: model.HealthCheck, *, secure: bool) -> None:
     """Run one health check on a connected socket. Raises CheckFailedError or OSError if it fails."""
-    grpc = check.type == "grpc"
+    is_grpc = check.type == "grpc"
     headers = [
-        (":method", "POST" if grpc else "GET"),
+        (":method", "POST" if is_grpc else "GET"),
         (":scheme", "https" if secure else "http"),
         (":authority", check.host or endpoint.host_name()),
-        (":path", GRPC_PATH if grpc else check.path),
+        (":path", GRPC_PATH if is_grpc else check.path),
         ("user-agent", USER_AGENT),
     ]
-    if grpc:
+    if is_grpc:
         headers += [("te", "trailers"), ("content-type", "application/grpc")]
     connection = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True, header_encoding="utf-8"))
     try:
         connection.initiate_connection()
-        connection.send_headers(1, headers, end_stream=not grpc)
-        if grpc:
+        connection.send_headers(1, headers, end_stream=not is_grpc)
+        if is_grpc:
             connection.send_data(1, _grpc_request(check.service), end_stream=True)
-        response_headers, body = _read_response(sock, connection, headers_only=not grpc)
+        response_headers, body = _read_response(sock, connection, headers_only=not is_grpc)
     except h2.exceptions.H2Error as error:
         raise CheckFailedError(f"HTTP/2 protocol error: {error}") from None
-    if grpc:
+    if is_grpc:
         _check_grpc_response(response_headers, body)
     else:
         check_status(int(response_headers[":status"]), check)
@@ -73,13 +73,13 @@ def _read_response(
 
 
 def _check_grpc_response(headers: dict[str, str], body: bytes) -> None:
+    """Raise CheckFailedError unless the gRPC call succeeded and its message says SERVING."""
     if (status := headers.get("grpc-status")) != "0":
-        raise CheckFailedError(
-            f"the gRPC health check failed with grpc-status {status or 'missing'}: {headers.get('grpc-message', '')}"[
-                :200
-            ]
-        )
-    if body[5:] != SERVING:
+        detail = headers.get("grpc-message", "")
+        reason = f"the gRPC health check failed with grpc-status {status or 'missing'}: {detail}"
+        raise CheckFailedError(reason[:200])
+    message = body[5:]  # A compression flag and a length of four bytes precede it.
+    if message != SERVING:
         raise CheckFailedError("the gRPC service is not serving: its health check returned a status other than SERVING")
 
 
@@ -88,8 +88,8 @@ def _grpc_request(service: str) -> bytes:
     name = service.encode()
     # Encode the length of the service name as a protobuf varint. Two bytes suffice, because the name is limited to 100
     # characters.
-    high, low = divmod(len(name), 128)
-    length = bytes((low | 0x80, high) if high else (low,))
+    high_bits, low_bits = divmod(len(name), 128)
+    length = bytes((low_bits | 0x80, high_bits) if high_bits else (low_bits,))
     field_tag = b"\x0a"  # Field 1, length-delimited.
     message = field_tag + length + name if name else b""
     return b"\0" + len(message).to_bytes(4, "big") + message

@@ -123,28 +123,30 @@ class Resolver:
             threads.maxsize -= 1
 
     def _look_up_forever(self, address: Address) -> None:
-        wanted = self._wanted[address]
+        """Look `address` up again when its TTL ends or `refresh` asks. Without an answer, retry with backoff."""
+        refresh_wanted = self._wanted[address]
         ttl_reader = TtlReader(address.host)
-        retry = FIRST_RETRY_SECONDS
+        retry_seconds = FIRST_RETRY_SECONDS
+        # Until this time, the last answer outlasts an error reply.
         held_until = 0.0
         while True:
-            wanted.clear()
+            refresh_wanted.clear()
             started = time.monotonic()
             if not self._look_up(address, is_held=started < held_until):
-                gevent.sleep(retry)
-                retry = min(retry * 2, MAX_RETRY_SECONDS)
+                gevent.sleep(retry_seconds)
+                retry_seconds = min(retry_seconds * 2, MAX_RETRY_SECONDS)
                 continue
-            retry = FIRST_RETRY_SECONDS
-            seconds = self._upstream.resolve_interval / 1000
-            if seconds > MIN_TTL_SECONDS:
+            retry_seconds = FIRST_RETRY_SECONDS
+            valid_seconds = self._upstream.resolve_interval / 1000
+            if valid_seconds > MIN_TTL_SECONDS:
                 ttl = ttl_reader.read([ip for ip, _ in self.known[address]])
-                seconds = min(seconds, max(ttl, MIN_TTL_SECONDS))
+                valid_seconds = min(valid_seconds, max(ttl, MIN_TTL_SECONDS))
                 # Docker gives the names of containers a long TTL, and they end with an error reply.
                 if "." in address.host:
                     held_until = started + min(ttl, HOLD_SECONDS_MAX)
             # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
-            due = started + seconds * random.uniform(0.9, 1.0)  # noqa: S311
-            wanted.wait(max(due - time.monotonic(), 0.0))
+            due = started + valid_seconds * random.uniform(0.9, 1.0)  # noqa: S311
+            refresh_wanted.wait(max(due - time.monotonic(), 0.0))
 
     def _look_up(self, address: Address, is_held: bool) -> bool:
         """Update the addresses of one target. Return False if there was no answer, so that the old ones remain.
