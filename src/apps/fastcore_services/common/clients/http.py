@@ -115,6 +115,7 @@ class Connection(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
+        """Copy the next bytes of the response's body into `buffer`, and return their number. 0 means its end."""
         while not self._unread and self._parser.their_state is h11.SEND_BODY:
             if isinstance(event := self._next_event(), h11.Data):
                 self._unread = memoryview(event.data)
@@ -126,8 +127,10 @@ class Connection(io.RawIOBase):
     def is_reusable(self) -> bool:
         """Return whether the last exchange is complete, and the server has neither closed nor sent surplus bytes."""
         parser = self._parser
+        # `trailing_data` is the pair of the surplus bytes and whether the server has closed.
         if self._socket is None or {parser.our_state, parser.their_state} != {h11.DONE} or any(parser.trailing_data):
             return False
+        # An idle socket is readable only if the server has closed it or sent something unexpected.
         poller = _native_poll()
         poller.register(self._socket, select.POLLIN)
         return not poller.poll(0)
@@ -142,6 +145,7 @@ class Connection(io.RawIOBase):
         """Return the parser's next event, and receive data until there is one. Raises ConnectionError."""
         while True:
             unparsed = b""
+            # Keep the raw bytes of a head before the parser consumes them, in order to check its line endings.
             if self._parser.their_state is h11.SEND_RESPONSE:
                 unparsed, _ = self._parser.trailing_data
             try:

@@ -193,6 +193,7 @@ class Client:
             raise RedisUnavailableError(mask_text(f"{type(error).__name__}: {error}")) from None
 
     def _connect(self) -> Any:
+        """Return the redis-py client. It is rebuilt after a failure, or when the primary has changed."""
         with self._connecting:
             options = self._deployment.primary()
             if self._has_failed or options != self._options:
@@ -202,6 +203,7 @@ class Client:
             return self._redis
 
     def _reconnect(self, options: Options) -> None:
+        """Create the redis-py client for `options`. An existing cluster client only reloads its list of nodes."""
         if not self._deployment.settings.cluster:
             # Other greenlets may still use the old client. It closes its connections when it is garbage-collected.
             self._redis = redis.Redis.from_pool(redis.ConnectionPool(**options | _transport(self._timeout)))
@@ -221,16 +223,18 @@ def _execute(client: Any, commands: Sequence[Command], wrong_type: bytes | None)
     """Run `commands` in a pipeline, and raise the first error. If `wrong_type` is given, it replaces WRONGTYPE."""
     replies = _pipeline(client, [_with_script_hash(command) for command in commands])
     # A script is sent by its hash first, and in full only if the server does not know it.
-    missing = [at for at, reply in enumerate(replies) if isinstance(reply, redis.exceptions.NoScriptError)]
-    if missing:
-        retried = _pipeline(client, [commands[at] for at in missing])
-        for at, reply in zip(missing, retried, strict=True):
-            replies[at] = reply
-    for at, reply in enumerate(replies):
+    unknown_scripts = [
+        index for index, reply in enumerate(replies) if isinstance(reply, redis.exceptions.NoScriptError)
+    ]
+    if unknown_scripts:
+        retried = _pipeline(client, [commands[index] for index in unknown_scripts])
+        for index, reply in zip(unknown_scripts, retried, strict=True):
+            replies[index] = reply
+    for index, reply in enumerate(replies):
         if isinstance(reply, Exception):
             if wrong_type is None or "WRONGTYPE" not in str(reply):
                 raise reply
-            replies[at] = wrong_type
+            replies[index] = wrong_type
     return replies
 
 
@@ -253,29 +257,30 @@ def _evaluate(client: Any, pipelines: Pipelines, data: bytes, count: int, script
         replies = _exchange_in_cluster(client, pipelines, RequestReader().feed(data))
     if ReplyError not in map(type, replies):
         return replies
-    errors = {at: reply for at, reply in enumerate(replies) if isinstance(reply, ReplyError)}
+    errors = {index: reply for index, reply in enumerate(replies) if isinstance(reply, ReplyError)}
     for error in errors.values():
         if not str(error).startswith(NOT_EXECUTED):
             raise error
     calls = RequestReader().feed(data)
-    again = []
-    for at in errors:
-        _, script_hash, _, *arguments = calls[at]
-        again.append(("EVAL", scripts[script_hash], 1, *arguments))
-    for at, reply in zip(errors, _execute(client, again, None), strict=True):
-        replies[at] = reply
+    retries = []
+    for index in errors:
+        _, script_hash, _, *arguments = calls[index]
+        retries.append(("EVAL", scripts[script_hash], 1, *arguments))
+    for index, reply in zip(errors, _execute(client, retries, None), strict=True):
+        replies[index] = reply
     return replies
 
 
 def _exchange_in_cluster(client: Any, pipelines: Pipelines, calls: list[list[bytes]]) -> list[Any]:
     """Send each script call to the node that has its key, and return the replies in order."""
+    # A call is [EVALSHA, hash, number of keys, key, ...].
     nodes = [client.nodes_manager.get_node_from_slot(crc16_slot(call[3])) for call in calls]
     pools = [client.get_redis_connection(node).connection_pool for node in nodes]
     by_pool: dict[Any, list[Any]] = defaultdict(list)
     for pool, call in zip(pools, calls, strict=True):
         by_pool[pool].append(call)
-    received = pipelines.exchange({pool: (pack_many(own), len(own)) for pool, own in by_pool.items()})
-    replies = {pool: iter(own) for pool, own in received.items()}
+    received = pipelines.exchange({pool: (pack_many(batch), len(batch)) for pool, batch in by_pool.items()})
+    replies = {pool: iter(batch) for pool, batch in received.items()}
     return [next(replies[pool]) for pool in pools]
 
 

@@ -76,6 +76,7 @@ def _attribute_docstrings(model: type[BaseModel]) -> Iterator[tuple[str, str]]:
     """Yield the name and docstring of each field that `model` itself declares with a docstring."""
     (definition,) = ast.parse(textwrap.dedent(inspect.getsource(model))).body
     assert isinstance(definition, ast.ClassDef)
+    # A field's docstring is a string literal directly after its annotated assignment.
     for pair in itertools.pairwise(definition.body):
         match pair:
             case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
@@ -125,8 +126,8 @@ def check_url_syntax(url: str) -> None:
     """
     # The check below treats a misplaced "@" as a sign of an unencoded password. Strip the query values first, because
     # "@" is legal there.
-    rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
-    if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
+    after_scheme = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
+    if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", after_scheme):
         raise ValueError("the URL must percent-encode all spaces, and any of % @ / ? # in its user name or password")
 
 

@@ -14,6 +14,7 @@ INSTANCES_MAX = 64
 
 
 def _address_of(url: str) -> Address:
+    """Return the address in a control plane's URL. Raises ValueError if the URL has anything else."""
     if url.startswith("unix:"):
         return parse_address(url)
     parts = split_url(url)

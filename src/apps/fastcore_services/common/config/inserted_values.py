@@ -44,6 +44,7 @@ class _Location(NamedTuple):
     sections: tuple[tuple[MaskableModel, int], ...] = ()
 
     def child(self, key: str | int) -> "_Location | None":
+        """Return the location of the field, item or member `key`, or None if it is absent or has its default."""
         value = self.value
         path = (*self.path, key)
         if isinstance(value, MaskableModel):
@@ -84,14 +85,15 @@ def mask_setting(settings: MaskableModel, path: Path, text: Expanded) -> None:
         if child is None:
             break
         location = child
-    strings = list(location.strings())
+    candidates = list(location.strings())
     # Prefer the settings that hold exactly this text. If there is none, any of them may be derived from it.
-    exact = [string for string in strings if string.value in (text, text.template)]
-    for string in exact or strings:
-        if _accepts_any_text(string.annotation) and not is_public(string.setting):
-            shown = _shown_url(string.value, text) if _URL_SETTING.fullmatch(string.setting) else MASK
-            for section, depth in string.sections:
-                section.mask(string.path[depth:], shown)
+    exact = [candidate for candidate in candidates if candidate.value in (text, text.template)]
+    for candidate in exact or candidates:
+        if _accepts_any_text(candidate.annotation) and not is_public(candidate.setting):
+            shown = _shown_url(candidate.value, text) if _URL_SETTING.fullmatch(candidate.setting) else MASK
+            # Mark the value in every enclosing section, because each of them can be dumped alone.
+            for section, depth in candidate.sections:
+                section.mask(candidate.path[depth:], shown)
 
 
 def mask_message(message: str, text: Expanded) -> str:
@@ -100,11 +102,13 @@ def mask_message(message: str, text: Expanded) -> str:
         # A setting may split its value at commas. Replacing very short items would garble the message.
         items = [item for item in map(str.strip, [value, *value.split(",", 100)]) if len(item) > 3]
         for item in items:
+            # A message may also quote the value with repr(), which escapes some characters.
             message = message.replace(repr(item)[1:-1], reference).replace(item, reference)
     return message
 
 
 def _accepts_any_text(annotation: Any) -> bool:
+    """Return whether a setting of this type can hold arbitrary text, and so possibly a secret."""
     origin = get_origin(annotation)
     arguments = get_args(annotation)
     if origin is Literal:

@@ -105,8 +105,8 @@ class Loaded(Generic[Model]):
             if path[:end] in self.document.positions:
                 # The file defines the setting if it has the full path, or gives a parent as a single value or a list.
                 # If the parent is a mapping that lacks the key, the setting has its default value.
-                exact = end == len(path) or not isinstance(_value_at(self.document.data, path[:end]), dict)
-                return str(self.document.positions[path[:end]]) if exact else "default"
+                is_in_file = end == len(path) or not isinstance(_value_at(self.document.data, path[:end]), dict)
+                return str(self.document.positions[path[:end]]) if is_in_file else "default"
         return "default"
 
     def override(self, path: Path) -> str:
@@ -167,6 +167,7 @@ def load(
         loaded.problems.append(loaded.problem((), "the file must be a mapping of settings, as in `listen: [...]`"))
         data = {}
     if masking.MASK in text or loaded.included:
+        # A user may have copied the output of /config into the file.
         message = "this is the mask that /config shows in place of a secret; write the real value"
         masked = (path for path, value in leaves(data) if isinstance(value, str) and masking.is_masked(value))
         loaded.problems.extend(loaded.problem(path, message) for path in masked)
@@ -194,15 +195,15 @@ def load(
 def _create_settings(loaded: Loaded[Model], *, has_references: bool) -> None:
     """Validate `loaded.data`, and mask the values that references have inserted, in the settings and in errors."""
     model = loaded.model
-    found = leaves(loaded.data) if has_references else ()
-    texts = {path: text for path, text in found if isinstance(text, Expanded) and not loaded.override(path)}
-    inserted = {path: text for path, text in texts.items() if text.inserted}
+    scalars = leaves(loaded.data) if has_references else ()
+    expanded_texts = {path: text for path, text in scalars if isinstance(text, Expanded) and not loaded.override(path)}
+    inserted = {path: text for path, text in expanded_texts.items() if text.inserted}
     for path, expanded in inserted.items():
         if not _is_public(model, path):
             for ancestor in _prefixes(path):
                 loaded.secret_texts.setdefault(ancestor, []).append(expanded)
     try:
-        settings = _validate(loaded, texts)
+        settings = _validate(loaded, expanded_texts)
     except ValidationError as error:
         loaded.add_problems(
             loaded.problem(*describe_invalid(model, entry)) for entry in error.errors(include_url=False)
@@ -259,6 +260,7 @@ def leaves(data: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
 
 
 def _put(data: dict[str, Any], path: Path, value: Any) -> None:
+    """Set the value at `path`. A parent that is missing, or is not a mapping, becomes an empty mapping."""
     for step in path[:-1]:
         inner = data.get(str(step))
         if not isinstance(inner, dict):

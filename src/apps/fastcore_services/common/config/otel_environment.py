@@ -37,6 +37,7 @@ def tracing_defaults(
     defaults = {}
 
     def add(setting: str, variable: str, value: Any) -> None:
+        """Use `value` as the default of `setting`, unless the section sets it or the model rejects the value."""
         if setting in model.model_fields and setting not in explicit:
             try:
                 model.model_validate({setting: value})
@@ -54,6 +55,7 @@ def tracing_defaults(
         add(*option)
     lacks_sample = "sample" in model.model_fields and "sample" not in explicit
     if lacks_sample and (SAMPLER in variables or "export" in defaults):
+        # OpenTelemetry's default samples everything. It stays if the variables' value is invalid.
         defaults["sample"] = SAMPLER, 1.0
         add("sample", *_sample(variables, warn))
     return defaults
@@ -99,6 +101,7 @@ def _endpoint(variables: Mapping[str, str], warn: Warn) -> tuple[str, str] | Non
         warn(f"environment {name} is ignored, because {NO_LIBRARY}")
         return None
     url = variables[name]
+    # The general variable holds a base URL, and the one for traces holds the complete URL.
     if "_TRACES_" not in name:
         return name, f"{url.rstrip('/')}/v1/traces"
     has_path = url.count("/") > 2
@@ -120,11 +123,11 @@ def _options(variables: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
 def _sample(variables: Mapping[str, str], warn: Warn) -> tuple[str, float | str]:
     """Return (variable, fraction) for the sampling of new traces."""
     sampler = variables.get(SAMPLER, "parentbased_always_on").lower()
-    root = sampler.removeprefix("parentbased_")
-    if root not in ("always_on", "always_off", "traceidratio"):
+    root_sampler = sampler.removeprefix("parentbased_")
+    if root_sampler not in ("always_on", "always_off", "traceidratio"):
         warn(f"environment {SAMPLER}={sampler} is not supported; parentbased_always_on is used instead")
-    elif root == sampler and sampler != "always_off":
+    elif root_sampler == sampler and sampler != "always_off":
         warn(f"environment {SAMPLER}={sampler} is applied as parentbased_{sampler}")
-    if root == "traceidratio":
+    if root_sampler == "traceidratio":
         return SAMPLER_ARGUMENT, variables.get(SAMPLER_ARGUMENT, 1.0)
-    return SAMPLER, 0.0 if root == "always_off" else 1.0
+    return SAMPLER, 0.0 if root_sampler == "always_off" else 1.0

@@ -12,6 +12,7 @@ from fastcore_services.common.config.referenced_files import find_problem
 
 
 def _check_url(value: SecretStr) -> SecretStr:
+    """Return `value` if it is a well-formed Redis URL and the driver is installed. Raises ValueError otherwise."""
     scheme, _, rest = value.get_secret_value().partition("://")
     if scheme not in ("redis", "rediss", "unix") or not rest:
         raise ValueError(

@@ -92,11 +92,12 @@ def files_of(file: str) -> list[str]:
 
 
 def _read_from_disk(file: str, size: int) -> bytes:
+    """Read up to `size` bytes of a file or a listing. If permission is denied, use root's access or its copy."""
     if file.startswith(LISTING):
         return b"".join(os.fsencode(name) + b"\0" for name in files_of(file))[:size]
-    files = _to_sync.get()
-    if files is not None:
-        files.add(file)
+    files_to_sync = _to_sync.get()
+    if files_to_sync is not None:
+        files_to_sync.add(file)
     try:
         with Path(file).open("rb") as stream:
             return stream.read(size)

@@ -36,13 +36,13 @@ def join(*pieces: tuple[str, Callable[[str], str]]) -> str:
     text = "".join(convert(piece) for piece, convert in pieces)
     if not any(isinstance(piece, Expanded) for piece, _ in pieces):
         return text
-    result = Expanded(text)
-    result.written = "".join(getattr(piece, "written", piece) for piece, _ in pieces)
-    result.template = "".join(convert(getattr(piece, "template", piece)) for piece, convert in pieces)
-    result.inserted = {}
+    joined = Expanded(text)
+    joined.written = "".join(getattr(piece, "written", piece) for piece, _ in pieces)
+    joined.template = "".join(convert(getattr(piece, "template", piece)) for piece, convert in pieces)
+    joined.inserted = {}
     for piece, _ in pieces:
-        result.inserted.update(getattr(piece, "inserted", {}))
-    return result
+        joined.inserted.update(getattr(piece, "inserted", {}))
+    return joined
 
 
 def file_reference(path: str | os.PathLike[str]) -> str:
@@ -98,11 +98,11 @@ class Expander:
             if reference != "$${" and value != found["default"]:
                 inserted[reference] = value
         escaped["$${"] = "${"
-        result = Expanded(_REFERENCE.sub(lambda found: values[found.group()], text))
-        result.written = text
-        result.inserted = inserted
-        result.template = _REFERENCE.sub(lambda found: escaped[found.group()], text)
-        return result
+        expanded = Expanded(_REFERENCE.sub(lambda found: values[found.group()], text))
+        expanded.written = text
+        expanded.inserted = inserted
+        expanded.template = _REFERENCE.sub(lambda found: escaped[found.group()], text)
+        return expanded
 
     def _resolve(self, reference: re.Match[str]) -> str:
         """Return the text for one `${...}` reference. Raises ValueError or OSError if it has no valid value."""

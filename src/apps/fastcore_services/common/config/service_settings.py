@@ -112,6 +112,7 @@ class ServiceSettings(Generic[Model]):
     def _load(
         self, file: str | None, text: str | None, environ: Mapping[str, str] | None, flags: Flags | None
     ) -> Loaded[Model]:
+        """Load the settings and run all checks. If any fails, drop the settings and sort the problems by position."""
         environment = os.environ if environ is None else environ
         if text is None:
             text = read_settings(file) if file else ""
@@ -167,6 +168,7 @@ class ServiceSettings(Generic[Model]):
                 yield (*sections, name), f"requires {primary}"
 
     def _check_metrics_token(self, settings: ProcessSettings) -> Iterator[str]:
+        """Yield the errors of a `metrics_token` that protects nothing, or that equals a more powerful secret."""
         if not settings.metrics_token:
             return
         # The control plane ignores whitespace around tokens.
@@ -189,6 +191,7 @@ class ServiceSettings(Generic[Model]):
 
 
 def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
+    """Yield an error if `user` does not exist or, under root, could tamper with the files that root creates."""
     try:
         account = account_of(loaded.data)
     except ValueError as error:

@@ -151,6 +151,7 @@ def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> 
         error_path = path
         try:
             for index, item in enumerate(tls.sni_certificates()):
+                # Load each of these certificates alone first, so that an error points to the right one.
                 error_path = (*path, "certificates", index)
                 ServerContext([(read(item.file), read(item.key))])
             error_path = path

@@ -45,8 +45,8 @@ def worker_account(prefix: str, file: str | None, flags: Mapping[KeyPath, tuple[
     if os.geteuid() != 0:
         return None
     text = read_settings(file) if file else ""
-    own = {path: flag for path, flag in (flags or {}).items() if path[0] in _AccountSettings.model_fields}
-    loaded = load(_AccountSettings, prefix, text=text, file=file or "", environ=os.environ, flags=own)
+    account_flags = {path: flag for path, flag in (flags or {}).items() if path[0] in _AccountSettings.model_fields}
+    loaded = load(_AccountSettings, prefix, text=text, file=file or "", environ=os.environ, flags=account_flags)
     try:
         account = account_of(loaded.data)
     except ValueError as error:
@@ -62,13 +62,13 @@ def worker_account(prefix: str, file: str | None, flags: Mapping[KeyPath, tuple[
 
 def check_installation(account: Account, file: str | None) -> Iterator[Finding]:
     """Yield an error if the user cannot run fastcore, or could change what root runs. Call it inside `acting_as`."""
-    code = [os.__file__, str(PACKAGE_ROOT), sys.executable]
-    unreadable = next((path for path in code if not os.access(path, os.R_OK)), None)
+    code_paths = [os.__file__, str(PACKAGE_ROOT), sys.executable]
+    unreadable = next((path for path in code_paths if not os.access(path, os.R_OK)), None)
     if unreadable:
         real_path = os.path.realpath(unreadable)
         yield ("user",), f"{account.name} must be able to read the Python installation, including {real_path}"
     config_files = [file] if file else []
-    for path in [*config_files, *code, *sys.path]:
+    for path in [*config_files, *code_paths, *sys.path]:
         with contextlib.suppress(OSError):
             if writable := find_writable(path):
                 yield ("user",), f"{account.name} must not be able to modify {writable}, because root loads {path}"

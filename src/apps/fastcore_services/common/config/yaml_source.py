@@ -54,15 +54,15 @@ class Problem:
 
 def dotted(path: Path) -> str:
     """Format the path of a key: ('routes', 3, 'path') becomes "routes[3].path"."""
-    out = ""
+    text = ""
     for step in path:
         if isinstance(step, int):
-            out += f"[{step}]"
+            text += f"[{step}]"
         elif re.fullmatch(r"[\w.-]+", step):
-            out += f".{step}" if out else step
+            text += f".{step}" if text else step
         else:
-            out += f"[{step!r}]"
-    return out
+            text += f"[{step!r}]"
+    return text
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +142,7 @@ class _Reader:
         self.documents = 0
 
     def read(self, stream: Iterator[Any]) -> None:
+        """Build the document from the YAML parser's events. Raises _FatalParseError if parsing cannot continue."""
         for event in stream:
             match event:
                 case events.DocumentStartEvent():
@@ -178,6 +179,7 @@ class _Reader:
         return bool(self.stack) and isinstance(self.stack[-1].value, dict) and self.stack[-1].key is None
 
     def next_path(self) -> Path:
+        """Return the path of the value that comes next: the next list item, or that of the pending key."""
         if not self.stack:
             return ()
         top = self.stack[-1]
@@ -208,6 +210,7 @@ class _Reader:
             self.problem(event, path, "tags are not allowed here; quote a value that starts with !")
 
     def scalar(self, event: Any) -> None:
+        """Handle a scalar as a key or a value. Only an unquoted, untagged value can become a number, bool or null."""
         self.count(event)
         if self.expects_key():
             self.key(event)
@@ -215,13 +218,14 @@ class _Reader:
         self.reject_tag(event, self.next_path())
         if any("\ud800" <= letter <= "\udfff" for letter in event.value):
             self.problem(event, self.next_path(), "surrogate code points are not allowed; write the character itself")
-        plain = not event.style and event.tag is None
-        value = plain_scalar(event.value) if plain else event.value
+        is_plain = not event.style and event.tag is None
+        value = plain_scalar(event.value) if is_plain else event.value
         if event.anchor:
             self.anchors[event.anchor] = value, self.next_path()
         self.put(event, value)
 
     def key(self, event: Any) -> None:
+        """Note the key whose value comes next. A duplicate is reported, and its value will be discarded."""
         top = self.stack[-1]
         assert isinstance(top.value, dict)
         top.key = event.value
@@ -328,6 +332,7 @@ def parse(text: str, file: str, bounds: Bounds = Bounds()) -> Document:
             Problem((), f"the file must not be larger than {bounds.file_bytes} bytes", Position(file, 1, 1))
         )
         return document
+    # Try the fast C parser first. After any error, parse again in Python, whose result decides.
     with contextlib.suppress(_FatalParseError, YAMLError, ValueError):
         _Reader(document, bounds).read(YAML(typ="safe", pure=False).parse(text))
         if not document.problems:

@@ -73,6 +73,7 @@ def create_control_app(
         resp.media = {"status": "alive"}
 
     def readyz(req: falcon.Request, resp: falcon.Response) -> None:
+        """Respond with 503 if the service is not ready. Only an authorized client learns the reasons."""
         reasons = not_ready()
         warnings = degraded()
         resp.media = {"status": "not ready" if reasons else "ready"}

@@ -71,6 +71,7 @@ class AuditTrail:
         self._overdue = gevent.pool.Group()
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
+        """Write the audit entry of a request that may have changed something, even if it was refused."""
         is_excluded = req.uri_template in self._exclude and "login_failed" not in req.context
         if req.method in SAFE_METHODS or self._path == "off" or is_excluded:
             return
@@ -118,6 +119,7 @@ class AuditTrail:
 
 
 def _append(path: Path, line: bytes) -> None:
+    """Append `line` to a file and sync it, or write it atomically to a pipe or device. Raises OSError."""
     if path.is_file() or not path.exists():
         durable.append_line(path, line)
         return

@@ -78,6 +78,7 @@ class Guard:
         self._open = frozenset(open_paths)
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
+        """Raise an HTTP error if the request names another host, comes from another origin, or lacks credentials."""
         if self._local and not self._is_allowed_host(req):
             raise falcon.HTTPError(
                 421, description="the Host header does not name this control plane; see control_hosts"
@@ -133,6 +134,7 @@ class Guard:
 
 
 def _require_password(req: falcon.Request, passwords: Sequence[str]) -> None:
+    """Raise an HTTP error unless the request's bearer token is one of the data plane's `passwords`."""
     if not passwords:
         raise falcon.HTTPForbidden(
             description="clients must authenticate, so this endpoint requires a control_token; set one in the config"

@@ -78,6 +78,8 @@ class _Resource:
 
 
 def _responder(endpoint: Endpoint) -> Handler:
+    """Return the Falcon responder that checks and decodes a request, and then calls the endpoint's handler."""
+
     def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
         if endpoint.method != "GET":
             _check_body(endpoint, req)
@@ -85,6 +87,7 @@ def _responder(endpoint: Endpoint) -> Handler:
         # Probes and scrapers may add parameters to a plain GET, and the real-time server's API key can be one.
         if endpoint.query or (endpoint.method != "GET" and ANY_TYPE not in endpoint.body_types):
             decoded |= read_query(req, endpoint.query)
+        # The first documented status applies unless the handler sets another.
         resp.status = next(iter(endpoint.responses))
         endpoint.handler(req, resp, **decoded)
 
@@ -92,6 +95,10 @@ def _responder(endpoint: Endpoint) -> Handler:
 
 
 def _check_body(endpoint: Endpoint, req: falcon.Request) -> None:
+    """Raise 415 or 413 for a body of the wrong type or size.
+
+    A POST that a web page could have forged needs the type even without a body, because that forces a CORS preflight.
+    """
     # Browsers send Origin with every POST. Even without it, a form has a Content-Type, and cannot carry a bearer token.
     has_bearer_token = (req.auth or "").lower().startswith("bearer ")
     may_be_form = (req.content_type or req.content_length) and not has_bearer_token
@@ -158,6 +165,7 @@ def _resolve_schemas(endpoints: Sequence[Endpoint]) -> tuple[list[Endpoint], dic
     for endpoint in endpoints:
         types += [kind for kind in (endpoint.schema, endpoint.body) if not _is_schema(kind)]
     generated, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
+    # The generated schemas are in the order of `types`, in which `schema` is called below too.
     schemas = iter(generated)
 
     def schema(kind: Any) -> Any:
@@ -201,6 +209,7 @@ def _responses(endpoint: Endpoint) -> dict[str, Any]:
 
 
 def _operation(endpoint: Endpoint, security: list[Any], *, single: bool) -> dict[str, Any]:
+    """Return the OpenAPI Operation Object of an endpoint. `single` means that its path has no other method."""
     name = "_".join(re.findall(r"\w+", endpoint.path)) or "page"
     operation: dict[str, Any] = {
         "summary": endpoint.summary,

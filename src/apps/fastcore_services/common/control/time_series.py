@@ -108,6 +108,7 @@ class Recorder(ABC, Generic[Sample]):
             self._greenlet.kill()
 
     def _sample_forever(self) -> None:
+        """Sample at each full second, or less often if sampling would exceed `time_fraction_max` of the time."""
         while True:
             started = time.monotonic()
             self.sample()
@@ -119,9 +120,11 @@ class Recorder(ABC, Generic[Sample]):
         """Append a row to each span whose step has ended. Short steps are averaged over the last WINDOW_SECONDS."""
         for name, span in self.spans.items():
             since, previous = self._previous.setdefault(name, (at, sample))
-            if at // span.step != since // span.step:
+            has_step_ended = at // span.step != since // span.step
+            if has_step_ended:
                 self._previous[name] = at, sample
                 if span.step < WINDOW_SECONDS:
+                    # Compare with the oldest sample in the window. Half a step allows for jitter in the sampling times.
                     window_start = at - WINDOW_SECONDS - span.step / 2
                     recent = [(taken_at, old) for taken_at, old in self._window if window_start < taken_at < since]
                     self._window = [*recent, (since, previous)]

@@ -155,6 +155,7 @@ def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
 
 
 def _build_key(key: TokenKey, sources: KeySources) -> Key:
+    """Return the verification key for a configured PEM key or HMAC secret. Raises ValueError if it is unusable."""
     data = key.key.get_secret_value().encode()
     if not key.alg.startswith("HS"):
         if key.encoding != "text":

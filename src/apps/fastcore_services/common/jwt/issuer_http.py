@@ -37,13 +37,13 @@ def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_
         metadata = json_object(_get(tls, metadata_url, timeout))
         if metadata.get("issuer") != issuer:
             raise ValueError(f"the discovered issuer must be {issuer!r}, not {metadata.get('issuer')!r:.200}")
-        url = issuer_url(str(metadata.get("jwks_uri")))
+        jwks_url = issuer_url(str(metadata.get("jwks_uri")))
         # The exception for loopback must not let a remote issuer send requests to local services.
-        if not allow_http and (urlsplit(issuer).scheme, urlsplit(url).scheme) == ("https", "http"):
+        if not allow_http and (urlsplit(issuer).scheme, urlsplit(jwks_url).scheme) == ("https", "http"):
             raise ValueError("the discovered jwks_uri must use https, as the issuer does")
-        for _, problem in check_https((), url, allow_http):
+        for _, problem in check_https((), jwks_url, allow_http):
             raise ValueError(f"the discovered jwks_uri {problem}")
-        return _get(tls, url, timeout)
+        return _get(tls, jwks_url, timeout)
 
     return fetch
 

@@ -23,6 +23,7 @@ def from_secret(secret: bytes, alg: str, kid: str | None = None, may_be_short: b
     Raises:
         ValueError: The secret is shorter than the hash (RFC 7518, section 3.2), or is a PEM or SSH key.
     """
+    # The name ends with the size of the hash, as in HS256.
     bits = int(alg[2:])
     if len(secret) * 8 < bits and not (may_be_short and secret):
         raise ValueError(f"a secret for {alg} must have at least {bits // 8} bytes; this one has {len(secret)}")
@@ -122,6 +123,7 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
         raise ValueError(f"algorithm {alg!r} is not accepted: a key in a JWK Set must use one of {', '.join(allowed)}")
     if kty == "oct":
         raise ValueError("a JWK Set must not contain a secret key (kty oct)")
+    # "d" is the private part of RSA, EC and OKP keys.
     if "d" in raw:
         raise ValueError("a JWK Set must not contain a private key")
     try:

@@ -103,9 +103,11 @@ class RemoteKeys:
             gevent.sleep(seconds)
 
     def _fetch_once(self) -> None:
+        """Download and parse the set, and record the outcome. Only the first of consecutive failures is logged."""
         self.fetches += 1
         try:
             keys, skipped = self._parse(self._fetch())
+            # Even a set without a usable key replaces the old one, because the issuer has withdrawn those keys.
             self.current = KeySet([*self._static, *keys])
             if not keys:
                 reasons = "".join(f"; {reason}" for reason in skipped[:3])

@@ -256,7 +256,7 @@ class Reloader:
         details: dict[str, Any] = {"saved": file is not None}
         if restart_keys:
             details["worker_restart_keys"] = restart_keys
-        if entry is None:
+        if entry is None:  # The master has not finished the reload in time, so the outcome is unknown.
             return {"active": False, **details}
         committed = time.monotonic()
         running = self._await_workers(entry.number)

@@ -30,22 +30,24 @@ def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Seque
     formats = [Format.BINARY] * len(values)
     if connection not in _prepared:
         _prepared[connection] = {} if is_direct(connection) else None
-    names = _prepared[connection]
-    if names is None:
+    statement_names = _prepared[connection]
+    # A pooler may switch sessions, so nothing can be prepared behind one.
+    if statement_names is None:
         libpq.send_query_params(query, values, None, formats, Format.BINARY)
     else:
-        if query not in names:
-            name = b"binary_%d" % len(names)
+        if query not in statement_names:
+            name = b"binary_%d" % len(statement_names)
             libpq.send_prepare(name, query)
             _await_result(connection)
-            names[query] = name
-        libpq.send_query_prepared(names[query], values, formats, Format.BINARY)
+            statement_names[query] = name
+        libpq.send_query_prepared(statement_names[query], values, formats, Format.BINARY)
     return _await_result(connection).get_value(0, 0)
 
 
 def _await_result(connection: psycopg.Connection[Any]) -> PGresult:
     """Finish sending a query, and return its first result. Raises psycopg.Error if any of its results is an error."""
     libpq = connection.pgconn
+    # Read while output is left, because the server may be blocked on sending to this client.
     while libpq.flush():
         _poll(libpq.socket, select.POLLIN | select.POLLOUT)
         libpq.consume_input()

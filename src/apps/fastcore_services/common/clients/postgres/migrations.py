@@ -58,6 +58,7 @@ def apply_migrations(db: ConnectionPool, known: list[str], table: str, definitio
 def _apply(
     known: list[str], definitions: Sequence[str], connection: psycopg.Connection[Row], db: ConnectionPool, table: str
 ) -> None:
+    """Apply the missing migrations in one transaction. If there were any, execute the `definitions` again."""
     with connection.transaction():
         # Let only one process migrate the schema at a time. The lock is scoped to the transaction, because
         # session locks do not work through a connection pooler such as PgBouncer.
@@ -79,6 +80,7 @@ def _apply(
 
 
 def _check_server(connection: psycopg.Connection[Row]) -> None:
+    """Raise StoreUnavailableError if the server is too old, or its isolation level is not read committed."""
     version = connection.info.server_version
     if version < SERVER_MIN:
         raise StoreUnavailableError(
@@ -94,10 +96,10 @@ def _check_server(connection: psycopg.Connection[Row]) -> None:
 
 def _version(connection: psycopg.Connection[Row], db: ConnectionPool, table: str) -> int:
     """Return the latest migration that is recorded in `table`, or 0. Create the schema and the table if necessary."""
-    [(exists,)] = connection.execute("SELECT to_regclass(%s) IS NOT NULL", (f'"{db.schema}".{table}',)).fetchall()
-    if not exists:
-        [(exists,)] = connection.execute("SELECT to_regnamespace(%s) IS NOT NULL", (f'"{db.schema}"',)).fetchall()
-        if not exists:
+    [(has_table,)] = connection.execute("SELECT to_regclass(%s) IS NOT NULL", (f'"{db.schema}".{table}',)).fetchall()
+    if not has_table:
+        [(has_schema,)] = connection.execute("SELECT to_regnamespace(%s) IS NOT NULL", (f'"{db.schema}"',)).fetchall()
+        if not has_schema:
             connection.execute(db.in_schema("CREATE SCHEMA fastcore"))
         connection.execute(
             db.in_schema(

@@ -140,7 +140,7 @@ class ConnectionPool:
         """Call `execute` on a pooled connection. Repeat it after a deadlock, or if a reused connection was stale."""
         with self._permits:
             for _ in range(ATTEMPTS_MAX):
-                connection, used = self._take()
+                connection, is_reused = self._take()
                 try:
                     result = execute(connection, query, parameters)
                 except (errors.DeadlockDetected, errors.SerializationFailure):
@@ -148,7 +148,7 @@ class ConnectionPool:
                     continue
                 except errors.ReadOnlySqlTransaction as error:
                     connection.close()
-                    if not used:
+                    if not is_reused:
                         raise self._failed(error) from error
                     self._discard_read_only()  # A new connection may reach the new primary.
                     continue
@@ -157,7 +157,9 @@ class ConnectionPool:
                         self._idle.append(connection)
                         raise self.translate(error) from error
                     self.lost_results += 1
-                    if used:  # The connection broke while idle, so the other idle connections are probably broken too.
+                    if (
+                        is_reused
+                    ):  # The connection broke while idle, so the other idle connections are probably broken too.
                         self.close()
                         continue
                     raise self._failed(error) from error
@@ -185,12 +187,13 @@ class ConnectionPool:
         """
         with self._permits:
             while True:
-                connection, used = self._take()
+                connection, is_reused = self._take()
                 try:
                     try:
                         connection.execute(f"BEGIN; {opening}".encode())
                     except psycopg.Error as error:
-                        if not (used and connection.broken):
+                        # Only a connection that broke while it was idle is worth another attempt.
+                        if not (is_reused and connection.broken):
                             raise self._failed(error) from error
                         self.close()  # The other idle connections are probably broken too.
                         continue
