@@ -88,6 +88,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.log.error_log.setLevel(logging.root.level)
 
     def start(self) -> None:
+        """Create the state that workers inherit, then the pid file and the listeners. Raises CommandError."""
         # Suppress gunicorn's "exited with code 3" message, because a worker that cannot start logs the actual cause.
         self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
         remove_stale_pid_file(self.cfg.pidfile)
@@ -115,9 +116,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             self.pidfile.create(self.pid)
 
     def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
+        """Stop the workers and exit. Lost data makes the status a failure, and a boot error makes it UNAVAILABLE."""
         if exit_status != self.WORKER_BOOT_ERROR:
             with unsaved_data.failing_exit_if_lost(log):
                 super().halt(reason, exit_status)
+        # Only a boot error gets here, because gunicorn's `halt` never returns.
         with contextlib.suppress(SystemExit, HaltServer):
             super().halt()
         sys.exit(UNAVAILABLE)
@@ -144,6 +147,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             super().handle_usr2()
 
     def wait_for_signals(self, timeout: float = 1.0) -> Any:
+        """Return the next signals. A worker's shutdown request counts as TERM, and a changed watched file as HUP."""
         if is_shutdown_requested():
             return [signal.SIGTERM]
         if self._pending is None and self.app.plan.needs_reload():
@@ -165,6 +169,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self._pending = pending
         with self._rolling_back_on_error(pending):
             self._switch_plan(pending.plan)
+            # `pending.plan` is the old plan, and `self.app.plan` is now the new one.
             if pending.plan.saves_before_reload:
                 pending.awaits_save = True
                 unsaved_data.set_save_state(unsaved_data.Save.REQUESTED)
@@ -218,19 +223,20 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
 
     def reap_workers(self) -> None:
         """Reap exited workers. A worker that fails to boot during a reload does not shut down the master."""
-        workers = dict(self.WORKERS)
+        before_reaping = dict(self.WORKERS)
         try:
             super().reap_workers()
         except HaltServer:
             expendable = set(self._draining)
             if self._pending:
                 expendable |= self._pending.new_workers
-            reaped = workers.keys() - self.WORKERS.keys()
+            reaped = before_reaping.keys() - self.WORKERS.keys()
             exited = expendable & reaped
             if not exited:
                 raise
+            # gunicorn raised before it had closed the worker's heartbeat file or reaped the remaining workers.
             for pid in exited:
-                workers[pid].tmp.close()
+                before_reaping[pid].tmp.close()
             self.reap_workers()
 
     def manage_workers(self) -> None:
@@ -302,6 +308,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
                 raise CommandError(f"pid_file: cannot create the PID file: {error}") from None
 
     def _commit(self, pending: PendingReload) -> None:
+        """Make the reload final and retire the old workers. If the plan's `on_commit` fails, roll back instead."""
         try:
             self.app.plan.on_commit()
         except START_ERRORS as error:
@@ -321,9 +328,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             handoff.mark_serving(handoff.current())
 
     def _roll_back(self, pending: PendingReload, reason: str) -> None:
+        """Restore the state from before the reload, stop its new workers, and report `reason`."""
+        # An old worker that has saved its data for the reload must accept writes again.
         unsaved_data.set_save_state(unsaved_data.Save.FAILED)
-        listeners = self.LISTENERS
-        pidfile = self.pidfile
+        rejected_listeners = self.LISTENERS
+        rejected_pidfile = self.pidfile
         self.app.plan = pending.plan
         self.app.cfg = pending.cfg
         self.setup(self.app)
@@ -331,7 +340,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.LISTENERS = pending.listeners
         self.pidfile = pending.pidfile
         self._abandon_generation(pending)
-        self._finish(pending, pending.new_workers, listeners, pidfile)
+        self._finish(pending, pending.new_workers, rejected_listeners, rejected_pidfile)
         pending.plan.refuse_reload(reason)
 
     def _finish(self, pending: PendingReload, workers: set[int], listeners: list[Any], pidfile: Any) -> None:
@@ -343,6 +352,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self._drain(workers)
         for listener in listeners:
             if listener not in self.LISTENERS:
+                # During a USR2 upgrade, the other master still uses the socket's file, so it must stay.
                 with contextlib.suppress(OSError):  # The file of a Unix socket may have been deleted.
                     close_sockets([listener], unlink=self.reexec_pid == self.master_pid == 0)
         if pidfile is not None and pidfile is not self.pidfile:
@@ -361,11 +371,12 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
 
     def _limit_old_workers(self) -> None:
         """Shorten the time of the oldest workers, so that frequent reloads cannot exhaust the memory."""
-        old = [worker for pid, worker in self.WORKERS.items() if pid in self._draining]
-        generations = sorted({worker.generation for worker in old}, reverse=True)
-        for worker in old:
-            newer = generations.index(worker.generation)
-            if newer >= OLD_GENERATIONS_MAX // 2:
-                worker.set_drain_seconds(0 if newer >= OLD_GENERATIONS_MAX else None)
+        draining = [worker for pid, worker in self.WORKERS.items() if pid in self._draining]
+        generations = sorted({worker.generation for worker in draining}, reverse=True)
+        for worker in draining:
+            newer_generations = generations.index(worker.generation)
+            if newer_generations >= OLD_GENERATIONS_MAX // 2:
+                # 0 stops the worker at once, and None leaves it only the graceful timeout.
+                worker.set_drain_seconds(0 if newer_generations >= OLD_GENERATIONS_MAX else None)
         if len(generations) > OLD_GENERATIONS_MAX // 2:
             log.warning("the workers of %d reloads are still draining; the oldest will stop early", len(generations))

@@ -29,24 +29,24 @@ def run_under_init() -> None:
     if os.getpid() != 1:
         _announce_successor()
         return
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard exit statuses.
     # Put the init process and its child in separate process groups. Otherwise the child would receive Ctrl-C twice,
     # from the terminal and forwarded by init, and a second SIGINT forces an immediate stop.
     is_group_leader = os.getpgrp() == 1
-    if command := os.fork():
+    if child_pid := os.fork():
         if not is_group_leader:
             os.setpgid(0, 0)
         with contextlib.suppress(OSError), open("/proc/self/comm", "wb") as name:  # noqa: PTH123
             name.write(INIT_NAME)
-        os._exit(_supervise(command))
+        os._exit(_supervise(child_pid))
     if is_group_leader:
         _move_to_new_group()
     if os.environ.get("LISTEN_PID") == "1":  # systemd socket activation must now refer to this child process.
         os.environ["LISTEN_PID"] = str(os.getpid())
     for number in CONTROL_SIGNALS:
         discard_signal(number)
-    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
 
 
 def discard_signal(number: int) -> None:
@@ -90,6 +90,7 @@ def _supervise(command: int) -> int:
                         group = os.getpgid(command)
                         if group:
                             _send(-group, signal.SIGCONT)
+                # The old master has exited, so init has inherited the successor that it announced.
                 elif _parent_of(successor) == 1:
                     command = successor
                     successor = 0
@@ -97,7 +98,7 @@ def _supervise(command: int) -> int:
                     _stop_remaining_processes()
                     return child.si_status
                 else:
-                    return 128 + child.si_status
+                    return 128 + child.si_status  # Shells report death by a signal in this way.
         elif received.si_signo == SUCCESSOR_SIGNAL:
             if _parent_of(received.si_pid) == command:
                 successor = received.si_pid
@@ -114,6 +115,7 @@ def _supervise(command: int) -> int:
 
 def _stop_remaining_processes() -> None:
     """Give helper processes time to flush and clean up. The kernel kills them all when PID 1 exits."""
+    # PID -1 means all other processes. ChildProcessError ends the wait once none is left.
     _send(-1, signal.SIGTERM)
     deadline = time.monotonic() + CLEANUP_SECONDS
     with contextlib.suppress(ChildProcessError):

@@ -34,7 +34,7 @@ def service_options(name: str, settings: Any, *, workers: int, connections: int)
         "workers": workers,
         "worker_class": WORKER_CLASS,
         "worker_connections": connections,
-        "graceful_timeout": -(-settings.timeouts.drain // 1000),
+        "graceful_timeout": -(-settings.timeouts.drain // 1000),  # Milliseconds, rounded up to seconds.
         "backlog": BACKLOG,
         "pidfile": settings.pid_file,
         "proc_name": f"fastcore {name}",

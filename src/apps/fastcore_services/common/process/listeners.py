@@ -36,6 +36,7 @@ def probe(addresses: Iterable[Address]) -> None:
             _probe_path(address)
             continue
         bound = _probe_port(address)
+        # Each probe closes its socket, so the kernel cannot detect collisions among these addresses.
         if address.port and any(collide(bound, earlier) for earlier in resolved):
             raise bind_error(address, OSError(errno.EADDRINUSE, ""))
         resolved.append(bound)
@@ -47,6 +48,7 @@ def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
     try:
         probe(added)
     except CommandError:
+        # If this service's own listener is in the way, say so instead of reporting an address in use.
         for new, old in itertools.product(added, held):
             if collide(new, old):
                 message = f"changing {old} to {new} needs a restart, because the addresses overlap"
@@ -198,6 +200,7 @@ def assign_addresses(listeners: Iterable[socket.socket], addresses: Iterable[Add
             assigned[listener] = address
         else:
             unmatched.append(address)
+    # Loopback addresses choose first, because they accept only loopback sockets.
     for address in sorted(unmatched, key=lambda address: not address.is_loopback):
         if substitute := _find_substitute(address, unused):
             assigned[unused.pop(substitute)] = address
@@ -226,7 +229,7 @@ def _find_substitute(address: Address, bound: Iterable[Address]) -> Address | No
     # authentication on that address, so a public socket would expose it.
     if address.is_loopback:
         candidates = [other for other in candidates if other.is_loopback]
-    if len(candidates) > 1:
+    if len(candidates) > 1:  # Prefer the socket on the IP address that the configured host resolves to.
         with contextlib.suppress(OSError):
             host = socket.gethostbyname(address.host)
             candidates.sort(key=lambda other: other.host != host)

@@ -118,7 +118,7 @@ def create_directory_for_user(path: Path) -> None:
     parent = _nearest_existing(path)
     if parent == path or os.access(parent, os.W_OK) or not os.access(parent, os.X_OK) or find_writable(parent):
         return
-    mask = os.umask(0o022)  # The user must be able to traverse the new parents, but not to modify them.
+    old_umask = os.umask(0o022)  # The user must be able to traverse the new parents, but not to modify them.
     try:
         with _effective_root():
             make_ignored_directory(path)
@@ -126,7 +126,7 @@ def create_directory_for_user(path: Path) -> None:
                 os.chown(created, os.getuid(), os.getgid(), follow_symlinks=False)
                 durable.sync(created)
     finally:
-        os.umask(mask)
+        os.umask(old_umask)
 
 
 def _nearest_existing(path: Path) -> Path:
@@ -147,6 +147,7 @@ def find_writable(path: str | Path, *, allow_sticky: bool = False) -> Path | Non
     links = 0
     with _effective_root():
         while pending:
+            # Resolve the path one component at a time, as the kernel does, so that links are checked too.
             step = Path(os.path.normpath(current / pending.pop(0)))
             try:
                 status = step.lstat()
@@ -154,7 +155,7 @@ def find_writable(path: str | Path, *, allow_sticky: bool = False) -> Path | Non
                 if os.access(current, os.W_OK):  # The sticky bit does not keep the user from creating the entry.
                     return current
                 raise
-            if status.st_uid == os.getuid():
+            if status.st_uid == os.getuid():  # The real user is the workers' user, and an owner can change the mode.
                 return step
             if stat.S_ISLNK(status.st_mode):
                 links += 1

@@ -58,6 +58,7 @@ def create_process_directory(prefix: str, parent: Path | None = None, *, owner: 
     for leftover in parent.glob(f"{prefix}*{SUFFIX}"):
         with contextlib.suppress(OSError):
             if leftover.lstat().st_uid == os.geteuid():
+                # This raises, and so skips the removal, while any process holds the directory.
                 os.close(_lock(leftover, fcntl.LOCK_EX))
                 shutil.rmtree(leftover)
     # Lock the directory before giving it its final name. Other processes delete any unlocked directory whose name ends
@@ -78,6 +79,7 @@ def hold_directory(directory: Path) -> None:
 
 
 def _lock(directory: Path, operation: int) -> int:
+    """Lock `directory` without waiting, and return the descriptor that holds the lock. Raises OSError."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         fcntl.flock(descriptor, operation | fcntl.LOCK_NB)

@@ -122,14 +122,14 @@ def verify_unprivileged(launch: Launch, setting: str, addresses: Iterable[Addres
     if (account := launch.account) is None:
         return
     try:
-        lowest = int(UNPRIVILEGED_PORT_START.read_text())
+        port_min = int(UNPRIVILEGED_PORT_START.read_text())
     except OSError:
-        lowest = 1024
+        port_min = 1024
     for address in addresses:
         if address.path and not can_write(Path(address.path).parent):
             raise InvalidSettingsError(f"{setting}: {account.name} must be able to create {address.path}")
-        if not address.path and address.port < lowest:
+        if not address.path and address.port < port_min:
             raise InvalidSettingsError(
-                f"{setting}: {address} is bound as {account.name} and not as root, so its port must be {lowest} or "
+                f"{setting}: {address} is bound as {account.name} and not as root, so its port must be {port_min} or "
                 "higher; choose another port, or lower net.ipv4.ip_unprivileged_port_start"
             )

@@ -51,7 +51,7 @@ def run_restarting(loop: Callable[..., object], *args: Any) -> None:
 
     Each exception is logged. Repeated exceptions also fail the readiness check; see `failures`.
     """
-    consecutive = 0
+    consecutive_failures = 0
     while True:
         started = time.monotonic()
         try:
@@ -63,9 +63,9 @@ def run_restarting(loop: Callable[..., object], *args: Any) -> None:
         else:
             return
         if time.monotonic() - started >= STABLE_SECONDS:
-            consecutive = 0
-        consecutive += 1
-        if consecutive >= CRASH_LOOP_FAILURES:
+            consecutive_failures = 0
+        consecutive_failures += 1
+        if consecutive_failures >= CRASH_LOOP_FAILURES:
             _crash_loops[loop.__qualname__] = None
         gevent.sleep(RESTART_DELAY)
 

@@ -88,12 +88,18 @@ class Permits:
         self.running.release(client)
         while self.waiting.used and self.running.used < self.running.total:
             self._turn = (self._turn + 1) % URGENT_TURNS
+            # Ordinary calls go first in turn 0, so that urgent ones cannot starve them.
             queues = (self._urgent, self._ordinary) if self._turn else (self._ordinary, self._urgent)
-            if not any(map(self._grant, queues)):
+            preferred, other = queues
+            is_granted = self._grant(preferred) or self._grant(other)
+            if not is_granted:  # Every waiting client has used up its share.
                 return
 
     def _grant(self, waiters: _Waiters) -> bool:
-        """Wake the oldest waiter of the first client that may run, and move that client to the back of the line."""
+        """Wake the oldest waiter of the first client that may run, and move that client to the back of the line.
+
+        Returns whether there was such a client.
+        """
         for client in waiters:
             if self.running.acquire(client):
                 break

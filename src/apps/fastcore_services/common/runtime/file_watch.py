@@ -67,7 +67,7 @@ class MasterWatch:
             if time.monotonic() < self._deadline:
                 return False
             self._deadline = None
-            return True
+            return True  # The workers have not handled the proposal in time, so replace them.
         self._deadline = None
         changed = {}
         for file, old_version in self._versions.items():
@@ -96,6 +96,7 @@ def _has_writer(file: str) -> bool:
             fcntl.fcntl(stream, fcntl.F_SETSIG, signal.SIGURG)
             fcntl.fcntl(stream, fcntl.F_SETLEASE, fcntl.F_RDLCK)
     except BlockingIOError:
+        # The lease was refused, so there is a writer. One that has been idle for long is ignored.
         return age < WRITER_PAUSE_SECONDS_MAX
     except OSError:  # Only root and the file's owner may take a lease.
         return age < SETTLE_SECONDS

@@ -78,12 +78,13 @@ class StatsdExporter:
             self._greenlet.kill(block=False)
 
     def _run(self) -> None:
-        seconds = self._settings.interval / 1000
+        """Flush at each multiple of the interval, and a last time when `stop` is called."""
+        interval = self._settings.interval / 1000
         while True:
             # All workers compute the same times, so that they can agree on which of them performs each flush.
-            due = (time.monotonic() // seconds + 1) * seconds
+            due = (time.monotonic() // interval + 1) * interval
             if self._stopping.wait(max(0.0, due - time.monotonic())):
-                self._flush(None)
+                self._flush(due=None)
                 return
             # A worker that a reload has replaced may drain for a long time, and its settings are out of date.
             if self._worker.alive or self._worker.generation == self._worker.handoff.current():

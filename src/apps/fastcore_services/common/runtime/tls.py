@@ -75,6 +75,7 @@ class TlsWatcher:
         return [file_version(file) for file in self.settings.files()]
 
     def _watch(self) -> None:
+        """Poll the files, and reload the certificates when one has changed. This never returns."""
         while True:
             gevent.sleep(CHECK_SECONDS)
             versions = in_thread(self._file_versions)
@@ -86,6 +87,7 @@ class TlsWatcher:
                 self._reload(quiet=not changed)
 
     def _reload(self, quiet: bool = False) -> bool:
+        """Load the files into the context. Return False if that fails, which is logged unless `quiet` is set."""
         settings = self.settings
         try:
             arguments = in_thread(self._read, settings)

@@ -52,8 +52,10 @@ def server_span(span: Span, error: str, attributes: Attributes) -> bytes:
 
 def encode_request(resource: Resource, scope: str, spans: bytes) -> bytes:
     """Return the ExportTraceServiceRequest for encoded spans. The SDK's objects would cost several times as much."""
+    # The SDK encodes a resource only as part of a span, so encode a dummy span and take its resource.
     empty = ReadableSpan("", INVALID_SPAN_CONTEXT, resource=resource)
     encoded_resource = encode_spans([empty]).resource_spans[0].resource.SerializeToString()
+    # The numbers are the protobuf field numbers of OTLP, from the innermost message to the outermost.
     encoded_scope = encode_field(1, scope.encode()) + encode_field(2, __version__.encode())
     scope_spans = encode_field(1, encoded_scope) + spans
     resource_spans = encode_field(1, encoded_resource) + encode_field(2, scope_spans)

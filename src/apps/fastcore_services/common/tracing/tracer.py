@@ -100,6 +100,7 @@ class Tracer:
         """
         try:
             self._start()
+            # The reader greenlet ends when the exporter exits, and its value is the exit status.
             while not gevent.wait([self._reader], LEADER_POLL_SECONDS):
                 if not self._metrics.is_leader():
                     self._process.stdin.close()

@@ -64,6 +64,7 @@ class Console:
         resp.media = msgspec.to_builtins([ConsoleInstance(own_name, self._service, "/"), *others])
 
     def _respond(self, req: falcon.Request, resp: falcon.Response, **params: Any) -> None:
+        """Serve a static file of another instance's console, or forward an API request to that instance."""
         # The paths of static files need no token, so no request for one may be forwarded, whatever its method.
         if (serve_file := self._files.get(req.path)) is not None:
             if req.method not in ("GET", "HEAD"):

@@ -100,6 +100,7 @@ class Forwarder:
         return target
 
     def _exchange(self, req: falcon.Request, resp: falcon.Response, target: str, seconds: float) -> None:
+        """Send `req` to the instance with only the allowed headers, and copy the response to `resp`."""
         body = req.bounded_stream.read()
         if len(body) != (req.content_length or 0):
             raise falcon.HTTPBadRequest(description="the request body is shorter than its Content-Length")
@@ -127,19 +128,21 @@ class Forwarder:
         # A timeout does not stop a DNS lookup. Requests share one, so that they cannot fill the worker's thread pool.
         if self._lookup is None or self._lookup.ready():
             self._lookup = gevent.spawn(_resolve, self._address)
-        found: list[Address] | OSError = self._lookup.get()
-        if isinstance(found, OSError):
-            raise found
-        for address in found[:-1]:
+        addresses: list[Address] | OSError = self._lookup.get()
+        if isinstance(addresses, OSError):
+            raise addresses
+        # The last address is tried outside the loop, so that its error reaches the caller.
+        for address in addresses[:-1]:
             try:
                 return Connection(address, seconds, self._tls, self._address.host)
             except ssl.SSLError:
                 raise
             except OSError:
                 continue
-        return Connection(found[-1], seconds, self._tls, self._address.host)
+        return Connection(addresses[-1], seconds, self._tls, self._address.host)
 
     def _copy_response(self, response: Response, body: Connection, resp: falcon.Response) -> None:
+        """Copy the status, body and harmless headers to `resp`. Raises ValueError for anything but plain data."""
         if response.status == HTTPStatus.UNAUTHORIZED and self._has_token:
             # The console has accepted this token, so asking the user to sign in again would not help.
             raise falcon.HTTPForbidden(
@@ -148,6 +151,7 @@ class Forwarder:
         if response.status not in _STATUSES:
             raise ValueError(f"the console does not pass on status {response.status}; check the instance's url")
         media_type = response.joined("Content-Type").partition(";")[0].strip().lower()
+        # Another type is accepted only if the body is empty.
         if media_type not in DATA_TYPES and body.read(1):
             raise ValueError(
                 f"the console passes on only JSON and text, but the response has status {response.status} and type "
@@ -168,6 +172,7 @@ class Forwarder:
 
 
 def _check_request(req: falcon.Request) -> None:
+    """Raise an HTTP error for a request that must not be forwarded, such as one that already has been."""
     if req.get_header(CLIENT_HEADER) is not None:
         raise falcon.HTTPForbidden(
             description="a request that a console has forwarded is not forwarded again; list the instance in the "

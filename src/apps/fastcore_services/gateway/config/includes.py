@@ -51,7 +51,7 @@ class Includes:
         return [self._entry(entry, (*at, index), files) for index, entry in enumerate(entries)]
 
     def _entry(self, entry: Any, at: Path, include_chain: tuple[str, ...]) -> Any:
-        """Return `entry` with its includes resolved. `include_chain` is the files that lead to it."""
+        """Return `entry` with its includes resolved. `include_chain` lists the files that lead to it."""
         if not isinstance(entry, dict) or not entry.keys() & {"routes", "include"} or len(at) > 2 * DEPTH_MAX:
             return entry
         members = self._entries(entry.get("routes", []), (*at, "routes"), include_chain)

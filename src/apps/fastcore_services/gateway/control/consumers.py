@@ -134,9 +134,7 @@ class ConsumerViews:
         *,
         commit: bool = True,
     ) -> None:
-        """Run `operation` in a transaction and respond with its result. Then refresh the caches and
-        share the change.
-        """
+        """Run `operation` in a transaction and respond with its result. Then refresh the caches and share it."""
 
         def transact(db: Database) -> dict[str, Any]:
             with db.writing(commit=commit):

@@ -81,6 +81,7 @@ class StoreLock:
 
 
 def _connect(master: int) -> socket.socket:
+    """Connect to the fd store of the gunicorn master with PID `master`, starting it if there is none."""
     # Add the PID namespace and the master's start time to the socket name. Its PID alone is not unique, because PIDs
     # are reused and containers can share a network namespace.
     name = f"\0fastcore-fd-store-{Path('/proc/self/ns/pid').stat().st_ino}-{master}-{start_ticks(master)}"
@@ -98,6 +99,7 @@ def _connect(master: int) -> socket.socket:
 
 
 def _start_store(name: str, master: int) -> None:
+    """Bind the abstract socket `name` and pass it to a new fd store. Only one worker can win that race."""
     with socket.socket(socket.AF_UNIX) as listener:
         try:
             listener.bind(name)
@@ -112,6 +114,7 @@ def _start_store(name: str, master: int) -> None:
 
 
 def _verify_peer(connection: socket.socket) -> None:
+    """Raise PermissionError unless the peer runs as this user. An abstract socket has no permissions."""
     _, user, _ = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
     if user != os.geteuid():
         raise PermissionError(
@@ -160,6 +163,7 @@ def _close(descriptors: Sequence[int]) -> None:
 
 
 def _serve(listener: socket.socket, master: int) -> None:
+    """Send the held contents to each worker that connects, and keep its replacement, until the master exits."""
     # Ignore the signals that a terminal or systemd sends to every process of the service. This helper process holds the
     # workers' shared state, so it must keep running until they have exited.
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):

@@ -50,6 +50,7 @@ def load_settings(
         message = "this setting is not supported under gunicorn; use its --user and --group options"
         raise InvalidSettingsError.of([loaded.problem(("user",), message)])
     for path, (option, _) in flags.items():
+        # Warn if the config file has another value at this path.
         value: Any = functools.reduce(operator.getitem, path, loaded.data)
         if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
             log.warning("%s: gunicorn's %s overrides the setting %s", file, option, ".".join(path))

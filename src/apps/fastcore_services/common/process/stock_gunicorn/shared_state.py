@@ -64,10 +64,12 @@ class SharedState:
 
     @classmethod
     def from_contents(cls, contents: StoreContents) -> Self:
+        """Rebuild the state from the fd store's contents. An empty store gives the initial state."""
         if not contents.data:
             return cls()
         # Unpickling is safe, because the data comes from a helper process that runs as the same OS user.
         state = cls(**pickle.loads(contents.data))  # noqa: S301
+        # The pickled descriptor numbers are the sender's. The received ones are in the order of `descriptors`.
         received = iter(contents.descriptors)
         state.listeners = {address: next(received) for address in state.listeners}
         state.region = next(received, None)
@@ -115,6 +117,7 @@ class SharedState:
         file = os.environ.get(service.config_variable)
         loaded, flags = load_settings(service, file, cfg, bound)
         held = [*map(parse_address, self.listeners), *bound]
+        # `self.plan` is empty on the first start, and set during a reload.
         if not self.plan:
             _wait_until_free([address for address in service.addresses(loaded.settings) if address not in held])
         plan = service.plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
@@ -170,6 +173,7 @@ class SharedState:
 
 
 def _wait_until_free(addresses: Sequence[Address]) -> None:
+    """Wait for a killed predecessor to release `addresses`. Raises CommandError after BIND_SECONDS."""
     deadline = time.monotonic() + BIND_SECONDS
     while True:
         try:

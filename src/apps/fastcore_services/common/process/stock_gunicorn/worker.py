@@ -65,6 +65,7 @@ class StockWorker(FastcoreWorker):
         self._serve(self.wsgi.service, reloads)
 
     def _serve(self, service: ServiceDescriptor[Any], reloads: int) -> None:
+        """Join the other workers and run the service. Failing to start with reloaded settings abandons the reload."""
         self._reloads = reloads
         try:
             if not self._join(service, reloads):
@@ -114,6 +115,7 @@ class StockWorker(FastcoreWorker):
             )
 
     def _run_plan(self) -> None:
+        """Give this worker the log settings, listeners and options of the newest plan, and run its application."""
         plan = self._state.load_plan()
         self._apply_log_settings(plan.log_settings)
         self._state.close_unused_listeners()
@@ -143,14 +145,14 @@ class StockWorker(FastcoreWorker):
 
     def _announce_start(self) -> None:
         """Report that this worker has started. The first new worker of a reload also makes the new settings active."""
-        if started := self._state.pending_plan:
+        if own_plan := self._state.pending_plan:
             with self._edit_state() as state:
-                if state.pending_plan == started:
+                if state.pending_plan == own_plan:
                     plan = state.load_plan()
                     plan.on_commit()
                     state.commit()
                     plan.log_limits()
-                elif state.plan and state.plan != started:
+                elif state.plan and state.plan != own_plan:
                     # Stop this worker if another one has rolled back the reload, because it runs the abandoned
                     # settings.
                     self.alive = False
@@ -174,6 +176,7 @@ class StockWorker(FastcoreWorker):
         The first worker after a start or a reload also loads the settings for the others.
         """
         announced = ""
+        # Only the very first workers expect an empty store. Later ones wait for it to be restored.
         is_initial = reloads == 0 and self.age <= self.cfg.workers
         restore_deadline = 0 if is_initial else time.monotonic() + RESTORE_SECONDS
         while self.alive:
@@ -202,7 +205,8 @@ class StockWorker(FastcoreWorker):
                         return True
             state.close()
             if obstacle and obstacle != announced:
-                log.warning("worker %d stays idle: %s", self.pid, announced := obstacle)
+                announced = obstacle
+                log.warning("worker %d stays idle: %s", self.pid, obstacle)
             self.notify()
             self._stopping.wait(STORE_POLL_SECONDS)
         return False
@@ -223,6 +227,10 @@ class StockWorker(FastcoreWorker):
     def _begin_generation(
         self, lock: StoreLock, state: SharedState, service: ServiceDescriptor[Any], reloads: int
     ) -> None:
+        """Load the settings for all workers of a start or reload.
+
+        A failed reload keeps the previous settings. A failed start exits with a boot error.
+        """
         if not state.directory:
             state.directory = str(create_process_directory("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
             _inherit_from_previous_master(state)
@@ -245,6 +253,7 @@ class StockWorker(FastcoreWorker):
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
 
     def _map_region(self, state: SharedState) -> None:
+        """Attach to the shared memory region in `state`, or create one if there is no usable one, and record it."""
         existing = None
         if state.region is not None:
             try:
@@ -260,6 +269,7 @@ class StockWorker(FastcoreWorker):
         state.region = self.region.fd
 
     def _watch_store(self) -> None:
+        """Restore the fd store if it dies, and stop this worker if a later reload has replaced it."""
         while not self._stopping.wait(STORE_POLL_SECONDS):
             if is_alive(self._store_pid) and self.handoff.current() == self.generation:
                 continue
