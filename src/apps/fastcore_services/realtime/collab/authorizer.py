@@ -62,7 +62,8 @@ class Authorizer:
         if self._node.settings.webhooks.collab is not None:
             granted = self._call_webhook(room, permit.user, headers, address)
             # The token has identified the user to the webhook, so the access must not outlast it.
-            permit = granted._replace(expires=min(filter(None, (granted.expires, permit.expires)), default=0))
+            finite_expiries = [expiry for expiry in (granted.expires, permit.expires) if expiry]  # 0 means never.
+            permit = granted._replace(expires=min(finite_expiries, default=0))
         elif not token and not self._node.settings.anonymous:
             raise AccessDeniedError(UNAUTHORIZED, "a token is required in the URL's `token` parameter")
         if permit.access == "none":
@@ -91,6 +92,7 @@ class Authorizer:
             raise AccessDeniedError(UNAUTHORIZED, f"invalid token: {error}") from None
 
     def _call_webhook(self, room: str, user: str, headers: Mapping[str, str], address: str) -> Permit:
+        """Ask the collab webhook for a permit. A refusal becomes AccessDeniedError, with BUSY if a retry may succeed."""
         try:
             return self._node.webhooks.authorize_editor(str(uuid.uuid4()), room, user, headers, address)
         except CommandError as rejection:

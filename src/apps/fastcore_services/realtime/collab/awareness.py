@@ -136,7 +136,7 @@ class Awareness:
         changed = []
         # Number of client IDs that this connection owns. Recently removed IDs count too; otherwise an editor could add
         # and remove IDs without limit.
-        owned: int | None = None
+        owned_count: int | None = None
         for entry in entries:
             client = self._clients.get(entry.client_id)
             sender = None if entry.client_id == own_id else editor
@@ -144,11 +144,11 @@ class Awareness:
                 if entry.state == REMOVED or len(self._clients) >= ROOM_CLIENT_IDS_MAX:
                     continue
                 if editor is not None:
-                    if owned is None:
-                        owned = sum(other.editor is editor for other in self._clients.values())
-                    if owned >= CLIENT_IDS_MAX:
+                    if owned_count is None:
+                        owned_count = sum(other.editor is editor for other in self._clients.values())
+                    if owned_count >= CLIENT_IDS_MAX:
                         continue
-                    owned += 1
+                    owned_count += 1
                 client = ClientState(entry, editor, now, 0)
                 if not self._store(client, entry, sender):
                     continue
@@ -159,9 +159,11 @@ class Awareness:
                 if editor is None or is_first or was_removed:
                     client.editor = editor
                 client.updated_at = now
-            elif entry.clock == client.entry.clock and entry.state == REMOVED != client.entry.state:
+            elif entry.clock == client.entry.clock and entry.state == REMOVED and client.entry.state != REMOVED:
+                # As in y-protocols, a removal does not need a newer clock.
                 self._store(client, entry, sender)
             else:
+                # The entry is not new, but a reconnecting editor still takes over its own client ID.
                 if is_first:
                     client.editor = editor
                 continue

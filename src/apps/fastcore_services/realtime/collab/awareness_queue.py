@@ -35,11 +35,14 @@ class AwarenessQueue:
         return list(entries.values())
 
     def _send_all(self) -> None:
+        """Send the queued entries in batches, and pause after each one for as long as its cost requires."""
         while self._entries:
             batch = []
             cost = 0
             while self._entries and cost < BATCH_BYTES:
-                batch.append(self._entries.pop(next(iter(self._entries))))
-                cost += batch[-1].echo_bytes() + ENTRY_COST_BYTES
+                oldest_client_id = next(iter(self._entries))
+                entry = self._entries.pop(oldest_client_id)
+                batch.append(entry)
+                cost += entry.echo_bytes() + ENTRY_COST_BYTES
             self._send(batch)
             gevent.sleep(cost / BYTES_PER_SECOND)

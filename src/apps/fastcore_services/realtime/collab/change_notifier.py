@@ -40,6 +40,7 @@ class ChangeNotifier:
         self._calls.kill()
 
     def _run(self) -> None:
+        """Claim as many due notifications as there are free calls, and deliver them, forever."""
         while True:
             self._calls.wait_available()
             limit = self._calls.free_count()
@@ -49,7 +50,7 @@ class ChangeNotifier:
                     claimed = self._store.claim_notifications(limit, self._timeout + LEASE_MARGIN_SECONDS)
             for notification in claimed:
                 self._calls.spawn(self._deliver, notification)
-            if len(claimed) < limit:
+            if len(claimed) < limit:  # No more are due.
                 gevent.sleep(POLL_SECONDS)
 
     def _deliver(self, notification: Notification) -> None:

@@ -153,7 +153,9 @@ class DocumentCache:
         with self._using(room) as entry, entry.lock, self._caught_up(entry, entry.stored_bytes):
             version = entry.version
             assert version is not None
-            if known.epoch != version.epoch or known.id not in (0, version.id) or known.last >= version.last:
+            # The ID 0 means that the room had no document yet at `known`.
+            is_same_document = known.epoch == version.epoch and known.id in (0, version.id)
+            if not is_same_document or known.last >= version.last:
                 return None
             if known.last >= version.last_compacted:
                 missed = self.store.read(room, version._replace(last=known.last))
@@ -197,10 +199,11 @@ class DocumentCache:
     def _submit(
         self, room: str, updates: Sequence[bytes], is_allowed: Callable[[], bool], stored_max: int = -1
     ) -> Exception | None:
+        """Queue a write, wait until it has been processed, and return its error, or None. See `_Write`."""
         write = _Write(updates, is_allowed, stored_max, AsyncResult())
         with self._using(room) as entry:
             entry.queue.append(write)
-            if len(entry.queue) == 1:
+            if len(entry.queue) == 1:  # Otherwise a writer is already waiting for the lock, and takes this one too.
                 self._writers.spawn(self._write_queue, room)
             return write.result.get()
 
@@ -211,13 +214,14 @@ class DocumentCache:
             return error
         stored = self.store.read(room, None)
         limit = self._settings.limits.document
+        # Measure what a compaction would leave of the document with this update.
         stored.updates.append(data)
-        free = limit - len(load(room, stored, Document()).snapshot(limit))
+        free_bytes = limit - len(load(room, stored, Document()).snapshot(limit))
         stored_bytes = stored.version.bytes
-        del stored
-        if free < 0:
+        del stored  # Free the copy before waiting for the write.
+        if free_bytes < 0:
             return error
-        error = self._submit(room, [data], is_allowed, stored_bytes + free)
+        error = self._submit(room, [data], is_allowed, stored_max=stored_bytes + free_bytes)
         if not error:
             self._rebuild(room, compacts=True)
         return error
@@ -281,20 +285,22 @@ class DocumentCache:
         """
         rows: list[tuple[bytes, bool]] = []
         errors: list[Exception | None] = []
-        size = entry.stored_bytes
+        stored_bytes = entry.stored_bytes
         for write in batch:
             try:
                 updates = write.updates if write.is_allowed() else []
                 for data in updates:
                     change = entry.document.apply(data)
                     # `integrated` can include pending updates that this one released, which are already counted.
-                    added = min(len(data), len(change.integrated)) + sum(map(len, change.pending))
-                    if added:
-                        refusal = self._check_limits(entry.document, change, size, added, write.stored_max)
+                    added_bytes = min(len(data), len(change.integrated)) + sum(map(len, change.pending))
+                    if added_bytes:
+                        refusal = self._check_limits(
+                            entry.document, change, stored_bytes, added_bytes, write.stored_max
+                        )
                         if refusal:
                             entry.document.undo(change)
                             raise StorageLimitError(*refusal)
-                    size += added
+                    stored_bytes += added_bytes
                     if change.integrated:
                         rows.append((change.integrated, True))
                     rows += [(pending, False) for pending in change.pending]
@@ -327,9 +333,11 @@ class DocumentCache:
         return None
 
     def _rebuild_later(self, room: str, *, compacts: bool) -> None:
+        """Run `_rebuild` in the background, unless that is already scheduled for the room."""
+
         def rebuild() -> None:
             with self._compaction:
-                if room in self._outdated:
+                if room in self._outdated:  # `stop` clears the set to cancel the rebuilds that have not begun.
                     self._rebuild(room, compacts=compacts)
                     self._outdated.discard(room)
 

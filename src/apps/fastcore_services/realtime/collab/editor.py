@@ -113,6 +113,8 @@ class Editor:
     # --- incoming messages ---
 
     def message(self, data: bytes, is_binary: bool) -> None:
+        """Handle a WebSocket message: apply a small awareness update at once, and queue everything else."""
+        # Editors send back each awareness message that they receive. Such an echo changes nothing.
         if self._own_id is not None and data in self.room.echoes:
             return
         began = time.monotonic()
@@ -121,6 +123,7 @@ class Editor:
                 raise MalformedError("Yjs messages must be binary, not text")
             messages = list(read_messages(data))
             is_cheap = len(data) <= INLINE_BYTES and [message.kind for message in messages] in ([], [AWARENESS])
+            # A reservation means that earlier messages are queued, which this one must not overtake.
             if is_cheap and not self._reservation and not self._time_slice.is_used_up:
                 for message in messages:
                     self._update_awareness(message.body)
@@ -189,7 +192,7 @@ class Editor:
         batch = [first]
         if not first.is_update:
             return batch
-        skipped: list[Message] = []
+        overtaken: list[Message] = []
         size = len(first.body)
         while self._inbox:
             following = self._inbox[0]
@@ -202,11 +205,12 @@ class Editor:
             if following.is_update:
                 batch.append(following)
             else:
-                skipped.append(following)
-        self._inbox.extendleft(reversed(skipped))
+                overtaken.append(following)
+        self._inbox.extendleft(reversed(overtaken))
         return batch
 
     def _handle_with_retries(self, batch: list[Message]) -> None:
+        """Handle `batch`, and retry it for up to OUTAGE_SECONDS while the store is unavailable."""
         deadline = time.monotonic() + OUTAGE_SECONDS
         while True:
             try:
@@ -219,16 +223,17 @@ class Editor:
                 return
 
     def _handle(self, batch: list[Message]) -> None:
+        """Handle a result of `_take_batch`: either several document updates, or a single other message."""
         message = batch[0]
         if message.is_update:
             self._write([update.body for update in batch if update.body != NO_CHANGE])
         elif self.client.closing:
             return  # On a closing connection, only document updates (handled above) matter, so that no edit is lost.
-        elif message.kind == SYNC:
+        elif message.kind == SYNC:  # STEP1, whose body is the editor's state vector.
             self._send_diff(message.body)
         elif message.kind == AWARENESS:
             self._update_awareness(message.body)
-        else:
+        else:  # QUERY_AWARENESS
             self._send_awareness()
 
     def _update_awareness(self, update: bytes) -> None:
@@ -248,6 +253,7 @@ class Editor:
         self.room.publish_awareness(changes)
 
     def _write(self, updates: list[bytes]) -> None:
+        """Store the editor's updates. Those of a read-only editor are dropped, with one warning per connection."""
         if not updates:
             return
         if self.permit.access != "write":
@@ -257,6 +263,7 @@ class Editor:
                 self.client.send(permission_denied_message("access to this room is read-only"), binary=True)
             self._is_warned = True
         else:
+            # The access is checked again once the room is locked, because `evict` may revoke it during the wait.
             self._rooms.documents.write(self.room.name, *updates, is_allowed=lambda: self.permit.access == "write")
             self.has_document = True
 
@@ -269,11 +276,11 @@ class Editor:
         that it can send its own changes.
         """
         while True:
-            known, missing = self._rooms.documents.diff(self.room.name, state_vector)
-            size = len(known) + len(missing) + MESSAGE_BYTES
+            server_state_vector, missing_update = self._rooms.documents.diff(self.room.name, state_vector)
+            size = len(server_state_vector) + len(missing_update) + MESSAGE_BYTES
             if self.client.has_room(size):
                 break
-            del known, missing  # A waiting editor must not hold a copy of the document.
+            del server_state_vector, missing_update  # A waiting editor must not hold a copy of the document.
             while not self.client.has_room(size):
                 if self.client.closing:
                     return
@@ -281,8 +288,8 @@ class Editor:
         self.has_document = True
         self._send_awareness()
         if self.permit.access == "write":
-            self.client.send(sync_message(STEP1, known), binary=True)
-        self.client.send(sync_message(STEP2, missing), binary=True)
+            self.client.send(sync_message(STEP1, server_state_vector), binary=True)
+        self.client.send(sync_message(STEP2, missing_update), binary=True)
 
     def _send_awareness(self) -> None:
         for message in awareness.messages(self.room.awareness.present(time.monotonic())):

@@ -36,9 +36,7 @@ class Message(NamedTuple):
 
 
 def read_messages(data: bytes) -> Iterator[Message]:
-    """Parse the Yjs messages in one WebSocket message. Raises MalformedError if one is invalid or there are too
-    many.
-    """
+    """Parse the Yjs messages in one WebSocket message. Raises MalformedError for an invalid one, or too many."""
     reader = Reader(data)
     for _ in range(MESSAGES_MAX):
         if not reader:

@@ -83,12 +83,14 @@ class Room:
         self.publish_awareness(self.awareness.leave(editor))
 
     def _on_message(self, message: Message) -> None:
+        """Handle a message about this room from another worker."""
         if isinstance(message, AwarenessQuery):
             self._to_workers.put(self.awareness.present_locally(time.monotonic()))
         elif isinstance(message, AwarenessUpdate):
             for _, _, body in read_messages(message.message):
-                self._to_editors.put(self.awareness.apply(read_entries(body), None, time.monotonic()))
-        elif message.changes is None:
+                changed = self.awareness.apply(read_entries(body), editor=None, now=time.monotonic())
+                self._to_editors.put(changed)
+        elif message.changes is None:  # The updates were too large to relay.
             self.catch_up()
         else:
             self.deliver(message.changes)
@@ -100,12 +102,12 @@ class Room:
         known = self.position
         if known is None:
             self.position = stored
-        elif known.document == (stored.epoch, 0):
+        elif known.document == (stored.epoch, 0):  # The ID 0 means that the room had no document.
             self.position = stored._replace(last=0)  # The document is new, so the editors lack all of it.
         elif known.document != stored.document:
             self.position = stored
             for editor in [editor for editor in self.editors if editor.has_document]:
-                if known.epoch == stored.epoch:
+                if known.epoch == stored.epoch:  # The store is the same, so the document was removed.
                     editor.evict()
                 else:
                     # The store may have lost updates. An editor uploads them again when it reconnects.
@@ -152,9 +154,10 @@ class Room:
                     [update] = changes.updates
                     message = sync_message(UPDATE, update)
                     if _waiting_updates.full():
-                        self._send_directly(message, 0)
+                        self._send_directly(message, seconds=0)
                     else:
                         _waiting_updates.spawn(self._send_directly, message, WAIT_SECONDS)
+                    # The update has been taken care of, so `deliver` only advances the position.
                     changes = changes._replace(updates=[])
                 self.deliver(changes)
         except StoreUnavailableError:
@@ -178,13 +181,15 @@ class Room:
             waiting = []
             for client in clients:
                 began = time.monotonic()
+                # After the deadline, sending disconnects a client that still has no room.
                 if client.closing or client.has_room(len(message)) or began >= deadline:
                     client.send(message, binary=True)
                 else:
                     waiting.append(client)
                 time_slice.charge(began)
                 time_slice.yield_if_used_up()
-            if clients := waiting:
+            clients = waiting
+            if clients:
                 gevent.sleep(POLL_SECONDS)
 
     # --- awareness ---

@@ -61,6 +61,7 @@ class Rules:
     def client_options(self, channel: str) -> ChannelOptions:
         """Return the options of a channel that a client has named. Unlike the application, it must obey the regex."""
         options = self.options(channel)
+        # Without a regex, any ASCII name is valid.
         if not self._patterns and channel.isascii():
             return options
         namespace, rest = split_namespace(channel)
@@ -104,6 +105,7 @@ class Rules:
                     return "the channel has no history; set history_size and history_ttl"
                 reason = self.denial("history", channel, options, user, is_subscribed)
                 return f"allow_{action} is not set, and {reason}" if reason else ""
+        # Otherwise the channel's allow_<action>_for_* options decide.
         for_subscriber = action != "subscribe" and getattr(options, f"allow_{action}_for_subscriber")
         for_client = getattr(options, f"allow_{action}_for_client")
         if not for_client and not (for_subscriber and is_subscribed):

@@ -125,7 +125,9 @@ def json_field(fields: Fields, name: str) -> bytes:
         try:
             return encode(value)
         except UnicodeEncodeError:
-            return encode(json.loads(replace_lone_surrogates(json.dumps(value).encode())))
+            # The value has a lone surrogate. The json module writes it as an escape, which can then be replaced.
+            repaired = replace_lone_surrogates(json.dumps(value).encode())
+            return encode(json.loads(repaired))
     encoded = _text(fields, f"b64{name}")
     try:
         return validate_json(base64.b64decode(encoded)) if encoded else b""
@@ -144,7 +146,10 @@ def validate_json(data: bytes) -> bytes:
 
 
 def _check_unsupported(fields: Fields) -> None:
-    for name in filter(fields.get, UNSUPPORTED.intersection(fields)):
+    """Log the fields of Centrifugo PRO that are set. Raises ValueError for one that is not safe to ignore."""
+    for name in UNSUPPORTED.intersection(fields):
+        if not fields.get(name):
+            continue
         if name == "server_tags_filter":
             raise ValueError("the field server_tags_filter is not supported; use separate channels")
         log_ignored(f"the field {name!r} of a token or webhook result")
@@ -169,6 +174,7 @@ def _expiry(claims: Fields) -> int:
 
 
 def _seconds(fields: Fields, name: str) -> int | None:
+    """Return the Unix time in the field `name` in whole seconds, or None if it is absent. Raises ValueError."""
     value = fields.get(name)
     if value is None:
         return None
@@ -214,6 +220,7 @@ def _field(fields: Fields, name: str, expected: Any) -> Any:
 
 
 def _text(fields: Fields, name: str) -> str:
+    """Return the string in the field `name`, or "" if it is absent. Raises ValueError if it is not valid text."""
     value = fields.get(name)
     if value is None:
         return ""

@@ -18,11 +18,12 @@ def client_address(environ: Mapping[str, Any], trusted_proxies: Sequence[Network
     address: str = environ.get("REMOTE_ADDR", "")
     if not trusted_proxies or "HTTP_X_FORWARDED_FOR" not in environ:
         return address
+    # `hop` starts as None for a Unix socket. Each trusted hop vouches for the address to its left.
     hop = _parse(address)
-    for text in reversed(environ["HTTP_X_FORWARDED_FOR"].rsplit(",", HOPS_MAX)):
+    for forwarded_for in reversed(environ["HTTP_X_FORWARDED_FOR"].rsplit(",", HOPS_MAX)):
         if hop is not None and not any(hop in network for network in trusted_proxies):
             break
-        hop = _parse(text.strip())
+        hop = _parse(forwarded_for.strip())
         if hop is None:
             break
         address = str(hop)
@@ -31,9 +32,9 @@ def client_address(environ: Mapping[str, Any], trusted_proxies: Sequence[Network
 
 def _parse(text: str) -> IPv4Address | IPv6Address | None:
     """Parse an IP address without its port, which some load balancers append. Return None if it is invalid."""
-    if text.startswith("["):
+    if text.startswith("["):  # [IPv6]:port
         text = text[1:].partition("]")[0]
-    elif text.count(":") == 1:
+    elif text.count(":") == 1:  # IPv4:port
         text = text.partition(":")[0]
     try:
         address = ip_address(text.partition("%")[0])  # An IPv6 zone can be any text.

@@ -76,6 +76,7 @@ def _rewrite(current: _Publication, base: _Publication | None, is_binary: bool, 
         if len(delta) < len(payload):
             payload = delta
             is_delta = True
+    # The payload is embedded as a JSON string: in base64 for a Protobuf client, and as text for a JSON client.
     data = b'"%s"' % base64.b64encode(payload) if is_binary else encode(payload.decode())
     return encode(
         _Publication(Raw(data), is_binary, info=current.info, tags=current.tags, offset=current.offset, delta=is_delta)

@@ -72,10 +72,10 @@ class EventShares:
 
     def record_lag(self, seconds: float, now: float) -> None:
         """Stop counting the entries that the schedule has passed, given how long its oldest one has been due."""
-        passed = now - min(seconds, QUEUED_SECONDS_MAX)
+        passed_until = now - min(seconds, QUEUED_SECONDS_MAX)
         while self._batches:
-            at, counts = self._batches[0]
-            if at >= passed:
+            queued_at, counts = self._batches[0]
+            if queued_at >= passed_until:
                 break
             self._batches.popleft()
             for account, count in counts.items():

@@ -21,33 +21,33 @@ PROBE_WORK = 2_000
 def create_delta(source: bytes, target: bytes) -> bytes:
     """Return a delta that turns `source` into `target`. It is valid UTF-8 if `target` is."""
     parts = [_integer(len(target)), b"\n"]
-    # `done` and `source_done` are the ends of the last copy.
-    done = 0
-    at = 0
+    # `target_done` and `source_done` are the ends of the last copy.
+    target_done = 0
+    target_at = 0
     source_done = 0
     work = 0
-    while at + MATCH_MIN <= len(target) and work < WORK_MAX:
-        probe = target[at : at + MATCH_MIN]
+    while target_at + MATCH_MIN <= len(target) and work < WORK_MAX:
+        probe = target[target_at : target_at + MATCH_MIN]
         # Edits usually keep the order of the content, so the next match most likely follows the last one.
-        found = source.find(probe, source_done)
-        work += PROBE_WORK + (found - source_done if found >= 0 else len(source))
-        if found < 0:
-            found = source.find(probe, 0, source_done + MATCH_MIN)
-        if found < 0:
-            at += 4 + (at - done) // 4  # Take longer steps through content that is all new.
+        source_at = source.find(probe, source_done)
+        work += PROBE_WORK + (source_at - source_done if source_at >= 0 else len(source))
+        if source_at < 0:
+            source_at = source.find(probe, 0, source_done + MATCH_MIN)
+        if source_at < 0:
+            target_at += 4 + (target_at - target_done) // 4  # Take longer steps through content that is all new.
             continue
         # Extend the match in both directions, and then trim it to whole characters.
-        before = _match_before(source, found, target, at, done)
-        after = _match_after(source, found, target, at)
-        start = _character_boundary(target, at - before, +1)
-        end = _character_boundary(target, at + after, -1)
-        source_start = found + start - at
-        parts.append(_insert(target[done:start]))
+        equal_before = _match_before(source, source_at, target, target_at, target_done)
+        equal_after = _match_after(source, source_at, target, target_at)
+        start = _character_boundary(target, target_at - equal_before, +1)
+        end = _character_boundary(target, target_at + equal_after, -1)
+        source_start = source_at + start - target_at
+        parts.append(_insert(target[target_done:start]))
         parts.append(b"%s@%s," % (_integer(end - start), _integer(source_start)))
-        source_done = found + end - at
-        done = end
-        at = end
-    parts += _insert(target[done:]), _integer(_checksum(target)), b";"
+        source_done = source_at + end - target_at
+        target_done = end
+        target_at = end
+    parts += _insert(target[target_done:]), _integer(_checksum(target)), b";"
     return b"".join(parts)
 
 
@@ -56,11 +56,15 @@ def _match_after(source: bytes, source_at: int, target: bytes, at: int) -> int:
     length = 0
     limit = min(len(source) - source_at, len(target) - at)
     while length < limit:
+        # The window grows with the match, so that a long match takes few comparisons.
         size = min(max(WINDOW, length), limit - length)
         left = source[source_at + length : source_at + length + size]
         right = target[at + length : at + length + size]
         if left != right:
-            return length + size - ((int.from_bytes(left) ^ int.from_bytes(right)).bit_length() + 7) // 8
+            # Read as big-endian integers, the windows' XOR has a leading zero byte for each equal byte at their start.
+            difference = int.from_bytes(left) ^ int.from_bytes(right)
+            bytes_from_mismatch = (difference.bit_length() + 7) // 8
+            return length + size - bytes_from_mismatch
         length += size
     return length
 

@@ -45,7 +45,8 @@ def decode(decoder: msgspec.json.Decoder[T], data: bytes | Raw, budget: Iterator
         return decoder.decode(data)
     except msgspec.DecodeError:
         text = Raw(replace_lone_surrogates(bytes(data)).strip())
-        return decoder.decode(msgspec.json.encode(_normalize(text, _type_info(decoder.type), budget)))
+        normalized = _normalize(text, _type_info(decoder.type), budget)
+        return decoder.decode(msgspec.json.encode(normalized))
 
 
 def decode_lines(decoder: msgspec.json.Decoder[T], data: Any, budget: Iterator[int] = UNLIMITED) -> list[T]:
@@ -58,6 +59,7 @@ def decode_lines(decoder: msgspec.json.Decoder[T], data: Any, budget: Iterator[i
 
 def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
     """Return a value whose JSON is `text` in its strict form for the type `expected`. Payloads are not changed."""
+    # An optional field is normalized as the type that it has when it is set.
     if isinstance(expected, inspect.UnionType):
         expected = next(each for each in expected.types if not isinstance(each, inspect.NoneType))
     if isinstance(expected, inspect.BytesType):  # MIME encoders break base64 into lines.
@@ -73,7 +75,7 @@ def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
     fields = {}
     for name, value in lowercase_names(members).items():
         # An empty value counts as absent, except in the payloads.
-        absent_values = EMPTY[:2] if name == "info" else EMPTY
+        absent_values = (b"", b"null") if name == "info" else EMPTY
         if name != "data" and bytes(value) in absent_values:
             continue
         if name in types:

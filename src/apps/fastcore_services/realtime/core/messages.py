@@ -210,10 +210,10 @@ _commands = msgspec.json.Decoder(Command)
 
 def read_commands(data: bytes | memoryview) -> list[Command]:
     """Parse the newline-delimited commands of a message. Raises ValueError if there is none or one is invalid."""
-    if len(data) > payloads.DEPTH_MAX:
+    if len(data) > payloads.DEPTH_MAX:  # Each level of nesting takes at least one byte.
         payloads.check_nesting(bytes(data))
     try:
-        commands = lenient_json.decode_lines(_commands, data, iter(LENIENT_OBJECTS))
+        commands = lenient_json.decode_lines(_commands, data, budget=iter(LENIENT_OBJECTS))
     except RecursionError:
         raise ValueError("the command's JSON is nested too deeply") from None
     if not commands:

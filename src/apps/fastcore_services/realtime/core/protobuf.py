@@ -54,15 +54,16 @@ def read_commands(data: bytes | memoryview) -> list[Command | memoryview]:
     if not data:
         raise ValueError("a client's message must contain at least one command")
     commands: list[Command | memoryview] = []
-    at = 0
-    while at < min(len(data), CHUNK_BYTES):
-        length, at = _read_length(data, at)
-        if at + length > len(data):
-            raise ValueError(f"a command's length prefix is {length}, but only {len(data) - at} bytes follow")
-        fields = _to_builtins(_parse(_Command, bytes(data[at : at + length])), itertools.count())
+    offset = 0
+    while offset < min(len(data), CHUNK_BYTES):
+        length, offset = _read_length(data, offset)
+        if offset + length > len(data):
+            raise ValueError(f"a command's length prefix is {length}, but only {len(data) - offset} bytes follow")
+        message = _parse(_Command, bytes(data[offset : offset + length]))
+        fields = _to_builtins(message, itertools.count())
         commands.append(msgspec.convert(fields, Command))
-        at += length
-    return [*commands, memoryview(data)[at:]] if at < len(data) else commands
+        offset += length
+    return [*commands, memoryview(data)[offset:]] if offset < len(data) else commands
 
 
 def read_emulation_request(data: bytes) -> EmulationRequest:
@@ -99,11 +100,11 @@ def _to_builtins(message: Any, counter: Iterator[int]) -> dict[str, Any]:
             value = msgspec.Raw(data)
         elif isinstance(value, str | int):
             pass
-        elif hasattr(value, "ListFields"):
+        elif hasattr(value, "ListFields"):  # A nested message.
             value = _to_builtins(value, counter)
         elif _map_value(field) is not None:
             value = {key: item if isinstance(item, str) else _to_builtins(item, counter) for key, item in value.items()}
-        else:
+        else:  # A repeated field.
             value = [item if isinstance(item, str) else _to_builtins(item, counter) for item in value]
         fields[field.name] = value
     return fields
@@ -135,11 +136,12 @@ def _struct_type(descriptor: Any) -> type[msgspec.Struct]:
 
 
 def _json_type(field: Any) -> Any:
+    """Return the type as which msgspec decodes the JSON form of a Protobuf field. Payloads stay unparsed."""
     if field.message_type is None:
         return msgspec.Raw if field.type == field.TYPE_BYTES else Any
-    value = _map_value(field)
-    if value is not None:
-        return dict[str, _json_type(value)]  # type: ignore[misc]
+    map_value = _map_value(field)
+    if map_value is not None:
+        return dict[str, _json_type(map_value)]  # type: ignore[misc]
     struct = _struct_type(field.message_type)
     return list[struct] if field.is_repeated else struct  # type: ignore[valid-type]
 
@@ -174,6 +176,7 @@ def _to_message(reply: bytes) -> Any:
 def write_reply(reply: bytes) -> bytes:
     """Convert a reply or push from JSON to Protobuf with a length prefix."""
     body: bytes = _to_message(reply).SerializeToString()
+    # The length is a varint: seven bits per byte, lowest first, with the high bit set in all bytes but the last.
     prefix = []
     length = len(body)
     while length >= 0x80:

@@ -52,7 +52,7 @@ def message_tags(message: bytes) -> Tags:
 def compile_filter(root: FilterNode) -> TagFilter:
     """Return a function that tests a publication's tags. Raises ValueError if the filter is invalid or too large."""
     nodes = [root]
-    for node in nodes:
+    for node in nodes:  # The list grows during the loop, which thus visits the whole tree without recursion.
         nodes += node.nodes
         if len(nodes) > NODES_MAX:
             raise ValueError(f"a tag filter must have at most {NODES_MAX} nodes")
@@ -67,7 +67,7 @@ def _negate(test: TagFilter) -> TagFilter:
 
 def _compile(node: FilterNode) -> TagFilter:
     """Return the function that tests a publication's tags against `node`. Raises ValueError if it is invalid."""
-    if not node.op:
+    if not node.op:  # A node without an operator is a comparison.
         test = _compile_comparison(node, _NEGATIONS.get(node.cmp, node.cmp))
         return _negate(test) if node.cmp in _NEGATIONS else test
     if node.op not in ("and", "or", "not"):
@@ -82,6 +82,10 @@ def _compile(node: FilterNode) -> TagFilter:
 
 
 def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
+    """Return the test for a leaf of the filter. `comparison` is `node.cmp` without its negation.
+
+    "ex" tests that the tag exists, and "in" that it is one of `vals`. The others compare it with `val`.
+    """
     if comparison not in ("ex", "in", *_TEXT_TESTS, *_NUMBER_TESTS):
         raise ValueError(f"the tag filter comparison {node.cmp[:20]!r} is unknown")
     if comparison == "ex":
@@ -103,6 +107,7 @@ def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
         return lambda tags: b"\xff%s\xff" % tags.get(key, "").encode() in values
     if text_test := _TEXT_TESTS.get(comparison):
         return lambda tags: key in tags and text_test(tags[key], value)
+    # The remaining comparisons are numeric, and are false unless both sides are numbers.
     if not _NUMBER.fullmatch(value):
         return lambda tags: False
     number_test = _NUMBER_TESTS[comparison]

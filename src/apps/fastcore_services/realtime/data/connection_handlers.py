@@ -36,6 +36,7 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
         # Unlike the other libraries, centrifuge-python reconnects after close code 1009 and sends the message again.
         session.client.set_too_big_code(codes.MESSAGE_TOO_LARGE.code)
     if request.headers:
+        # The real headers of the handshake take precedence over the emulated ones.
         session.headers = {**_emulated_headers(session, request), **session.headers}
     if node.admission and node.admission.is_congested:
         session.client.resume()  # Notice if the client leaves while it waits.
@@ -54,7 +55,7 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     session.awaits_connect = False
     node.add_session(session)
     node.user_limit.add(session)
-    subs = _subscribe_server_side(session, request, principal)
+    subscribe_results = _subscribe_server_side(session, request, principal)
     session.update_next_expiry()
     # Report the expiry time only to clients that have a token to refresh. For the others, the refresh webhook is
     # called on expiry. Without one, they are disconnected, and are authenticated again when they reconnect.
@@ -66,7 +67,7 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
             expires=bool(expires),
             ttl=seconds_left(expires),
             data=Raw(principal.data) if principal.data else UNSET,
-            subs=subs,
+            subs=subscribe_results,
             ping=session.ping,
             pong=bool(session.ping),
             session=node.emulation.session_token(session),
@@ -78,12 +79,16 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
 
 def _emulated_headers(session: "Session", request: ConnectRequest) -> dict[str, str]:
     """Validate and return the `headers` of a connect command, which browsers use because they cannot set real ones."""
-    allowed = {name.lower(): name.title() for name in session.node.settings.webhooks.client_emulated_headers}
-    ignored = [name for name in request.headers if name.lower() not in allowed]
+    allowed_spellings = {name.lower(): name.title() for name in session.node.settings.webhooks.client_emulated_headers}
+    ignored = [name for name in request.headers if name.lower() not in allowed_spellings]
     if ignored:
         detail = f"{ignored[0]!r} is ignored, because it is not in webhooks.client_emulated_headers"
         session.log_refusal("header", codes.BAD_REQUEST.code, detail)
-    headers = {allowed[name.lower()]: value for name, value in request.headers.items() if name.lower() in allowed}
+    headers = {
+        allowed_spellings[name.lower()]: value
+        for name, value in request.headers.items()
+        if name.lower() in allowed_spellings
+    }
     if not all(value.isascii() and value.isprintable() for value in headers.values()):
         raise CommandError(codes.BAD_REQUEST, "the headers of the connect command must be printable ASCII")
     return {name: value.strip() for name, value in headers.items()}
@@ -98,7 +103,7 @@ def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
     if node.settings.webhooks.connect is not None:
         fields = {"name": request.name, "version": request.version, "channels": list(request.subs)}
         if node.webhooks.setup.is_congested:
-            session.client.resume()
+            session.client.resume()  # Notice if the client leaves while it waits.
         principal = node.webhooks.call("connect", session, webhook_identity, request, session.received_at, **fields)
     if not principal.user and not node.settings.anonymous:
         cause = "the client sent no token" if node.settings.webhooks.connect is None else "the webhook named no user"
@@ -148,11 +153,11 @@ def _subscribe_all(
     results = {}
     budget = RecoveryBudget()
     for name, grant in channels.items():
-        wanted = request.subs.get(name, SubscribeRequest())
+        subscribe_request = request.subs.get(name, SubscribeRequest())
         is_from_token = bool(request.token) and name in principal.channels
         try:
             results[name] = subscription_handlers.add_subscription(
-                session, name, wanted, grant, is_server_side=True, is_from_token=is_from_token, budget=budget
+                session, name, subscribe_request, grant, is_server_side=True, is_from_token=is_from_token, budget=budget
             )
         except CommandError as error:
             raise CommandError(error.error, f"server-side subscription to {name!r}: {error.detail}") from None
@@ -189,10 +194,10 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     principal = _verify_token(session, request.token)
     if principal.user != session.user:
         raise DisconnectError(codes.INVALID_TOKEN, f"the new token is for another user, {principal.user!r}")
-    from_token = [each for each in session.subscriptions if each.is_server_side and each.is_from_token]
-    if {subscription.channel for subscription in from_token} != principal.channels.keys():
+    token_subscriptions = [each for each in session.subscriptions if each.is_server_side and each.is_from_token]
+    if {subscription.channel for subscription in token_subscriptions} != principal.channels.keys():
         raise DisconnectError(codes.MISSED, "the new token has other server-side subscriptions; the client reconnects")
-    for subscription in from_token:
+    for subscription in token_subscriptions:
         subscription_handlers.require_same_overrides(session, subscription, principal.channels[subscription.channel])
     if principal.meta != session.meta and _has_webhook_subscription(session):
         raise DisconnectError(
@@ -202,11 +207,12 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     session.meta = principal.meta
     session.update_next_expiry()
     change_info(session, principal.info)
-    for subscription in from_token:
+    for subscription in token_subscriptions:
         grant = principal.channels[subscription.channel]
         expires = grant.expires
         if subscription.options.sub_refresh_webhook:  # Only the webhook may postpone the expiry.
-            expires = min(filter(None, (expires, subscription.expires)), default=0)
+            finite_expiries = [expiry for expiry in (expires, subscription.expires) if expiry]  # 0 means never.
+            expires = min(finite_expiries, default=0)
         subscription_handlers.extend(session, subscription, expires, grant.info)
     return encode(
         RefreshResult(session.id, __version__, expires=bool(principal.expires), ttl=seconds_left(principal.expires))

@@ -68,6 +68,7 @@ class ControlCommands:
             node.messenger.register(kind, getattr(self, f"_{kind}"))
 
     def _subscribe(self, details: Details) -> object:
+        """Subscribe the selected clients to a channel, and reply with whether all of them have been subscribed."""
         since = details["recover_since"]
         request = SubscribeRequest()
         channel_grant = grant(details)
@@ -109,6 +110,7 @@ class ControlCommands:
         user = details["user"] or ""
         client = details["client"]
         token = details["session"]
+        # A session token starts with its client's ID. If the request also names a client, the two must agree.
         if token:
             token_client = client_id(token)
             if not token_client or client not in ("", token_client):
@@ -117,6 +119,7 @@ class ControlCommands:
         if user or client:
             sessions = self._node.find_sessions(user, client)
         else:
+            # An empty user ID selects the anonymous clients.
             sessions = [session for session in self._node.sessions.values() if not session.user]
         sent_at = details.get("sent_at", math.inf)
         return [session for session in sessions if session.connected_at <= sent_at]
@@ -132,6 +135,7 @@ class ControlCommands:
         return {name: count for name, count in counts.items() if is_wanted(name)}
 
     def _info(self, details: Details) -> dict[str, Any]:
+        """Return this worker's entry in the reply to the server API's `info` method."""
         sessions = self._node.sessions
         usage = resource.getrusage(resource.RUSAGE_SELF)
         stats = self._node.fanout.stats()
@@ -156,6 +160,7 @@ def _expand(pattern: str) -> list[str]:
     """Return the `fnmatch` patterns for a glob that may also have `{a,b}` and backslash escapes."""
     braces = _INNERMOST_BRACES.search(pattern)
     if not braces:
+        # `fnmatch` has no backslash escapes, so each one becomes a character class where necessary.
         return [re.sub(r"\\(.)", lambda escape: glob.escape(escape[1]), pattern)]
     before = pattern[: braces.start()]
     after = pattern[braces.end() :]
@@ -168,6 +173,7 @@ def _expand(pattern: str) -> list[str]:
 def _subscribe(
     session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant, confirmation: Confirmation
 ) -> None:
+    """Create a server-side subscription, and push it to the client. A failure is recorded in `confirmation`."""
     if session.subscription(channel) is not None or session.is_closed:
         return
     if len(session.subscriptions) >= session.node.settings.limits.channels:
@@ -198,6 +204,7 @@ def _subscribe(
 
 
 def _refresh(session: "Session", expires: int | None, info: bytes) -> None:
+    """Apply the server API's `refresh` to a client. None and an empty `info` keep the current values."""
     connection_handlers.change_info(session, info or session.info)
     if expires is not None:
         session.expires = expires

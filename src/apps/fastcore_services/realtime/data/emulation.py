@@ -104,6 +104,7 @@ class Emulation:
         if request.node == self._node.id:
             return self._deliver_locally(request.session, request.data, is_binary)
         if len(request.data) > UNVERIFIED_BYTES:
+            # Only the session's worker can verify the token, so probe it with empty data before forwarding much.
             is_connected = self._forward(request, b"", is_binary)
             if not is_connected:
                 return is_connected
@@ -118,35 +119,43 @@ class Emulation:
         body cannot be parsed because it is incomplete, but clients put the session and the node before the data.
         """
         text = body_start.decode("latin-1")
-        node = _NODE_FIELD.search(text)
-        token = _SESSION_TOKEN.search(text) if node else None
-        if node and token:
+        node_match = _NODE_FIELD.search(text)
+        token_match = _SESSION_TOKEN.search(text) if node_match else None
+        if node_match and token_match:
             with suppress(ForwardingLimitError, EngineError):
-                self.deliver(EmulationRequest(node[1], token[0], _OVERSIZED), False)
+                self.deliver(EmulationRequest(node_match[1], token_match[0], _OVERSIZED), is_binary=False)
 
     def _deliver_locally(self, token: str, data: bytes, is_binary: bool) -> bool | None:
-        """Queue `data` for the session with this token, like `deliver`. Empty `data` only tests the session."""
+        """Queue the commands in `data` for the session of this worker that `token` names.
+
+        Returns True if the session was connected, False if it has closed, and None if this worker did not issue the
+        token.
+        """
         if not hmac.compare_digest(token, self._sign(client_id(token))):
             return None
         session = self._node.sessions.get(client_id(token))
         if session is None:
             return False
+        # `close_oversized` sends this marker in place of commands that were too large to read.
         if data == _OVERSIZED:
             session.disconnect(MESSAGE_TOO_LARGE, "a message is larger than limits.message_bytes")
             return True
-        return not data or session.client.receive(data, binary=is_binary)
+        if not data:  # The sender only asks whether the session exists.
+            return True
+        return session.client.receive(data, binary=is_binary)  # This is False if the connection is closing.
 
     def _forward(self, request: EmulationRequest, data: bytes, is_binary: bool) -> bool | None:
+        """Send `data` to the session's worker, and return its result of `_deliver_locally`, or None on a timeout."""
         self.listen()
         if len(self._pending) >= PENDING_MAX:
             raise ForwardingLimitError("too many commands are waiting for other workers")
         request_id = self._last_id + 1
         self._last_id = request_id
-        result: gevent.event.AsyncResult[bool | None] = gevent.event.AsyncResult()
-        self._pending[request_id] = result
+        acknowledgement: gevent.event.AsyncResult[bool | None] = gevent.event.AsyncResult()
+        self._pending[request_id] = acknowledgement
         try:
             self._send(request.node, _Forwarded(self._node.id, request_id, request.session, data, is_binary))
-            return result.wait(REPLY_SECONDS)
+            return acknowledgement.wait(REPLY_SECONDS)
         finally:
             del self._pending[request_id]
 
@@ -157,6 +166,7 @@ class Emulation:
             raise EngineError(str(error)) from None
 
     def _on_message(self, encoded: bytes) -> None:
+        """Handle a message from another worker: forwarded commands, or the acknowledgement of ours."""
         message = _decode(encoded)
         if isinstance(message, _Acknowledgement):
             result = self._pending.get(message.id)
@@ -165,6 +175,7 @@ class Emulation:
         elif self._acknowledgements < PENDING_MAX:
             is_connected = self._deliver_locally(message.session, message.data, message.is_binary)
             self._acknowledgements += 1
+            # Sending may block, which a listener must not do.
             gevent.spawn(self._acknowledge, message.sender, _Acknowledgement(message.id, is_connected))
 
     def _acknowledge(self, node_id: str, acknowledgement: _Acknowledgement) -> None:

@@ -59,6 +59,7 @@ class Encodings:
         return self._rules.options(channel).delta_publish
 
     def _register(self, wire: WireFormat, convert: Converter, uses_previous: bool = False) -> Encoding:
+        """Register `convert` with the fan-out. With `uses_previous`, it also receives the preceding message."""
         framing: Literal["stream", "binary", "text"]
         if wire.is_stream:
             framing = "stream"
@@ -70,11 +71,13 @@ class Encodings:
         return Encoding(self._fanout, convert, framing, uses_previous=uses_previous, catch_up=catch_up)
 
     def _convert_cached(self, convert: Converter, message: bytes) -> bytes:
+        """Convert a message for a client that is catching up, and keep the result for other such clients."""
         cached = self._recent.get((convert, message))
         if cached is not None:
             converted, _ = cached
             return converted
-        converted = convert(message, b"")
+        no_previous_message = b""
+        converted = convert(message, no_previous_message)
         size = len(message) + len(converted) + CACHE_ENTRY_OVERHEAD
         if size <= CACHE_BYTES:
             self._recent[convert, message] = converted, size

@@ -115,10 +115,11 @@ class HttpStreams:
         """Return the commands in the request that opens a stream. Raises DisconnectError if they are invalid."""
         is_get = environ["REQUEST_METHOD"] == "GET"
         if is_get:
+            # Latin-1 maps each byte to one character, so the round trip restores the original bytes.
             query: dict[str, list[str]] = parse_qs(environ["QUERY_STRING"], encoding="latin-1")
             data = query.get("cf_connect", [""])[0].encode("latin-1")
         else:
-            data = environ["wsgi.input"].read(self._message_max + 1)
+            data = environ["wsgi.input"].read(self._message_max + 1)  # The extra byte reveals an oversized body.
         if not data:
             raise UpgradeRejectedError("400 Bad Request", "the body or `cf_connect` must contain the connect command")
         if len(data) > self._message_max:
@@ -128,6 +129,7 @@ class HttpStreams:
         return data
 
     def _check_emulation_size(self, data: bytes, limit: int, body: bytes) -> None:
+        """Reject the request if `data` exceeds `limit`, and disconnect the session that `body` names."""
         if len(data) > limit:
             self._node.emulation.close_oversized(body[:ENVELOPE_BYTES])
             raise UpgradeRejectedError(

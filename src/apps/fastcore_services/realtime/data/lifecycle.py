@@ -55,14 +55,17 @@ class _Closed(msgspec.Struct):
 def advance(name: bytes, state: int, is_touched: bool, lifetime: int) -> tuple[str, ScheduleChange]:
     """Return the type of a due channel's event ("" for none), and the change to make once that is acknowledged.
 
-    `lifetime` is the channel's value in `Presence.lifetimes`.
+    `lifetime` is 0 for an empty channel, and otherwise the milliseconds after which a crash could empty it.
+    `is_touched` tells whether the channel's presence has changed since the last check.
     """
     stayed_empty = state == VACATING or (state == EMPTY and not is_touched)
     if not lifetime and stayed_empty:
-        return "vacated", (name, NEW, None)
+        return "vacated", (name, NEW, None)  # The delay None deletes the entry.
+    # In these states the application does not know, or may no longer believe, that the channel is occupied.
     event = "occupied" if state in (NEW, VACATING) else ""
     if lifetime:
         return event, (name, OCCUPIED, lifetime)
+    # The channel is vacated only if it is still empty after the grace period.
     return event, (name, EMPTY, GRACE_MS)
 
 
@@ -94,8 +97,12 @@ class Lifecycle:
             self._send_last_events()
 
     def _send_last_events(self) -> None:
+        """Send events until none is left, the webhook keeps failing, or the worker has to exit."""
         failures = 0
-        while (is_sent := self._sweep()) is not None:
+        while True:
+            is_sent = self._sweep()
+            if is_sent is None:  # No entry is due.
+                return
             failures = 0 if is_sent else failures + 1
             if failures == LAST_ATTEMPTS or time.monotonic() > self._node.stop_deadline:
                 cause = "the webhook keeps failing" if failures else "timeouts.drain has passed"
@@ -137,6 +144,7 @@ class Lifecycle:
         """Move the pending entries to the shared schedule. A batch that cannot be moved becomes pending again."""
         batch: list[Entry] = []
         try:
+            # Entries that the schedule has passed no longer count against their accounts' shares.
             if self._pending.has_queued:
                 now = time.monotonic()
                 self._pending.record_lag(self._schedule.lag() / 1000, now)
@@ -145,7 +153,7 @@ class Lifecycle:
                 self._schedule.touch({name: delay for _, name, delay in batch})
                 self._pending.record_queued(batch, time.monotonic())
                 if len(batch) == ENTRIES_PER_TOUCH:
-                    gevent.sleep(0.001)
+                    gevent.sleep(0.001)  # More entries may follow, so let the clients be served first.
         except EngineError as failure:
             for entry in batch:
                 self._enqueue(*entry)
@@ -158,18 +166,20 @@ class Lifecycle:
     def _sweep(self) -> bool | None:
         """Process one batch of due entries. Return whether it has succeeded, or None if there is none."""
         try:
-            now, entries = self._schedule.claim(self._batch_size)
+            now, entries = self._schedule.claim(self._batch_size)  # This takes the lease on the schedule.
             if not entries:
                 return None
-            events, before, after = self._evaluate(now, entries)
-            self._schedule.update(before, release=not events)
+            events, changes_before_send, changes_after_send = self._evaluate(now, entries)
+            self._schedule.update(changes_before_send, release=not events)
             if not events:
                 return True
             is_sent = self._node.webhooks.notify("lifecycle", {"events": events})
             if not is_sent:
                 # The entries with the delay 0 are those whose events were in the batch.
-                after = [self._postpone(now, name, state) for name, state, delay in before if delay == 0]
-            self._schedule.update(after, release=True)
+                changes_after_send = [
+                    self._postpone(now, name, state) for name, state, delay in changes_before_send if delay == 0
+                ]
+            self._schedule.update(changes_after_send, release=True)
         except EngineError as failure:
             self._log(failure)
             return False
@@ -181,13 +191,15 @@ class Lifecycle:
         return is_sent
 
     def _postpone(self, now: int, name: bytes, state: int) -> ScheduleChange:
-        """Return the change that schedules the retry of an event."""
+        """Return the change that schedules the retry of an event, or deletes a `disconnect` event that is too old."""
         if not name.startswith(DISCONNECT):
             return name, state, GRACE_MS
         closed = msgspec.json.decode(name[1:], type=_Closed)
         age = now - closed.time_ms
         if age < AGE_MAX_MS:
-            return name, state, min(max(age, GRACE_MS), RETRY_MAX_MS)
+            # Waiting for as long as the event is old doubles the delay with each failure.
+            delay = min(max(age, GRACE_MS), RETRY_MAX_MS)
+            return name, state, delay
         self._drop(1, "the webhook has rejected them for a day")
         return name, state, None
 
@@ -199,25 +211,26 @@ class Lifecycle:
         The former keep an entry with an event due, so that it is evaluated again if the call fails or this worker dies.
         """
         events: list[Any] = []
-        before: list[ScheduleChange] = []
-        after: list[ScheduleChange] = []
+        changes_before_send: list[ScheduleChange] = []
+        changes_after_send: list[ScheduleChange] = []
         lifetimes = self._presence.lifetimes([name.decode() for name, *_ in entries if not name.startswith(DISCONNECT)])
         last_connected = cache(self._node.user_limit.last_connected)
         for name, state, is_touched in entries:
             if name.startswith(DISCONNECT):
                 closed = msgspec.json.decode(name[1:], type=_Closed)
                 has_reconnected = closed.user and last_connected(closed.user) >= closed.time_ms
-                kind = "" if has_reconnected else "disconnect"
+                # An empty type means that there is no event to send.
+                event_type = "" if has_reconnected else "disconnect"
                 event: Any = Raw(name[1:])
-                change: ScheduleChange = (name, NEW, None)
+                change: ScheduleChange = (name, NEW, None)  # The delay None deletes the entry.
             else:
-                kind, change = advance(name, state, is_touched, lifetimes[name.decode()])
-                event = {"type": kind, "time_ms": now, "channel": name.decode()}
-            if kind:
+                event_type, change = advance(name, state, is_touched, lifetimes[name.decode()])
+                event = {"type": event_type, "time_ms": now, "channel": name.decode()}
+            if event_type:
                 events.append(event)
-                after.append(change)
-                pending_state = VACATING if kind == "vacated" else NEW
-                before.append((name, pending_state, 0))
+                changes_after_send.append(change)
+                pending_state = VACATING if event_type == "vacated" else NEW
+                changes_before_send.append((name, pending_state, 0))
             else:
-                before.append(change)
-        return events, before, after
+                changes_before_send.append(change)
+        return events, changes_before_send, changes_after_send

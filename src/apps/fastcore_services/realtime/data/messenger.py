@@ -93,7 +93,8 @@ class Messenger:
             requests = []
             for kind, details in commands:
                 request = stack.enter_context(self._new_request())
-                self._control.broadcast_command(self._encode(request, kind, details), kind in REVOCATIONS)
+                message = self._encode(request, kind, details)
+                self._control.broadcast_command(message, revokes=kind in REVOCATIONS)
                 requests.append(request)
             # A worker that is not among these finds the commands before it delivers, so they must be sent first.
             recipients = self._control.delivering_workers()
@@ -108,12 +109,14 @@ class Messenger:
             return replies
 
     def _await_replies(self, request: _Request, deadline: float) -> None:
+        """Wait until every worker that still exists has replied. Raises UnconfirmedError at `deadline`."""
         while not request.is_complete.wait(min(ROLL_CALL_SECONDS, deadline - time.monotonic())):
             if time.monotonic() >= deadline:
                 raise UnconfirmedError(
                     "the request has not been confirmed by all workers in time, and some of them may not have "
                     f"applied it ({len(request.replies)} have confirmed it)"
                 )
+            # A worker that has exited will never reply, so check whether only such workers are missing.
             if self._has_all_live_replies(request):
                 return
 
@@ -126,9 +129,9 @@ class Messenger:
             if not roll_call.is_complete.wait(ROLL_CALL_SECONDS):
                 return False
         # Each worker replies with its uptime. One that is younger than the request had no clients when that was sent.
-        age = roll_call.sent_at - request.sent_at
+        request_age = roll_call.sent_at - request.sent_at
         for worker, uptime in roll_call.replies.items():
-            is_younger = uptime is not None and uptime < age
+            is_younger = uptime is not None and uptime < request_age
             if worker not in request.replies and not is_younger:
                 return False
         return True
@@ -158,7 +161,8 @@ class Messenger:
     def receive(self, message: bytes) -> None:
         """Handle a query, a command or a reply."""
         decoded = msgspec.json.decode(message)
-        if "answer" in decoded:
+        is_reply = "answer" in decoded
+        if is_reply:
             # During an upgrade, the workers of version 0.1.0 reply without their names.
             worker = decoded.get("worker") or secrets.token_hex(8)
             request = self._requests.get(decoded["to"])
@@ -171,7 +175,8 @@ class Messenger:
         if "age" in decoded:  # The engine has replayed a command that this worker had missed.
             decoded["details"]["sent_at"] = time.time() - decoded["age"]
         result = handler(decoded["details"]) if handler else None
-        if "answer_to" not in decoded:
+        expects_reply = "answer_to" in decoded
+        if not expects_reply:
             return
         if isinstance(result, gevent.Greenlet | gevent.event.AsyncResult):
             result.rawlink(lambda finished: self._reply(decoded, finished.value))

@@ -121,6 +121,7 @@ class Node:
         self._maintenance = background.spawn(self._run_maintenance)
 
     def stop(self) -> None:
+        """Stop the worker's background work. The engine stops last, because presence and lifecycle events need it."""
         if self._maintenance is not None:
             self._maintenance.kill()
         for refresher in filter(None, (self.refresher, self.sub_refresher)):
@@ -201,11 +202,12 @@ class Node:
         while True:
             remaining = {*self.sessions.values(), *self._not_connected(), *others()} - disconnected
             begin = time.monotonic()
-            pause = max(0, end - begin) / max(DRAIN_CLIENTS_MIN, len(remaining))
+            interval = max(0, end - begin) / max(DRAIN_CLIENTS_MIN, len(remaining))
             if remaining and not disconnected:
-                log.info("disconnecting %d clients over %.1f s", len(remaining), pause * len(remaining))
+                log.info("disconnecting %d clients over %.1f s", len(remaining), interval * len(remaining))
             for index, connection in enumerate(remaining):
-                delay = begin + index * pause - time.monotonic()
+                delay = begin + index * interval - time.monotonic()
+                # Shorter delays accumulate, so that there is not one sleep for each client.
                 if delay > 0.005:
                     gevent.sleep(delay)
                 connection.disconnect(SHUTDOWN)
@@ -225,25 +227,23 @@ class Node:
             session.missed(slot)
 
     def _run_maintenance(self) -> None:
-        """Once a second, flush metrics and enforce the connect timeout and the expiry of connections and
-        subscriptions.
-        """
+        """Once a second, flush the metrics, and enforce the connect timeout and all expiry times."""
         while True:
             # Deadlines are compared with the scheduled end of the sleep. If the worker stalls, it then reads the
             # `connect` commands that arrived meanwhile before it closes their connections.
-            now = time.monotonic() + 1 - time.time() % 1
+            tick_at = time.monotonic() + 1 - time.time() % 1  # The tick is at the next whole second of Unix time.
             background.wait_for_tick()
             self.metrics.flush(self.fanout)
             self.refusals.flush_if_due()
             self.engine.presence.remove_orphans()  # A worker that dies is not always replaced.
             while self._connect_deadlines:
                 deadline, sessions = self._connect_deadlines[0]
-                if deadline > now:
+                if deadline > tick_at:
                     break
                 self._connect_deadlines.popleft()
                 for session in sessions:
                     session.enforce_connect_timeout()
-            wall = time.time()
+            unix_time = time.time()
             expiring = [session for session in self.sessions.values() if session.next_expiry]
             for session in expiring:
-                session.expire(wall)
+                session.expire(unix_time)

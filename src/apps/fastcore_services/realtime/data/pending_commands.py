@@ -64,6 +64,7 @@ class PendingCommands:
         return any(pending.kind == "publish" and not pending.is_started for pending in self._commands)
 
     def add(self, kind: str, command: Command) -> PendingCommand:
+        """Append a command to the unfinished ones, and charge its memory to the client."""
         if reservation := self._session.reservation:
             reservation.add(COMMAND_BYTES)
         channel = getattr(getattr(command, kind), "channel", "")
@@ -80,11 +81,13 @@ class PendingCommands:
             result = handler(self._session, getattr(pending.command, pending.kind))
             if isinstance(result, bytes):
                 return result
-            self.start(pending, result)
+            self.start(pending, call=result)
             return b""
         finally:
             self.starting = None
-            if pending.completion is not None or not pending.is_started:
+            # Only a command whose backend call is still running stays pending.
+            is_finished = pending.completion is not None or not pending.is_started
+            if is_finished:
                 self._commands.remove(pending)
                 if not self._commands:
                     self._session.pending = None
@@ -95,6 +98,7 @@ class PendingCommands:
         self._session.node.backend_calls.spawn(self._run, pending, call)
 
     def _run(self, pending: PendingCommand, call: BackendCall) -> None:
+        """Make a backend call, and leave its result or exception for the session to complete the command with."""
         outcome: bytes | Completion | Exception
         try:
             outcome = call()
@@ -113,33 +117,33 @@ class PendingCommands:
 
     def find_ready(self) -> PendingCommand | None:
         """Return the first command that can be started or completed now."""
-        channels: set[str] = set()
-        kinds: Counter[str] = Counter()
+        earlier_channels: set[str] = set()
+        earlier_kinds: Counter[str] = Counter()
         for pending in islice(self._commands, WINDOW):
             if pending.completion is not None:
                 return pending
-            if not pending.is_started and not self._must_wait(pending, channels, kinds):
+            if not pending.is_started and not self._must_wait(pending, earlier_channels, earlier_kinds):
                 return pending
             if pending.channel:
-                channels.add(pending.channel)
-            kinds[pending.kind] += 1
+                earlier_channels.add(pending.channel)
+            earlier_kinds[pending.kind] += 1
         return None
 
-    def _must_wait(self, pending: PendingCommand, channels: set[str], kinds: Counter[str]) -> bool:
-        """Return whether `pending` depends on an earlier unfinished command, given their `channels` and `kinds`."""
-        if pending.channel in channels or "refresh" in kinds:
+    def _must_wait(self, pending: PendingCommand, earlier_channels: set[str], earlier_kinds: Counter[str]) -> bool:
+        """Return whether `pending` depends on an earlier unfinished command. The class's docstring has the rules."""
+        if pending.channel in earlier_channels or "refresh" in earlier_kinds:
             return True
         match pending.kind:
             case "refresh":
-                return "subscribe" in kinds
+                return "subscribe" in earlier_kinds
             case "publish":
-                return "publish" in kinds
+                return "publish" in earlier_kinds
             case "rpc":
-                return bool(channels) or kinds["rpc"] >= CONCURRENT_MAX
+                return bool(earlier_channels) or earlier_kinds["rpc"] >= CONCURRENT_MAX
             case "subscribe":
                 # Near the channel limit, the outcome depends on that of the earlier commands.
-                free = self._session.node.settings.limits.channels - len(self._session.subscriptions)
-                return bool(channels) and kinds["subscribe"] >= min(CONCURRENT_MAX, free)
+                free_channels = self._session.node.settings.limits.channels - len(self._session.subscriptions)
+                return bool(earlier_channels) and earlier_kinds["subscribe"] >= min(CONCURRENT_MAX, free_channels)
         return False
 
 

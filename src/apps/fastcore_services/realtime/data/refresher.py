@@ -46,7 +46,7 @@ class Refresher:
         self._greenlets.kill()
 
     def check(self, session: "Session", subscription: Subscription | None, overdue: float) -> bool:
-        """Queue a target that expired `overdue` seconds ago. Return False instead if its grace period is over."""
+        """Queue a target that expired `overdue` seconds ago, and return True, unless its grace period is over."""
         # The client ID is random, so it spreads the deadlines without any state per session.
         shortening = int(session.id[:4], 16) / 0x20000  # From 0 to 0.5.
         if overdue >= GRACE_SECONDS * (1 - shortening):
@@ -82,7 +82,7 @@ class Refresher:
         except CommandError as rejection:
             if not rejection.error.temporary:
                 session.log_refusal(self._name, rejection.error.code, rejection.detail, channel)
-                _apply(session, subscription, expires, None)  # A client could delay a queued operation.
+                _apply(session, subscription, expires, extension=None)  # A client could delay a queued operation.
             elif is_retry:
                 gevent.sleep(FAILURE_PAUSE_SECONDS)  # This limits the rate of calls to a backend that is down.
         else:
@@ -96,7 +96,10 @@ def _is_current(session: "Session", subscription: Subscription | None, expires: 
 
 
 def _apply(session: "Session", subscription: Subscription | None, expires: int, extension: Extension | None) -> None:
-    """Extend the target that expired at `expires`, or end it if there is no extension."""
+    """Extend the subscription, or the connection if that is None. Without an `extension`, end it instead.
+
+    `expires` is the expiry that the webhook was asked about. If it has changed since, the answer is ignored.
+    """
     if not _is_current(session, subscription, expires):
         return
     if subscription is not None:

@@ -63,12 +63,12 @@ def _publish_through_webhook(
     """Publish what the webhook accepts, even if the client has left, because the backend may have stored it."""
     node = session.node
     channel = request.channel
-    entry, result = node.webhooks.call(
-        "publish", session, partial(webhook_results.publication, entry), request, channel=channel
-    )
+    parse_result = partial(webhook_results.publication, entry)
+    entry, publish_options = node.webhooks.call("publish", session, parse_result, request, channel=channel)
     if not session.is_closed:
-        _options(session, channel, "publish")  # The subscription to a private channel may have been revoked.
-    publish_one(node, publication_of(result, [channel], entry, options))
+        # Check the permission again, because the subscription to a private channel may have been revoked.
+        _options(session, channel, "publish")
+    publish_one(node, publication_of(publish_options, [channel], entry, options))
     return b"{}"
 
 
@@ -86,7 +86,8 @@ def publish_one(node: "Node", publication: Publication) -> Position:
     if isinstance(outcome, Exception):
         raise outcome
     node.metrics.published(publication.channels)
-    return Position(outcome[0], epoch_text(outcome[1]))
+    offset, epoch = outcome
+    return Position(offset, epoch_text(epoch))
 
 
 def presence(session: "Session", request: ChannelRequest) -> bytes:

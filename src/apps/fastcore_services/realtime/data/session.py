@@ -205,6 +205,7 @@ class Session:
         self._work = None
 
     def _run_operation(self, function: Callable[..., object], arguments: tuple[Any, ...]) -> None:
+        """Run one operation. It has no caller to report to, so any exception disconnects the client."""
         try:
             function(*arguments)
         except DisconnectError as error:
@@ -226,11 +227,12 @@ class Session:
             return
         self.reservation = self.reservation or Reservation(self.client, 0)
         self.reservation.add(MESSAGE_COPIES * len(data))
-        if self._commands is not None:
+        if self._commands is not None:  # A batch is under way, and will execute this message too.
             self._commands.append(memoryview(data))
             self.client.pause()
             return
         self._commands = Batch(memoryview(data))
+        # The commands will run later in a greenlet, so read no more of them until then.
         if self.node.may_block or self._work is not None:
             self.client.pause()
         self.submit(self._execute, self._commands)
@@ -247,35 +249,36 @@ class Session:
         If the client uses up its CPU time slice or has too many unread replies, the remaining commands are postponed.
         """
         replies: list[bytes] = []
-        size = 0
-        began = time.monotonic()
+        reply_bytes = 0
+        command_started_at = time.monotonic()
         time_slice = self.node.time_slice_of(self.id)
         try:
             while True:
-                ready = self.pending.find_ready() if self.pending else None
-                if not ready and not commands:
+                ready_pending = self.pending.find_ready() if self.pending else None
+                if not ready_pending and not commands:
                     break
                 if time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
                     break
-                command = ready.command if ready else self._pop_command(commands)
-                encoded_reply = self._handle_command(command, ready)
+                command = ready_pending.command if ready_pending else self._pop_command(commands)
+                encoded_reply = self._handle_command(command, ready_pending)
                 if encoded_reply:
                     replies.append(self.wire.write(encoded_reply))
-                    size += len(encoded_reply)
-                if size > UNREAD_BYTES:
+                    reply_bytes += len(encoded_reply)
+                if reply_bytes > UNREAD_BYTES:
                     self._flush_replies(replies)
-                    size = 0
-                time_slice.charge(began)
-                began = time.monotonic()
+                    reply_bytes = 0
+                time_slice.charge(command_started_at)
+                command_started_at = time.monotonic()
             self._flush_replies(replies)
         except DisconnectError as error:
             commands.clear()
             self._flush_replies(replies)
             self._refuse(error.close_reason)
-        unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
-        if not self.client.closing and (commands or ready or unread):
+        # A backlog within the limit counts as none. Work that is left, or a backlog, keeps the socket paused.
+        backlog_bytes = self.client.unread if self.client.unread > UNREAD_BYTES else 0
+        if not self.client.closing and (commands or ready_pending or backlog_bytes):
             self.client.pause()
-            gevent.spawn_raw(self._continue_later, commands, unread, time_slice)
+            gevent.spawn_raw(self._continue_later, commands, backlog_bytes, time_slice)
         else:
             self._commands = None
             self.reservation = None
@@ -290,12 +293,14 @@ class Session:
         A successful `connect` resets the back-off of the client libraries, and the client will repeat its commands.
         """
         delay = self.connected_at + LIFETIME_MIN_SECONDS - time.time()
-        will_repeat = not close_reason.is_final and close_reason is not codes.MISSED  # It follows a change of token.
+        # MISSED follows a change of token, so the client does not repeat the same commands after it.
+        will_repeat = not close_reason.is_final and close_reason is not codes.MISSED
         is_connected = not self.awaits_connect and not self.is_closed
         is_young = 0 < delay <= LIFETIME_MIN_SECONDS
         if not (is_connected and will_repeat and is_young):
             self.disconnect(close_reason)
         else:
+            # The session ends now. Only the close code waits until the connection has reached its minimum lifetime.
             for subscription in self.subscriptions:
                 subscription_handlers.stop_delivery(self, subscription)
             self.may_retry = True
@@ -309,6 +314,7 @@ class Session:
             if not isinstance(first, memoryview):
                 return first
             try:
+                # Replace the unparsed message with its commands, in their order.
                 commands.extendleft(reversed(self.wire.read(first)))
             except ValueError as error:
                 self.log_refusal("connection", codes.BAD_COMMAND.code, f"invalid command: {error}")
@@ -364,28 +370,37 @@ class Session:
             level = failure.level
         self.log_refusal(kind or "command", error.code, detail, getattr(request, "channel", ""), level)
         self.node.metrics.errors[str(error.code)].inc()
+        # A rejected `connect` ends the session, but the socket stays open for the error reply.
         if kind == "connect":
             self.may_retry = error.temporary or error.code == codes.TOKEN_EXPIRED.code
             self.leave(codes.CONNECTION_CLOSED)
         return error_reply(command.id, *error)
 
     def _start_command(self, kind: str, command: Command, request: object) -> bytes:
-        """Return the result of a new command, or b"" if it has to wait in `pending`."""
+        """Run the handler of a new command and return its result, or queue the command in `pending` and return b"".
+
+        A command is queued if earlier ones are unfinished, or if its handler has to wait for the application.
+        """
         self.node.metrics.commands[kind].inc()
         # `unsubscribe` is exempt from the rate limit. Client libraries reconnect when it fails, and a reconnect costs
         # the server more than the command.
-        if self.node.commands is not None and kind != "unsubscribe" and not self.node.commands.hit(self.id):
+        rate_limiter = self.node.commands
+        if rate_limiter is not None and kind != "unsubscribe" and not rate_limiter.hit(self.id):
             raise CommandError(codes.TOO_MANY_REQUESTS, "the client has exceeded limits.commands")
         if self.pending is not None:
+            # Earlier commands are unfinished, so `pending` decides when this one may run. It occupies memory until
+            # then, which the client's share of the buffer memory must allow.
             if not self.client.has_room(UNREAD_BYTES):
                 raise CommandError(codes.TOO_MANY_REQUESTS, codes.TRANSPORT_FAILURES[codes.TRY_LATER.code])
             self.pending.add(kind, command)
             return b""
-        result = HANDLERS[kind](self, request)
-        if isinstance(result, bytes):
-            return result
+        result_or_call = HANDLERS[kind](self, request)
+        if isinstance(result_or_call, bytes):
+            return result_or_call
+        # The handler has returned a call to the application, which runs in the background. The reply follows later.
         self.pending = PendingCommands(self)
-        self.pending.start(self.pending.add(kind, command), result)
+        pending_command = self.pending.add(kind, command)
+        self.pending.start(pending_command, result_or_call)
         return b""
 
     def _handle_pong(self, command: Command, kind: str | None) -> None:
@@ -425,9 +440,7 @@ class Session:
             self.client.follow(slot, ring, offset)
 
     def schedule_delivery(self, cursor: Cursor) -> None:
-        """Schedule delivery of a channel's publications from the position `cursor`, once the subscribe reply has been
-        sent.
-        """
+        """Schedule the delivery of a channel's publications from `cursor` on, for after the subscribe reply."""
         self._pending_deliveries = self._pending_deliveries or []
         self._pending_deliveries.append((cursor.slot, cursor.ring, cursor.position.offset))
 
@@ -512,11 +525,13 @@ class Session:
     def _has_lapsed(self, subscription: Subscription | None, refresher: "Refresher | None", now: float) -> bool:
         """Return whether the grace period is over for `subscription`, or for the connection if that is None."""
         expires = (subscription or self).expires
-        if not 0 < expires <= now:
+        has_expired = 0 < expires <= now  # 0 means never.
+        if not has_expired:
             return False
         if refresher is None:
             return now >= expires + GRACE_SECONDS
-        return not refresher.check(self, subscription, now - expires)
+        is_refresh_queued = refresher.check(self, subscription, overdue=now - expires)
+        return not is_refresh_queued
 
     def update_next_expiry(self) -> None:
         """Recompute `next_expiry`. Call it whenever an expiry time or the set of subscriptions changes."""
@@ -530,9 +545,9 @@ class Session:
         """Close the connection if it has not been authenticated. The code is final only if the client is at fault."""
         if self.may_retry:
             self.disconnect(codes.FORCE_RECONNECT)
-        elif self.is_closed:
+        elif self.is_closed:  # Its `connect` was rejected for good.
             self.disconnect(codes.STALE)
-        elif self.awaits_connect and self._commands is not None:
+        elif self.awaits_connect and self._commands is not None:  # The client's `connect` is still being executed.
             self.disconnect(codes.SERVER_ERROR, "the server did not authenticate the client within timeouts.connect")
         elif self.awaits_connect:
             self.disconnect(codes.STALE, "the client sent no connect command within timeouts.connect")
@@ -560,7 +575,7 @@ class Session:
             return
         self.is_closed = True
         self.pending = None
-        if not self.awaits_connect:
+        if not self.awaits_connect:  # Only an authenticated session has been registered.
             self.node.remove_session(self)
             if self.node.lifecycle is not None:
                 self.node.lifecycle.disconnected(self, close_reason)

@@ -49,24 +49,25 @@ def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendC
     """Authorize a `subscribe` command by token, or else by the namespace's rules and webhook, and execute it."""
     node = session.node
     channel = request.channel
-    since = session.received_at
+    received_at = session.received_at
     require_stream_type(request)
     options = node.rules.client_options(channel)
     _check_can_add(session, channel)
     if request.token:
-        return _subscribe(session, request, _verify_token(session, channel, request.token), since)
+        return _subscribe(session, request, _verify_token(session, channel, request.token), received_at)
     node.rules.require("subscribe", channel, options, session.user, False)
     if not node.rules.needs_webhook(channel, options):
-        return _subscribe(session, request, Grant(), since)
+        return _subscribe(session, request, Grant(), received_at)
 
     def authorize() -> Completion:
-        grant = node.webhooks.call("subscribe", session, claims.grant, request, since, channel=channel)
+        grant = node.webhooks.call("subscribe", session, claims.grant, request, received_at, channel=channel)
         return partial(complete, grant)
 
     def complete(grant: Grant) -> bytes:
         _check_can_add(session, channel)  # The server API may have added subscriptions in the meantime.
         return _subscribe(session, request, grant)
 
+    # The session runs `authorize` in the background, and then the completion that it returns as an operation.
     return authorize
 
 
@@ -77,12 +78,16 @@ def _check_can_add(session: "Session", channel: str) -> None:
         raise CommandError(codes.LIMIT_EXCEEDED, TOO_MANY_CHANNELS)
 
 
-def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, since: float = 0.0) -> bytes:
+def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, received_at: float = 0.0) -> bytes:
+    """Create an authorized subscription, and return the encoded result.
+
+    `received_at` is the arrival time of the command, for `Node.admit`. It is omitted after a webhook call.
+    """
     has_token = bool(request.token)
     add = partial(
         add_subscription, session, request.channel, request, grant, is_server_side=False, is_from_token=has_token
     )
-    result = session.node.admit(session, add, since)
+    result = session.node.admit(session, add, received_at)
     # Report the expiry time only to clients that have to refresh a subscription token. For the others, the sub_refresh
     # webhook is called on expiry. Without one, they are unsubscribed, and are authorized again when they resubscribe.
     if request.token and not session.node.rules.options(request.channel).sub_refresh_webhook:
@@ -92,6 +97,7 @@ def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, sinc
 
 
 def _verify_token(session: "Session", channel: str, token: str, if_expired: ErrorCode = codes.TOKEN_EXPIRED) -> Grant:
+    """Return the grant in a subscription token. Raises CommandError, with `if_expired` for an expired token."""
     verifier = session.node.channel_tokens
     if verifier is None:
         raise CommandError(codes.PERMISSION_DENIED, "the client sent a token, but the tokens setting is missing")
@@ -173,7 +179,10 @@ def add_subscription(
 def _features(
     session: "Session", channel: str, request: SubscribeRequest, options: ChannelOptions, configured: ChannelOptions
 ) -> tuple[bool, bool, bool]:
-    """Return whether the subscription is recoverable, is positioned, and receives join and leave events."""
+    """Return whether the subscription is recoverable, is positioned, and receives join and leave events.
+
+    It has a feature if its `options` force it, or if the client requests it and the `configured` options allow it.
+    """
     recoverable = options.force_recovery
     if not recoverable and request.recoverable:
         recoverable = _allows(session, "recovery", channel, configured)
@@ -188,7 +197,7 @@ def _features(
 
 def _allows(session: "Session", feature: Action, channel: str, options: ChannelOptions) -> bool:
     """Return whether the client may use a feature. As in Centrifugo, a denial does not fail the subscription."""
-    reason = session.node.rules.denial(feature, channel, options, session.user, True)
+    reason = session.node.rules.denial(feature, channel, options, session.user, is_subscribed=True)
     if reason:
         session.log_refusal(feature, codes.PERMISSION_DENIED.code, reason, channel)
     return not reason
@@ -259,8 +268,11 @@ def _latest_publication(
     """
     node = session.node
     delivery = subscription.delivery
+    # With a filter, the latest match may be any publication in the history.
     limit = 1 if delivery.tag_filter is None else node.settings.limits.history
-    newest, position = node.engine.broker.history(subscription.channel, subscription.options, None, limit, True)
+    newest, position = node.engine.broker.history(
+        subscription.channel, subscription.options, since=None, limit=limit, reverse=True
+    )
     budget.charge(newest, delivery)
     if isinstance(subscription, SkippingSubscription):
         excluded = subscription.last_excluded_offset(position.epoch)
@@ -399,6 +411,7 @@ def stop_delivery(session: "Session", subscription: Subscription) -> None:
 
 
 def _end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
+    """Remove the subscription and notify the client, unless it has been removed or replaced in the meantime."""
     if session.subscription(subscription.channel) is subscription:
         session.subscriptions = without_subscription(session.subscriptions, subscription)
         _release(session, subscription)

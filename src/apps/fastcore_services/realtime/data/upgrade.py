@@ -92,9 +92,9 @@ class UpgradeHandler:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
         handshake = self.negotiate(environ, protocols)
-        header_lines = b"\r\n".join(map(b": ".join, handshake.headers))
+        header_lines = b"\r\n".join(name + b": " + value for name, value in handshake.headers)
         account = self._admit(environ, session, user)
-        sock, rest, tls = self._take_connection(environ, "a WebSocket handshake must not have a request body")
+        sock, unread_input, tls = self._take_connection(environ, "a WebSocket handshake must not have a request body")
         return Client(
             self._fanout,
             sock,
@@ -102,7 +102,7 @@ class UpgradeHandler:
             connection_options,
             message_max=message_max or self._settings.limits.message_bytes,
             deflate=handshake.deflate,
-            rest=rest,
+            rest=unread_input,
             response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n\r\n" % header_lines,
             tls=tls,
             account=account,

@@ -24,6 +24,7 @@ class UserIndex:
             self._sessions[session.user] = {known, session}
 
     def remove(self, session: "Session") -> None:
+        """Remove the session, if it is present. A user's value is a single session, or a set of several."""
         known = self._sessions.get(session.user)
         if isinstance(known, set):
             known.discard(session)

@@ -46,18 +46,19 @@ class UserLimit:
         engine = self._node.engine
         channel = _channel(session.user)
         connected_at = time.time_ns()
-        if not self._limit:
+        if not self._limit:  # The entry then only tells the lifecycle webhook whether the user has reconnected.
             with suppress(EngineError):  # Without the entry, a quick reconnect is merely reported as a disconnect.
                 engine.presence.add(channel, session.id, b"%d" % connected_at, wait=False)
             return
         engine.presence.add(channel, session.id, b"%d" % connected_at)
-        others = {client: int(at) for client, at in engine.presence.get(channel).items() if client != session.id}
+        entries = engine.presence.get(channel)
+        others = {client: int(since) for client, since in entries.items() if client != session.id}
         if len(others) < self._limit:
             return
         # The times only decide between simultaneous connections. A connection with a later time still counts once it
         # has been accepted, because clocks differ between nodes and it may have registered first.
         self._yields_to[session] = {
-            client for client, at in others.items() if (at, client) < (connected_at, session.id)
+            client for client, since in others.items() if (since, client) < (connected_at, session.id)
         }
         try:
             if self._is_limit_reached(session, list(others)):
@@ -111,17 +112,18 @@ class UserLimit:
         unanswered = set(sessions)
         responsive = set["Session"]()
         busy = set["Session"]()
-        pongs: dict[Session, int] = {}
+        pongs_before_ping: dict[Session, int] = {}
         # The polls are counted instead of timed, so that a stall of this worker does not count against its clients.
         for _ in range(round(PROBE_SECONDS / POLL_SECONDS)):
             for session in unanswered:
                 if session.client.busy:  # This includes a session that is still connecting.
                     busy.add(session)
-                elif session not in pongs:
-                    pongs[session] = session.client.pongs
+                elif session not in pongs_before_ping:
+                    pongs_before_ping[session] = session.client.pongs
                     session.client.probe()
             gevent.sleep(POLL_SECONDS)
-            responsive |= {session for session, count in pongs.items() if session.client.pongs != count}
+            responsive |= {session for session, count in pongs_before_ping.items() if session.client.pongs != count}
+            # A session that is itself being checked, and yields to the new client, does not count against it.
             unanswered = {
                 session
                 for session in unanswered - responsive

@@ -56,12 +56,12 @@ class EmbeddedBroker:
         channels = publication.channels
         entry = publication.entry
         history_size = publication.history_size
-        before, after = push_body(entry, history_size > 0)
-        tail = PUSH_TAIL if after else 0
+        before_offset, after_offset = push_body(entry, history_size > 0)
+        unstored_tail = PUSH_TAIL if after_offset else 0
         ttl = publication.options.history_ttl / 1000
         publisher = entry.publisher
-        shared = 0
-        size = len(before) + len(after) - tail
+        shared_body = 0
+        size = len(before_offset) + len(after_offset) - unstored_tail
         if history_size and size > self._entry_max:
             error = ValueError(
                 f"a publication of {size} bytes is too long for the channel history, which accepts at most "
@@ -72,17 +72,18 @@ class EmbeddedBroker:
             # Rooms of each order of magnitude count as a publisher, so that a large one evicts only its own messages.
             magnitude = len(str(len(channels)))
             publisher = f"\x00{magnitude}"
-            shared = self._channels.share(before, after, tail, ttl, publisher)
+            # The histories of all the channels refer to one stored copy of the message.
+            shared_body = self._channels.share(before_offset, after_offset, unstored_tail, ttl, publisher)
 
         def append(chunk: list[str]) -> list[Outcome]:
             if len(channels) > 1:
                 self._await_readers()
             outcomes = self._channels.append(
                 chunk,
-                before,
-                after,
+                before_offset,
+                after_offset,
                 heads=[*map(push_head, chunk)],
-                tail=tail,
+                tail=unstored_tail,
                 history=history_size,
                 ttl=ttl,
                 delay=publication.options.batch,
@@ -90,7 +91,7 @@ class EmbeddedBroker:
                 version_epoch=publication.version_epoch,
                 publisher=publisher,
                 anonymous=entry.is_anonymous,
-                shared=shared,
+                shared=shared_body,
             )
             for index, outcome in enumerate(outcomes):
                 if isinstance(outcome, TABLE_ERRORS):
@@ -99,7 +100,7 @@ class EmbeddedBroker:
 
         if len(channels) == 1 and not publication.key:
             return append(channels)
-        chunk_size = min(CHUNK_CHANNELS, self._chunk_bytes // len(before) + 1)
+        chunk_size = min(CHUNK_CHANNELS, self._chunk_bytes // len(before_offset) + 1)
         chunks = in_chunks(channels, chunk_size)
         if publication.key:
             return self._keys.publish_once(publication.key, chunks, append)
@@ -152,21 +153,22 @@ class EmbeddedBroker:
         position = Position(head.offset, epoch_text(head.epoch))
         if not limit or not head.epoch:
             return [], position
-        first = max(1, head.offset - options.history_size + 1)
+        first_offset = max(1, head.offset - options.history_size + 1)
         if reverse:
-            last = head.offset if since is None else min(head.offset, since.offset - 1)
-            first = max(first, last - limit + 1)
+            last_offset = head.offset if since is None else min(head.offset, since.offset - 1)
+            first_offset = max(first_offset, last_offset - limit + 1)
         elif since is not None:
-            first = max(first, since.offset + 1)
+            first_offset = max(first_offset, since.offset + 1)
         # The parts of the cache evict independently, so a few older publications may remain beyond a missing one.
-        first = self._channels.oldest(channel, head.epoch, first, head.offset)
+        first_offset = self._channels.oldest(channel, head.epoch, first_offset, head.offset)
         if not reverse:
-            last = min(head.offset, first + limit - 1)
+            last_offset = min(head.offset, first_offset + limit - 1)
         skipped = 0  # The oldest ones may have expired or been evicted in the meantime.
         while True:
-            found = self._channels.entries(channel, head.epoch, first + skipped, max(0, last))
+            found = self._channels.entries(channel, head.epoch, first_offset + skipped, max(0, last_offset))
             if found is not None:
                 break
+            # Skip exponentially more of them, until the rest of the range is complete or empty.
             skipped = 2 * skipped + 1
         if reverse:
             found = found[::-1]

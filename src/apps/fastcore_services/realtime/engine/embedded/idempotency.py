@@ -52,30 +52,33 @@ class IdempotencyKeys:
 
         Returns each channel's new or earlier outcome. That is an EngineError if the table is full or locked.
         """
-        name = _digest(key.encode(errors="surrogatepass"))
+        key_digest = _digest(key.encode(errors="surrogatepass"))
         chunks = iter(chunks)
         outcomes: list[Outcome] = []
-        chunk: list[str] = []
+        unfinished_chunk: list[str] = []
         try:
-            self._claim(name + b"claim")
+            self._claim(key_digest + b"claim")
             try:
-                known, records = self._load_broadcasts(name)
-                for chunk in chunks:
-                    self._cache.set(name + b"claim", b"", CLAIM_SECONDS, now=self._clock())
-                    if channels := self._find_new(name, chunk, known):
+                known_outcomes, broadcast_digests = self._load_broadcasts(key_digest)
+                for unfinished_chunk in chunks:
+                    # Renew the claim, which lasts for only one chunk.
+                    self._cache.set(key_digest + b"claim", b"", CLAIM_SECONDS, now=self._clock())
+                    if channels := self._find_new(key_digest, unfinished_chunk, known_outcomes):
                         self._check_capacity(FILL_MAX if len(channels) == 1 else BROADCAST_FILL_MAX)
                         published = dict(zip(channels, publish(channels), strict=True))
-                        known |= published
-                        self._remember(name, published, records)
-                    outcomes += map(known.__getitem__, chunk)
-                    chunk = []
+                        known_outcomes |= published
+                        self._remember(key_digest, published, broadcast_digests)
+                    outcomes += [known_outcomes[channel] for channel in unfinished_chunk]
+                    unfinished_chunk = []
             finally:
-                self._cache.delete(name + b"claim", now=self._clock())
+                self._cache.delete(key_digest + b"claim", now=self._clock())
         except (EngineError, TimeoutError) as error:
-            outcomes += [EngineError(str(error))] * (len(chunk) + sum(map(len, chunks)))
+            # The error applies to the interrupted chunk, and to all chunks that the iterator still has.
+            outcomes += [EngineError(str(error))] * (len(unfinished_chunk) + sum(map(len, chunks)))
         return outcomes
 
     def _claim(self, name: bytes) -> None:
+        """Reserve a key, after waiting for any other publication that holds it. Raises EngineError on a timeout."""
         deadline = self._clock() + 2 * CLAIM_SECONDS
         while not self._cache.add(name, b"", CLAIM_SECONDS, now=self._clock()):
             if self._clock() > deadline:
@@ -112,13 +115,16 @@ class IdempotencyKeys:
         return new
 
     def _remember(self, name: bytes, published: dict[str, Outcome], records: list[tuple[bytes, bytes]]) -> None:
+        """Store the successful outcomes under the key `name`, in the layout that the class's docstring describes."""
         succeeded = {channel: outcome for channel, outcome in published.items() if isinstance(outcome, tuple)}
         if len(succeeded) == 1:
             [(channel, outcome)] = succeeded.items()
             self._set(outcome, name + b":" + channel.encode())
         elif succeeded:
             offsets, epochs = zip(*succeeded.values(), strict=True)
-            records.append((self._set((list(succeeded), epochs)), self._set(offsets)))
+            members_name = self._set((list(succeeded), epochs))
+            offsets_name = self._set(offsets)
+            records.append((members_name, offsets_name))
             self._set(records, name)
 
     def _get(self, name: bytes) -> Any:
@@ -133,8 +139,10 @@ class IdempotencyKeys:
         return name
 
     def _check_capacity(self, fill_max: float) -> None:
+        """Free the expired keys if that is due, and raise EngineError if the fill ratio is still too high."""
         now = self._clock()
-        if now - self._swept_at >= (FULL_SWEEP_SECONDS if self.fill() >= fill_max else SWEEP_SECONDS):
+        sweep_interval = FULL_SWEEP_SECONDS if self.fill() >= fill_max else SWEEP_SECONDS
+        if now - self._swept_at >= sweep_interval:
             self._swept_at = now
             self._cache.expire(now=now)
         if self.fill() >= fill_max:

@@ -47,6 +47,7 @@ class EmbeddedPresence:
             self._evict(entries)
             for channel in {channel.removeprefix(LEAVING) for channel, _, _ in entries}:
                 self._counts.recount(channel)
+        # Once the counts have caught up, the entries that `remove` kept for them are no longer needed.
         while self._leaving and not self._counts.is_behind:
             self._table.remove(*self._leaving.pop())
 
@@ -63,6 +64,7 @@ class EmbeddedPresence:
                 self.on_change(channel, account)
         except SkipListFullError:
             if is_new:
+                # Only one of the two tables may have taken the entry, so undo the addition.
                 self.remove(channel, client, account=account)
             raise EngineError("the presence table is full; raise memory.presence") from None
 
@@ -70,6 +72,7 @@ class EmbeddedPresence:
         info = self._table.info(channel, client)
         if info is not None:
             self._counts.remove(channel, client, info)
+            # The counts still include the client. Keep an entry, so that it is subtracted even after a crash.
             if self._counts.is_behind:
                 with suppress(SkipListFullError):
                     self._table.add(LEAVING + channel, client, info)

@@ -96,26 +96,29 @@ class PresenceCounts:
             self._retry = gevent.spawn_later(RETRY_SECONDS, self._flush)
 
     def _apply_pending(self, timeout: float) -> None:
+        """Apply the queued changes. Raises TimeoutError unless the table's lock is free within `timeout` seconds."""
         self._table.become_writer(timeout=timeout)
         try:
             while self._pending:
                 key, is_present = self._pending.popleft()
-                if is_present is None:
+                if is_present is None:  # `key` is a channel to recount.
                     users = [member[:-CLIENT_BYTES] for member in self._members(key)]
                     self._store(key, len(users), len(set(users)))
-                elif is_present != (key in self._table):
+                elif is_present != (key in self._table):  # A repeated addition or removal must not count twice.
                     self._change(key, is_present)
         finally:
             self._table.release_writer()
 
     def _change(self, member: bytes, is_present: bool) -> None:
+        """Add or remove a member. The channel's number of users changes only with a user's first or last client."""
         channel = member[:CHANNEL_BYTES]
         step = 1 if is_present else -1
         if is_present:
             self._table[member] = b""
         else:
             del self._table[member]
-        has_other_client = any(other != member for other in self._members(member[:-CLIENT_BYTES]))
+        user_prefix = member[:-CLIENT_BYTES]
+        has_other_client = any(other != member for other in self._members(user_prefix))
         clients, users = self._counts(channel)
         self._store(channel, clients + step, users if has_other_client else users + step)
 

@@ -42,6 +42,7 @@ class EmbeddedSchedule:
         return not self._presence.count_workers()
 
     def touch(self, delays: Mapping[bytes, int]) -> None:
+        """Mark each entry as touched, and make it due within its delay in milliseconds. Raises EngineError if full."""
         size = self._presence.size
         workers = max(1, self._presence.count_workers())
         bytes_max = min(2 * size * workers, 0.9 * schedule_bytes(size))
@@ -50,11 +51,11 @@ class EmbeddedSchedule:
         with self._writing() as now:
             for name, delay in delays.items():
                 score = self._score(name)
-                if score & TOUCHED:
+                if score & TOUCHED:  # An earlier touch has not been claimed yet, and covers this one.
                     continue
                 due = now + delay
                 previous_due = score // MILLISECOND
-                if previous_due:
+                if previous_due:  # A new entry has the score 0. A touch never postpones an existing one.
                     due = min(due, previous_due)
                 self._store(name, due * MILLISECOND + TOUCHED + (score & STATE_MASK))
 
@@ -65,19 +66,21 @@ class EmbeddedSchedule:
         return 0
 
     def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
+        """Take the lease, and return the time and (name, state, is_touched) of up to `limit` due entries."""
         entries = []
         with self._writing() as now:
             try:
                 self._lease.become_writer()
-            except TimeoutError:
+            except TimeoutError:  # Another worker has the lease.
                 return now, []
-            last = ORDER + (b"\xff" if self.is_ending else _pack((now + 1) * MILLISECOND))
-            for key, name in list(islice(self._table.range(ORDER, last), limit)):
+            # When the schedule is ending, all entries are due.
+            last_due_key = ORDER + (b"\xff" if self.is_ending else _pack((now + 1) * MILLISECOND))
+            for key, name in list(islice(self._table.range(ORDER, last_due_key), limit)):
                 score = self._score(name)
                 if score == _score_in(key):
                     entries.append((name, score & STATE_MASK, bool(score & TOUCHED)))
                     self._store(name, score & ~TOUCHED)
-                else:
+                else:  # A worker died while it was changing the entry, and left this outdated key.
                     self._table.pop(key, None)
         if not entries:
             self._lease.release_writer()
@@ -90,7 +93,7 @@ class EmbeddedSchedule:
                 if score & TOUCHED:  # The entry was touched again after the claim, so it keeps its due time.
                     self._store(name, (score & ~STATE_MASK) + state)
                 elif delay is None:
-                    self._store(name, 0)
+                    self._store(name, 0)  # This deletes the entry.
                 else:
                     self._store(name, (now + delay) * MILLISECOND + state)
         if release:

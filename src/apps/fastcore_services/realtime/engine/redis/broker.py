@@ -53,42 +53,44 @@ class RedisBroker:
     # --- publishing ---
 
     def publish(self, publications: list[Publication]) -> list[list[Outcome]]:
+        """Publish through pipelined calls, of which only a window is in flight. Return each channel's outcome."""
         outcomes: list[list[Outcome]] = [[] for _ in publications]
-        failed: dict[Link, EngineError] = {}
+        failed_links: dict[Link, EngineError] = {}
         calls: list[_Call] = []
         channels_in_flight = 0
         bytes_in_flight = 0
-        for publication, results in zip(publications, outcomes, strict=True):
-            before, after = push_body(publication.entry, publication.history_size > 0)
-            size = min(self._channels_per_call, WINDOW_BYTES // len(before) + 1)
-            for begin in range(0, len(publication.channels), size):
+        for publication, own_outcomes in zip(publications, outcomes, strict=True):
+            before_offset, after_offset = push_body(publication.entry, publication.history_size > 0)
+            channels_per_call = min(self._channels_per_call, WINDOW_BYTES // len(before_offset) + 1)
+            for begin in range(0, len(publication.channels), channels_per_call):
                 if channels_in_flight >= WINDOW_CHANNELS or bytes_in_flight >= WINDOW_BYTES:
-                    self._execute(calls, failed)
+                    self._execute(calls, failed_links)
                     calls = []
                     channels_in_flight = 0
                     bytes_in_flight = 0
-                channels = publication.channels[begin : begin + size]
-                calls.append(_Call(publication, channels, before, after, results))
+                channels = publication.channels[begin : begin + channels_per_call]
+                calls.append(_Call(publication, channels, before_offset, after_offset, own_outcomes))
                 channels_in_flight += len(channels)
-                bytes_in_flight += len(channels) * len(before)
-        self._execute(calls, failed)
+                bytes_in_flight += len(channels) * len(before_offset)
+        self._execute(calls, failed_links)
         return outcomes
 
     def _execute(self, calls: list[_Call], failed: dict[Link, EngineError]) -> None:
         """Pipeline the calls, and append to their `outcomes`."""
         replies = self._topics.pipeline([(call.channels[0], self._command(call)) for call in calls], failed)
         for call, reply in zip(calls, replies, strict=True):
-            if isinstance(reply, list):
+            if isinstance(reply, list):  # The script returns "OFFSET EPOCH" for each channel.
                 for channel, position in zip(call.channels, reply, strict=True):
                     offset, epoch = position.decode().split(" ")
                     call.outcomes.append((int(offset), int(epoch, 16)))
-                    if epoch != "0":
+                    if epoch != "0":  # The publication is in the history.
                         self._lost_writes.record(channel, epoch)
-            elif not isinstance(reply, Exception):
+            elif not isinstance(reply, Exception):  # A plain PUBLISH has no position.
                 call.outcomes.append((0, 0))
             elif isinstance(reply.__cause__, redis.exceptions.ClusterCrossSlotError) and len(call.channels) > 1:
                 self._channels_per_call = 1  # The address belongs to a proxy for a cluster, or to its only node.
-                call.outcomes += self.publish([msgspec.structs.replace(call.publication, channels=call.channels)])[0]
+                retry = msgspec.structs.replace(call.publication, channels=call.channels)
+                call.outcomes += self.publish([retry])[0]
             else:
                 call.outcomes += [reply] * len(call.channels)
 
@@ -103,9 +105,10 @@ class RedisBroker:
             topics.check_length(max(map(len, heads)) + len(call.before) + len(call.after))
         except ValueError as error:
             return error
+        # A plain PUBLISH suffices for one channel without history (`after` is empty), key or version.
         needs_script = len(names) != 1 or call.after or publication.key or publication.version
         if not needs_script:
-            header = b"0 0 %d\n" % options.batch
+            header = b"0 0 %d\n" % options.batch  # The offset, the epoch and the batching delay.
             return topics.servers.publish, names[0], header + heads[0] + call.before
         idempotency_suffix = b":key:" + publication.key.encode(errors="surrogatepass")
         keys = []
@@ -157,7 +160,7 @@ class RedisBroker:
             raise EngineError(str(error)) from None
         position = Position(topic.offset, epoch_text(topic.epoch)) if is_numbered else Position()
         if since is None:
-            return Cursor(head.slot, head.ring, position, None)
+            return Cursor(head.slot, head.ring, position, missed=None)
         try:
             position, missed = self._missed(channel, options, position, since, limit)
         except EngineError:
@@ -212,9 +215,13 @@ class RedisBroker:
         link = self._topics.link(channel)
         with link.read_permit():
             found, position, reached = read_page(first, last, limit)
-        if len(found) == limit or sum(map(len, found)) < PAGE_BYTES:
+        if len(found) == limit or sum(map(len, found)) < PAGE_BYTES:  # The page was not cut short by its size.
             return found, position
-        step, last = (1, position.offset) if command == "XRANGE" else (-1, last)
+        if command == "XRANGE":
+            step = 1
+            last = position.offset  # Later publications are beyond the position that is returned.
+        else:
+            step = -1
         with link.read_permit(is_long=True):
             while len(found) < limit and reached != last:
                 previous = reached

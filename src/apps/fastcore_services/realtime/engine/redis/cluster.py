@@ -90,6 +90,7 @@ class Cluster:
         return [f"{missing} slots of the Redis Cluster have no primary"] if missing else []
 
     def verify(self) -> None:
+        """Raise EngineError if the slot map is unknown, or if a reachable node reports that the cluster is down."""
         if not self._has_slots.wait(self._timeout):
             raise EngineError(self.problems()[0])
         # By default, all nodes of a Redis Cluster refuse all keys while any slot has no primary.
@@ -103,6 +104,7 @@ class Cluster:
                     raise EngineError(f"the Redis Cluster refuses all commands: {error}") from None
 
     def execute(self, key: bytes, *command: object) -> Any:
+        """Execute a command on the node that owns `key`, and retry it while the key's slot is migrating."""
         deadline = time.monotonic() + MIGRATION_TIMEOUT_SECONDS
         while True:
             link = self.link_for(key)
@@ -119,9 +121,10 @@ class Cluster:
                 raise EngineError("timed out while the channel's slot was migrating between Redis Cluster nodes")
 
     def _execute_once(self, link: Link, command: tuple[object, ...]) -> Any:
+        """Execute a command on `link`, or on the node to which that redirects it with ASK."""
         try:
             return link.execute(*command)
-        except redis.exceptions.MovedError:
+        except redis.exceptions.MovedError:  # It is a subclass of AskError, but the caller handles it.
             raise
         except redis.exceptions.AskError as redirect:  # An ASK redirection applies only to this command.
             link = self._link((redirect.host, redirect.port))
@@ -155,8 +158,9 @@ class Cluster:
         error = "no node is reachable"
         nodes = [(address, link) for address, link in self._links.items() if link.is_up]
         for _ in nodes:
+            # The nodes take turns across calls, so that consecutive calls ask different nodes.
             self._polls += 1
-            (source, _), link = nodes[self._polls % len(nodes)]
+            (replying_host, _), link = nodes[self._polls % len(nodes)]
             try:
                 reply = link.execute("CLUSTER", "SLOTS")
             except (EngineError, redis.RedisError) as failure:
@@ -167,8 +171,8 @@ class Cluster:
                 self._replicas = set()
                 ranges = []
                 for first, last, primary, *replicas in reply:
-                    ranges.append(SlotRange(first, last, _address(primary, source)))
-                    self._replicas.update(_address(replica, source) for replica in replicas)
+                    ranges.append(SlotRange(first, last, _address(primary, replying_host)))
+                    self._replicas.update(_address(replica, replying_host) for replica in replicas)
                 return sorted(ranges)
             error = f"the node at {link.name} knows no primaries"
         if nodes and error != self._error:
@@ -177,6 +181,7 @@ class Cluster:
         return []
 
     def _update_slots(self, ranges: list[SlotRange]) -> None:
+        """Adopt a new slot map, and close the connections to nodes that are neither primaries nor seeds."""
         slots: list[Link | None] = [None] * CLUSTER_SLOTS
         for first, last, primary in ranges:
             slots[first : last + 1] = [self._link(primary)] * (last + 1 - first)

@@ -123,13 +123,16 @@ class RedisControl:
         self._topics.link(channel).send(*self._topics.send_command(channel, message))
 
     def broadcast_command(self, command: bytes, revokes: bool) -> None:
+        """Log and publish a command. One that `revokes` access is remembered, to repeat it if a failover loses it."""
         self._topics.check_length(len(command))
         self._await_subscriptions()
         now = time.monotonic()
         executions = self._executions
         log_id = self._append(command, b"new" if revokes else b"")
         if revokes:
-            self._revocations.append(Revocation(command, log_id, log_id, now, executions, now))
+            self._revocations.append(
+                Revocation(command, first_id=log_id, log_id=log_id, sent_at=now, executions=executions, checked_at=now)
+            )
 
     def _append(self, command: bytes, revocation: bytes) -> bytes:
         channel = self._topics.key(CONTROL_CHANNEL)
@@ -154,6 +157,7 @@ class RedisControl:
         unchecked = [sent for sent in reversed(recent) if sent.checked_at <= self._changed_at]
         for sent in unchecked:
             now = time.monotonic()
+            # An empty range means that the current server's log lacks the command.
             if not self._topics.execute(CONTROL_CHANNEL, "XRANGE", self._key, sent.log_id, sent.log_id):
                 sent.log_id = self._append(sent.command, sent.first_id)
             sent.checked_at = now
@@ -161,6 +165,7 @@ class RedisControl:
     def _receive(self, messages: "gevent.queue.Queue[bytes]") -> None:
         """Handle the queued messages. That can block, which the callback that receives them must not do."""
         for first in messages:
+            # Take all waiting messages, so that one wait for the publications covers them all.
             batch = [first, *islice(messages, messages.qsize())]
             if any(message.startswith(scripts.LOGGED) for message in batch):
                 self._await_publications()
@@ -171,13 +176,16 @@ class RedisControl:
                     self._handle(message)
 
     def _receive_command(self, message: bytes) -> None:
-        previous, current = map(_parse_id, message[len(scripts.LOGGED) : message.index(b'",')].split())
+        """Execute a logged command that has arrived through Pub/Sub, or read the log if earlier ones are missing."""
+        # The message starts with the log IDs of the preceding command and of this one.
+        log_ids = message[len(scripts.LOGGED) : message.index(b'",')]
+        previous_id, command_id = map(_parse_id, log_ids.split())
         with self._lock:
-            if previous == self._cursor:
-                self._cursor = current
-                if self._claim(current):
+            if previous_id == self._cursor:
+                self._cursor = command_id
+                if self._claim(command_id):
                     self._handle(message)
-            elif current not in self._executed:
+            elif command_id not in self._executed:
                 self._catch_up()
 
     def _receive_own(self, message: bytes) -> None:
@@ -199,15 +207,16 @@ class RedisControl:
             self._has_read_barrier.wait()
 
     def _poll(self) -> None:
-        checked = None
+        """Regularly execute the commands that this worker has missed, and repeat its revocations that were lost."""
+        previous_cursor = None
         while True:
             # While commands arrive, each one shows whether another is missing. Reading the log as well would keep the
             # lock for as long as they do, and their queue would overflow.
-            is_receiving = checked not in (None, self._cursor)
+            is_receiving = previous_cursor not in (None, self._cursor)
             if is_receiving or self._catch_up():
                 with suppress(EngineError):
                     self._repeat_lost_revocations()
-            checked = self._cursor
+            previous_cursor = self._cursor
             gevent.sleep(POLL_SECONDS)
 
     def _may_subscribe(self) -> bool:
@@ -224,33 +233,35 @@ class RedisControl:
             if not self._topics.link(CONTROL_CHANNEL).is_up:
                 return False
             began = time.monotonic()
+            # The cursor can move back if the log has diverged, so remember how far this worker has come.
             self._latest = max(self._latest, self._cursor)
             while self._read_page() == PAGE_COMMANDS:
                 pass
             self._latest = ()
             self._caught_up_at = began
             return True
-        return False
+        return False  # An EngineError was suppressed.
 
     def _read_page(self) -> int:
         """Execute the next commands in the log, with the additional field "age" in seconds. Returns their number."""
         last_id = "{}-{}".format(*self._cursor)
         uptime_ms = int((time.monotonic() - self._started) * 1000)
-        read = scripts.READ_COMMANDS.call([self._key], last_id, uptime_ms, PAGE_COMMANDS)
-        now, cursor, page = self._topics.execute(CONTROL_CHANNEL, *read)
+        read_command = scripts.READ_COMMANDS.call([self._key], last_id, uptime_ms, PAGE_COMMANDS)
+        redis_time_ms, cursor, page = self._topics.execute(CONTROL_CHANNEL, *read_command)
         if page:
             self._await_publications()
         self._cursor = _parse_id(cursor)
-        for current, fields in page:
-            _, previous, _, revocation, _, command = fields  # Names and values alternate.
-            if _parse_id(previous) > max(self._cursor, self._latest):
+        for entry_id, fields in page:
+            _, previous_id, _, revocation, _, command = fields  # Names and values alternate.
+            if _parse_id(previous_id) > max(self._cursor, self._latest):
                 log.error("this worker missed more than %d server API commands, and the oldest are lost", LOG_MAX)
-            self._cursor = _parse_id(current)
-            first_id = _parse_id(revocation or current)
+            self._cursor = _parse_id(entry_id)
+            # A revocation keeps its first ID when it is appended again. Only revocations may run out of order.
+            first_id = _parse_id(revocation or entry_id)
             if self._claim(first_id) and (revocation or first_id > self._latest):
                 appended_ms, _ = first_id
-                age = (now - appended_ms) / 1000
-                self._handle(b'{"age":%.3f,' % age + command[1:])
+                age = (redis_time_ms - appended_ms) / 1000
+                self._handle(b'{"age":%.3f,' % age + command[1:])  # Insert the field into the JSON object.
         return len(page)
 
     def _claim(self, first_id: StreamId) -> bool:

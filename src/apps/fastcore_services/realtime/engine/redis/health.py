@@ -60,12 +60,13 @@ class HealthMonitor:
             gauge.set(0)
 
     def health(self) -> BackboneHealth:
+        """Return this worker's state: "down" if it cannot use Redis, and "degraded" if it has any other problem."""
         servers = self._topics.servers
         primaries = servers.primaries()
         problems = sorted(
             f"no connection to Redis at {link.name}: {link.error}" for link in primaries if not link.is_up
         )
-        is_connected = len(problems) < len(primaries)
+        is_connected = len(problems) < len(primaries)  # At least one primary is up.
         # With some servers down, the test may fail only because its channel is on one of them.
         error = self._deployment_error
         if not error and not problems:
@@ -90,7 +91,7 @@ class HealthMonitor:
         """Wait until this worker's state is as good as that of every other worker. Raises EngineError on a timeout."""
         deadline = time.monotonic() + RELOAD_SECONDS
         # Require the best state that any other worker reaches during the wait, because a failover degrades it briefly.
-        required = len(BACKBONE_STATES)
+        required_rank = len(BACKBONE_STATES)  # A rank is an index in BACKBONE_STATES, where lower is better.
         needs_connection = False
         while True:
             health = self.health()
@@ -98,10 +99,10 @@ class HealthMonitor:
             for rank, state in enumerate(BACKBONE_STATES):
                 own_count = int(state == health.state)  # The gauges count workers, including this one.
                 if self._gauges[state].value > own_count:
-                    required = min(required, rank)
+                    required_rank = min(required_rank, rank)
             # Even if a cluster is down for all workers, this one needs a connection to a node to notice its recovery.
             needs_connection |= self._connections.value > 0
-            is_as_good = BACKBONE_STATES.index(health.state) <= required
+            is_as_good = BACKBONE_STATES.index(health.state) <= required_rank
             if is_as_good and (self._count_connections() or not needs_connection):
                 return
             if time.monotonic() > deadline:
@@ -118,6 +119,7 @@ class HealthMonitor:
             self._test()
 
     def _report(self, health: BackboneHealth) -> None:
+        """Update the gauges, and log a change of state. A first state of "up" is not logged."""
         if health.state != (self._state or "up"):
             level = logging.INFO if health.state == "up" else logging.WARNING
             log.log(level, "%s", "; ".join([f"the backbone is {health.state}", *health.problems]))
@@ -130,6 +132,7 @@ class HealthMonitor:
         self._test_at = 0.0
 
     def _test(self) -> None:
+        """Check the deployment, and then run the self-test, if a test is due. After a failure, it is due again at once."""
         servers = self._topics.servers
         if time.monotonic() < self._test_at or not self._count_connections():
             return

@@ -167,18 +167,18 @@ class Link:
 
     @contextmanager
     def read_permit(self, *, is_long: bool = False) -> Iterator[None]:
-        """Limit the number of concurrent Redis reads with large replies, by holding a semaphore during the `with`
-        block.
+        """Hold one of the limited permits for Redis reads with large replies during the `with` block.
 
         The limit is needed because Redis closes a Pub/Sub connection that has 32 MB of pending output. Reads of several
         pages (`is_long`) use a separate semaphore, so that they cannot delay short ones. Raises EngineError on a
         timeout.
         """
         permits = self._long_reads if is_long else self._reads
-        acquire = partial(permits.acquire, True)
-        if not (acquire(LONG_READ_WAIT_SECONDS) if is_long else self.wait(acquire)):
-            kind = EngineError if self.is_up else EngineUnavailableError
-            raise kind(
+        acquire_within = partial(permits.acquire, True)
+        is_acquired = acquire_within(LONG_READ_WAIT_SECONDS) if is_long else self.wait(acquire_within)
+        if not is_acquired:
+            error_type = EngineError if self.is_up else EngineUnavailableError
+            raise error_type(
                 f"too many reads are waiting for Redis at {self.name}; retry the history or presence request later"
             )
         try:
@@ -218,19 +218,23 @@ class Link:
         Redis. A queue of the worker's own commands prolongs the wait, because giving up on them would only add retries.
         """
         began = time.monotonic()
-        seconds = self._timeout
-        while not attempt(seconds):
+        seconds_left = self._timeout
+        while not attempt(seconds_left):
+            # The reply may have arrived while this worker was busy, so give the reader a moment.
             if self.is_busy and attempt(STALL_SECONDS):
                 break
+            # Each reply restarts the timeout, but only up to WAIT_TIMEOUTS_MAX times its length.
             silent_since = min(self.last_reply_time, began + WAIT_TIMEOUTS_MAX * self._timeout)
-            seconds = silent_since + self._timeout - time.monotonic()
-            if seconds <= 0 or not (self.is_busy or self._reads.locked()):
+            seconds_left = silent_since + self._timeout - time.monotonic()
+            is_progress_possible = self.is_busy or self._reads.locked()
+            if seconds_left <= 0 or not is_progress_possible:
                 return bool(attempt(0))
         return True
 
     # --- the connection ---
 
     def _connect(self) -> None:
+        """Open a RESP3 connection, and check with HELLO that the server has the required role."""
         options: Options = self._locate() | {
             "protocol": 3,
             "decode_responses": False,
@@ -271,7 +275,7 @@ class Link:
     def _run(self) -> None:
         """Connect, read until the connection fails, and reconnect with exponential backoff, forever."""
         backoff = 0.0
-        logged = ""
+        logged_error = ""
         while True:
             helpers = []
             connected_at = math.inf
@@ -285,11 +289,11 @@ class Link:
             except (*CONNECTION_ERRORS, redis.RedisError, EngineError) as error:
                 if time.monotonic() - connected_at > STABLE_SECONDS:
                     backoff = 0.0
-                    logged = ""
+                    logged_error = ""
                 self.error = explain(error)
-                if logged != self.error:
+                if logged_error != self.error:
                     log.error("Redis at %s is unreachable: %s", self.name, self.error)
-                logged = self.error
+                logged_error = self.error
             except Exception as error:
                 self.error = repr(error)
                 log.exception("unexpected error on the connection to Redis at %s; reconnecting", self.name)
@@ -317,6 +321,7 @@ class Link:
         self._loading -= 1
 
     def _on_disconnected(self) -> None:
+        """Mark the link as down, and fail every command that awaits a reply."""
         was_up = self.is_up
         self.is_up = False
         self._connected.clear()
@@ -329,6 +334,7 @@ class Link:
             self._listener.on_disconnect(self)
 
     def _write(self) -> None:
+        """Send the queued commands in batches, until the connection fails."""
         connection = self._connection
         while True:
             self._has_work.wait()
@@ -345,7 +351,7 @@ class Link:
     def _read(self) -> None:
         """Dispatch replies and push messages until the connection fails or stalls."""
         self._probed_at = time.monotonic()
-        for number, frame in enumerate(read_frames(self._connection), 1):
+        for frame_count, frame in enumerate(read_frames(self._connection), 1):
             # The socket's timeout does not notice if this worker was frozen, or if only its commands are lost.
             silence = time.monotonic() - self._probed_at
             if silence > SILENCE_SECONDS:
@@ -356,11 +362,12 @@ class Link:
                 raise frame
             else:
                 self._handle_reply(frame)
-            if number % FRAMES_PER_YIELD == 0:
+            if frame_count % FRAMES_PER_YIELD == 0:
                 self.last_reply_time = time.monotonic()  # Replies may be queued behind many messages.
                 gevent.sleep(0)
 
     def _handle_reply(self, reply: Any) -> None:
+        """Pass a reply to the callback of the oldest pending command, because Redis replies in order."""
         if isinstance(reply, redis.exceptions.NoScriptError) and not self._loading:  # A client has run SCRIPT FLUSH.
             self._load_scripts()
         if isinstance(reply, Exception):
@@ -372,17 +379,18 @@ class Link:
         on_reply(reply)
 
     def _handle_push(self, push: list[Any]) -> None:
-        kind, key, rest = push
+        kind, key, payload = push
         if kind in (b"message", b"smessage"):
-            self._listener.on_message(self, key, rest)
+            self._listener.on_message(self, key, payload)
         elif kind in CONFIRMATIONS:
             # A subscribe or unsubscribe confirmation normally answers the oldest pending command. Redis also sends one
             # unrequested when the channel's cluster slot migrates.
             _, command = self._pending[0] if self._pending else (None, ())
-            if command[1:] != (key,) or command[0].lower().encode() != kind:
+            is_requested = command[1:] == (key,) and command[0].lower().encode() == kind
+            if not is_requested:
                 self._listener.on_subscription_dropped(self, key)
-            elif kind != b"sunsubscribe":
-                self._handle_reply(rest)
+            elif kind != b"sunsubscribe":  # SUNSUBSCRIBE is completed by the reply to HELLO; see `send`.
+                self._handle_reply(payload)
 
 
 class Replies:

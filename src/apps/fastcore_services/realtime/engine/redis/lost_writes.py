@@ -48,8 +48,10 @@ class LostWriteDetector:
             self._recent = {}
 
     def _schedule_check(self) -> None:
+        """Mark all remembered publications as unchecked after a change of servers, and wake `_check`."""
         # Set the publications aside at once, because those on the new primary would replace them.
         pending = self._older | self._recent
+        # An unchecked publication from another epoch takes precedence, because it may be the lost one.
         for channel, (epoch, acknowledged_at) in self._unchecked.items():
             if channel not in pending or pending[channel][0] != epoch:
                 pending[channel] = epoch, acknowledged_at
@@ -59,6 +61,7 @@ class LostWriteDetector:
         self._is_check_due.set()
 
     def _check(self) -> None:
+        """Compare the epochs of the unchecked publications with Redis after each change of servers, forever."""
         while True:
             self._is_check_due.wait(RETRY_SECONDS if self._unchecked else None)
             self._is_check_due.clear()
@@ -66,7 +69,7 @@ class LostWriteDetector:
             if self._is_check_due.is_set():  # The servers have changed again, so the replies may be outdated.
                 continue
             for channel, is_same_epoch in replies:
-                if is_same_epoch is None:
+                if is_same_epoch is None:  # The command has failed, so the channel stays unchecked.
                     continue
                 acknowledgement = self._unchecked.pop(channel)
                 # The reply may come from the replaced primary, so check again after the next change.

@@ -65,13 +65,14 @@ class RedisPresence:
         self._table.close()
 
     def add(self, channel: str, client: str, info: bytes, *, wait: bool = True, account: str = "") -> None:
+        """Add or update an entry in this worker's table, and then in Redis, which also reports the expired entries."""
         if self._is_stopped:
             raise EngineError("cannot update presence: the worker is shutting down")
         try:
             self._table.add(channel, client, info)
         except SkipListFullError:
             raise EngineError("the presence table is full; raise memory.presence") from None
-        self._removals.pop((channel, client), None)
+        self._removals.pop((channel, client), None)  # A repair must not repeat an earlier removal.
         self.on_change(channel, account)
         command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
         if wait:
@@ -100,6 +101,8 @@ class RedisPresence:
         self.on_change(channel, account)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
+        """Publish a join or leave event. If that fails, keep it for the next repair, unless a later one replaces it."""
+
         def on_result(receivers: int | None) -> None:
             self._unsent_events.pop((channel, client), None)
             if receivers is None:
@@ -143,6 +146,7 @@ class RedisPresence:
                 return clients, users
 
     def lifetimes(self, channels: Sequence[str]) -> dict[str, int]:
+        """Return 0 for each empty channel, and for the others the milliseconds until their presence could expire."""
         # The key expires with the channel's last entry. A channel whose state is unknown must not count as empty.
         replies = self._topics.execute_all((channel, ("PTTL", self._keys(channel)[0])) for channel in channels)
         lifetimes = {}
@@ -151,7 +155,7 @@ class RedisPresence:
                 lifetimes[channel] = 0
             elif isinstance(ttl, int):
                 lifetimes[channel] = max(ttl, 1000)
-            else:
+            else:  # The state is unknown, so check again in a second.
                 lifetimes[channel] = 1000
         return lifetimes
 
@@ -175,6 +179,7 @@ class RedisPresence:
             delay = min(failures * RETRY_SECONDS, RENEW_SECONDS) if failures else RENEW_SECONDS
             needs_repair = self._is_repair_due.wait(delay) or failures
             self._is_repair_due.clear()
+            # Forget the removals whose entries have expired in Redis by now. The first one is the oldest.
             while self._removals and next(iter(self._removals.values())) < time.monotonic() - TTL_SECONDS:
                 self._removals.popitem(last=False)
             removed = self._topics.execute_all(self._repeated_removals() if needs_repair else ())

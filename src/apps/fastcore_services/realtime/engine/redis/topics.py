@@ -144,13 +144,13 @@ class Topics:
     def wait_for_replies(self) -> None:
         """Wait until the connections are idle, Redis is silent for `redis.timeout`, or ten timeouts have passed."""
         started = time.monotonic()
-        while (now := time.monotonic()) < started + 10 * self.timeout:
+        while (slept_at := time.monotonic()) < started + 10 * self.timeout:
             gevent.sleep(0.005)
             links = list(self.servers.links())
-            replied = max(started, *(link.last_reply_time for link in links))
+            last_reply_at = max(started, *(link.last_reply_time for link in links))
             # A greenlet that has just received a reply may not have sent its next command yet.
-            is_idle = replied <= now and not any(link.is_busy for link in links)
-            if is_idle or now > replied + self.timeout:
+            is_idle = last_reply_at <= slept_at and not any(link.is_busy for link in links)
+            if is_idle or slept_at > last_reply_at + self.timeout:
                 return
 
     def key(self, channel: str, kind: str = "") -> bytes:
@@ -179,23 +179,25 @@ class Topics:
             commands: Each with its channel. An exception in place of a command is returned as its reply.
             failed: The connections that have timed out or are down. They are skipped, and further ones are added.
         """
+        # Each item starts as the command, and is replaced by its reply.
         replies: list[Any] = [command for _, command in commands]
-        queues: dict[Link, list[int]] = {}
+        indexes_by_link: dict[Link, list[int]] = {}
         for index, (channel, command) in enumerate(commands):
             if isinstance(command, tuple):
-                queues.setdefault(self.link(channel), []).append(index)
-        for link in queues.keys() - failed.keys():
+                indexes_by_link.setdefault(self.link(channel), []).append(index)
+        for link in indexes_by_link.keys() - failed.keys():
             link.await_connection()
         batches = {}
-        for link, queue in queues.items():
+        for link, indexes in indexes_by_link.items():
             if link not in failed:
-                batches[link] = link.send_all([replies[index] for index in queue])
-        for link, queue in queues.items():
-            received = batches[link].wait() if link in batches else [failed[link]] * len(queue)
+                batches[link] = link.send_all([replies[index] for index in indexes])
+        for link, indexes in indexes_by_link.items():
+            received = batches[link].wait() if link in batches else [failed[link]] * len(indexes)
+            # A timeout or a lost connection always affects the last reply.
             if isinstance(received[-1], EngineError):
                 failed[link] = received[-1]
                 self.servers.refresh_topology()  # A replica may have taken over.
-            for index, reply in zip(queue, received, strict=True):
+            for index, reply in zip(indexes, received, strict=True):
                 if isinstance(reply, redis.RedisError):
                     replies[index] = self._handle_error(*commands[index], reply)
                 else:
@@ -223,7 +225,7 @@ class Topics:
                 if isinstance(reply, Exception):
                     replies.append((channel, None))
                 else:
-                    replies.append((channel, reply or []))
+                    replies.append((channel, reply or []))  # None is reserved for failures.
         return replies
 
     def check_length(self, length: int) -> None:
@@ -291,9 +293,9 @@ class Topics:
             topic.waiters -= 1
         if not is_open:
             link = self.servers.link_for(key)
-            kind = EngineError if link.is_up else EngineUnavailableError
-            raise kind(f"cannot subscribe on Redis at {link.name}: {explain(topic.last_error)}")
-        if self._topics.get(key) is not topic:
+            error_type = EngineError if link.is_up else EngineUnavailableError
+            raise error_type(f"cannot subscribe on Redis at {link.name}: {explain(topic.last_error)}")
+        if self._topics.get(key) is not topic:  # It was dropped during the wait; see `_on_position`.
             raise EngineError(str(topic.last_error))
         return topic
 
@@ -334,21 +336,23 @@ class Topics:
     # --- connection events ---
 
     def on_message(self, link: Link, key: bytes, message: bytes) -> None:
+        """Copy a Pub/Sub message to the ring buffer. Its first line has the offset, the epoch and the batching delay."""
         topic = self._topics.get(key)
         if topic is None or topic.link is not link or not topic.is_open.is_set():
             return
-        head, _, text = message.partition(b"\n")
+        header, _, body = message.partition(b"\n")
         try:
-            offset, epoch, delay = head.split(b" ")
-            self._put(topic, text, int(offset), int(epoch, 16), int(delay))
+            offset, epoch, delay = header.split(b" ")
+            self._put(topic, body, int(offset), int(epoch, 16), int(delay))
         except ValueError:
+            # This notice has no header. Subscribing again reads the channel's new position.
             if message == scripts.EPOCH_ENDED:
                 self._mark_lost(topic, "the channel's epoch has ended")
                 self._is_retry_due.set()
                 return
             log.error("malformed message on Redis channel %r; check that no other application uses redis.prefix", key)
 
-    def _put(self, topic: Topic, text: bytes, offset: int, epoch: int, delay: int = 0) -> None:
+    def _put(self, topic: Topic, message: bytes, offset: int, epoch: int, delay: int = 0) -> None:
         """Write a message to the ring buffer. `offset` is 0 for a message that is not in the history."""
         if offset:
             if offset <= topic.offset and epoch == topic.epoch:
@@ -356,14 +360,15 @@ class Topics:
             topic.offset = offset
             topic.epoch = epoch
         elif on_message := self._waiting_listeners.get(topic.channel):
-            gevent.spawn(on_message, text)  # An exception must not reach the Redis connection.
+            # The listener has no entry in the channel table yet. Call it directly, and try again to get one.
+            gevent.spawn(on_message, message)  # An exception must not reach the Redis connection.
             self.listen_always(topic.channel, on_message)
             return
         try:
-            self._ring.publish(topic.name, text, offset=offset, epoch=epoch, delay=delay)
+            self._ring.publish(topic.name, message, offset=offset, epoch=epoch, delay=delay)
         except RING_ERRORS as error:
             # Drop the message. Subscribers that track offsets notice the loss when the next publication arrives.
-            log.error("channel %s: dropped a message of %d bytes: %s", topic.channel, len(text), error)
+            log.error("channel %s: dropped a message of %d bytes: %s", topic.channel, len(message), error)
 
     def on_connect(self, link: Link) -> None:
         self.servers.refresh_topology()
@@ -409,9 +414,7 @@ class Topics:
     # --- subscribing ---
 
     def _subscribe(self, topic: Topic) -> None:
-        """Send SUBSCRIBE to Redis. For a channel with history, also request its latest offset and any missed
-        publications.
-        """
+        """Send SUBSCRIBE. For a channel with history, also request its latest offset and any missed publications."""
         link = self.servers.link_for(topic.key)
         if topic.link is not link:
             self._unsubscribe(topic)
@@ -419,8 +422,10 @@ class Topics:
         link.send(self.servers.subscribe, topic.key, on_reply=partial(self._on_confirmed, topic, link))
         if topic.history_ttl:
             since = topic.offset
-            missed = REPLAY_MAX if topic.epoch else 0
-            command = self.read(topic.channel, topic.history_ttl, "XRANGE", since + 1, "+", missed, start_epoch=True)
+            replay_limit = REPLAY_MAX if topic.epoch else 0  # A first subscription has missed nothing.
+            command = self.read(
+                topic.channel, topic.history_ttl, "XRANGE", since + 1, "+", replay_limit, start_epoch=True
+            )
             link.send(*command, on_reply=partial(self._on_position, topic, link, since))
 
     def _drop(self, topic: Topic) -> None:
@@ -464,7 +469,8 @@ class Topics:
         )
 
     def _on_confirmed(self, topic: Topic, link: Link, reply: Any) -> None:
-        if topic.link is not link:
+        """Handle the reply to SUBSCRIBE. A channel with history opens only later, in `_on_position`."""
+        if topic.link is not link:  # The topic has been dropped or has moved since the command was sent.
             return
         if isinstance(reply, Exception):
             self._mark_lost(topic, reply)
@@ -486,6 +492,7 @@ class Topics:
             offset = int(reply[0])
             epoch = int(reply[1], 16)
             missed = reply[2]
+            # Replay the missed publications only if the reply has all of them.
             if epoch == topic.epoch and len(missed) == offset - since:
                 for number, entry in enumerate(missed, since + 1):
                     self._put(topic, push(topic.channel, "pub", entry), number, epoch)
@@ -526,18 +533,19 @@ class Topics:
             gevent.sleep(REDIRECT_SECONDS)
 
     def _resubscribe(self, topics: list[Topic]) -> None:
-        channels: dict[Link, str] = {}
+        """Subscribe again to those of `topics` that are still lost, and wait for the servers to process that."""
+        channel_by_link: dict[Link, str] = {}
         for topic in topics:
             if topic not in self._lost:
                 continue
             link = self.servers.link_for(topic.key)
             if link.is_up:
-                channels[link] = topic.channel
+                channel_by_link[link] = topic.channel
                 with suppress(EngineError):
                     self._subscribe(topic)
         # Wait until each server has replied, not until the subscriptions are active: those that keep failing must not
         # delay the next batch.
-        self.execute_all((channel, ("HELLO",)) for channel in channels.values())
+        self.execute_all((channel, ("HELLO",)) for channel in channel_by_link.values())
 
     def _sweep_idle(self) -> None:
         """Periodically unsubscribe from Redis channels that had no clients in two consecutive checks.
@@ -546,13 +554,13 @@ class Topics:
         """
         while True:
             self._is_sweep_due.wait(SWEEP_SECONDS)
-            used = 0
-            for number, topic in enumerate(list(self._topics.values())):
-                if number % 100 == 99:
+            used_count = 0
+            for index, topic in enumerate(list(self._topics.values())):
+                if index % 100 == 99:
                     gevent.sleep(0.005)  # Keep the renewals from delaying publications.
                 if topic.is_pinned or topic.waiters or self._has_clients(topic):
                     topic.is_idle = False
-                    used += 1
+                    used_count += 1
                     self._renew_epoch(topic)
                 elif topic.is_idle:
                     self._drop(topic)
@@ -560,7 +568,8 @@ class Topics:
                     topic.is_idle = True
                     if not topic.offset:  # Otherwise its last publication has set the TTL.
                         self._renew_epoch(topic)
-            self._topics_max = len(self._topics) + max(OPENED_MAX, used)
+            # An early sweep needs as many new topics as are in use, which amortizes its cost.
+            self._topics_max = len(self._topics) + max(OPENED_MAX, used_count)
             self._is_sweep_due.clear()
 
     def _renew_epoch(self, topic: Topic) -> None:
