@@ -72,12 +72,16 @@ class OutputRelay(logging.Handler):
         self._write(OWN_NAME, sys.stderr, lines)
 
     def _read(self, stream: _Stream) -> None:
+        """Read from a child's pipe, and relay the complete lines. The unfinished last line waits for more data."""
         if not (data := os.read(stream.source.fileno(), LINE_BYTES_MAX)):
             self._finish(stream)
             return
         first, *lines = (stream.partial + data).split(b"\n")
         # Only the first line can exceed the size of one read.
-        lines[:0] = [first[:LINE_BYTES_MAX], first[LINE_BYTES_MAX:]] if len(first) > LINE_BYTES_MAX else [first]
+        if len(first) > LINE_BYTES_MAX:
+            lines = [first[:LINE_BYTES_MAX], first[LINE_BYTES_MAX:], *lines]
+        else:
+            lines = [first, *lines]
         stream.partial = lines.pop()
         self._write(stream.name, stream.target, lines)
 
@@ -88,6 +92,7 @@ class OutputRelay(logging.Handler):
         stream.source.close()
 
     def _write(self, name: str, target: TextIO, lines: list[bytes]) -> None:
+        """Write `lines` to `target`, each labeled with the service `name`. A closed output is ignored."""
         if self._is_json:
             labeled = [_add_field(name, line) for line in lines if line]
         else:

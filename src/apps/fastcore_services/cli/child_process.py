@@ -65,6 +65,7 @@ class Run:
         environment = {name: value for name, value in variables.items() if value is not None}
 
         def prepare() -> None:
+            # This runs in the child. A negative owner is a process group, and SIGKILL replaces SIGIO.
             fcntl.fcntl(reader, fcntl.F_SETOWN, -os.getpid())
             fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)

@@ -87,12 +87,13 @@ class Admission:
             raise
         finally:
             if has_called:
-                self._adapt(max(time.monotonic() - began, 1e-6), is_unloaded)
+                latency = max(time.monotonic() - began, 1e-6)  # `_adapt` divides by it.
+                self._adapt(latency, is_unloaded)
             self._permits.release(key)
 
     def await_turn(self, key: str, since: float) -> None:
         """Hold back a new client while the calls of admitted clients are waiting. Raises OverloadedError."""
-        self._acquire(key, since, CONNECT_SECONDS, False)
+        self._acquire(key, since, CONNECT_SECONDS, is_urgent=False)
         self._permits.release(key)
 
     def _acquire(self, key: str, since: float, seconds: float, is_urgent: bool) -> None:
@@ -106,7 +107,10 @@ class Admission:
 
     def _patience(self, since: float, seconds: float) -> float:
         """Return how much longer a call may wait. A new call may always start, so that the latency stays known."""
-        return since + min(max(seconds - 1.5 * self._latency, seconds / 8), 0.75 * seconds) - time.monotonic()
+        # Leave the call 1.5 times the usual latency, but allow between an eighth and three quarters of the time.
+        spare_seconds = max(seconds - 1.5 * self._latency, seconds / 8)
+        wait_seconds = min(spare_seconds, 0.75 * seconds)
+        return since + wait_seconds - time.monotonic()
 
     def _adapt(self, latency: float, is_unloaded: bool) -> None:
         """Move the limit to `limit * tolerated / latency + QUEUED_CALLS` in each round of calls, as FAST TCP does.
@@ -121,6 +125,7 @@ class Admission:
             weight = SMOOTHING if self._base_latency else 1  # The first sample is taken as it is.
             self._base_latency += weight * (latency - self._base_latency)
         tolerated = min(2 * self._base_latency + QUEUE_SECONDS, 0.6 * timeout)
+        # A round has `limit` calls, so each call contributes that fraction of the round's change, at most 1.
         change = min(1, tolerated / latency - 1 + QUEUED_CALLS / self._limit)
         running = self._permits.running
         # A limit far above the current use has not been shown to be safe, and would let a burst flood the dependency.

@@ -38,6 +38,7 @@ class CallMonitor:
             outcome = "abandoned"
             raise
         except (CommandError, DisconnectError) as rejection:
+            # The error INTERNAL means that the call has failed. Any other is the application's decision.
             if isinstance(rejection, DisconnectError) or rejection.error.code != INTERNAL.code:
                 outcome = "refused"
             raise

@@ -40,6 +40,7 @@ class DataPlaneApp:
         self._forwarded_headers = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Route a request to the server API, a collaboration room, the WebSocket endpoint or the HTTP streams."""
         path = environ["PATH_INFO"]
         is_editor = self._rooms is not None and path.startswith(COLLAB_PREFIX)
         if path not in CLIENT_PATHS and not is_editor:
@@ -71,7 +72,7 @@ class DataPlaneApp:
             self._node.refusals.record(action, int(rejection.status[:3]), str(rejection), address=address)
             start_response(rejection.status, [("Content-Type", "text/plain; charset=utf-8"), *rejection.headers, *cors])
             return [f"{rejection}\n".encode()]
-        if response is None:
+        if response is None:  # The connection has been taken over as a WebSocket or a stream.
             return []
         start_response(response.status, response.headers)
         return [response.body]
@@ -108,11 +109,13 @@ class DataPlaneApp:
         return response
 
     def _connect(self, environ: dict[str, Any], headers: Mapping[str, str], address: str) -> None:
+        """Upgrade a request to a WebSocket with a new session, which must then send `connect` in time."""
         node = self._node
         query = parse_qs(environ["QUERY_STRING"]) if environ["QUERY_STRING"] else {}
         wire = _websocket_format(query, environ.get("HTTP_SEC_WEBSOCKET_PROTOCOL", ""))
         uses_ping_frames = query.get("cf_ws_frame_ping_pong") == ["true"]
-        session = Session(node, headers, 0 if uses_ping_frames else node.ping, address, wire)
+        ping_seconds = 0 if uses_ping_frames else node.ping
+        session = Session(node, headers, ping_seconds, address, wire)
         options = node.encodings.connection_options(wire, uses_ping_frames)
         self._upgrade_handler.accept(environ, session, options, protocols=(f"centrifuge-{wire.protocol}",))
         node.await_connect(session)

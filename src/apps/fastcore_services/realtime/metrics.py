@@ -90,7 +90,7 @@ class RealtimeMetrics:
             """
             counters = LabelledCounters(lambda value: metrics.counter(f"{PREFIX}_{name}", text, **{label: value}))
             for value in known:
-                counters[str(value)]
+                counters[str(value)]  # The lookup creates the series.
             return counters
 
         self._metrics = metrics
@@ -156,7 +156,7 @@ class RealtimeMetrics:
         text = "Calls of webhooks, by outcome"
         counters = LabelledCounters(lambda value: self._metrics.counter(metric, text, name=name, outcome=value))
         for outcome in ("failed", "overloaded"):
-            counters[outcome]
+            counters[outcome]  # The lookup creates the series.
         return counters
 
     def backend_duration(self, name: str) -> Histogram:
@@ -202,6 +202,7 @@ class RealtimeMetrics:
         assert history is not None, "the service must create the channels with a history"
         stats = history.stats()
         size, written = channels.ring
+        # The values are in the order of SHARED_GAUGES.
         values = (size, stats.bytes, stats.capacity, stats.entries, round(100 * self.idempotency_fill()))
         for gauge, value in zip(self._shared_gauges, values, strict=True):
             gauge.set(value if is_reporter else 0)
@@ -237,6 +238,7 @@ class Rates:
         """
         elapsed = self._clock() - self._window_start
         if elapsed >= RATE_WINDOW_SECONDS:
+            # After more than two windows, the counts are too old to serve as the previous window.
             self._previous = self._current if elapsed < 2 * RATE_WINDOW_SECONDS else {}
             self._current = {}
             self._window_start = self._clock()

@@ -42,6 +42,7 @@ class RefusalLog:
             return
         self.flush_if_due()
         counts = self._counts.setdefault((action, code), Counter())
+        # Reasons that differ only in the client's values share one limit.
         pattern = _VALUES.sub("*", reason)[:TEXT_MAX]
         if pattern not in counts and len(counts) >= REASONS_PER_CODE:
             pattern = "other reasons"

@@ -139,6 +139,7 @@ class RealtimeService:
         return taken
 
     def _create_engine(self, worker: FastcoreWorker, metrics: RealtimeMetrics) -> Engine:
+        """Return the Redis engine if `redis` is set, or else the shared-memory engine for a single machine."""
         presence = PresenceTable(worker.region, self.settings.memory.presence)
         if self.settings.redis is None:
             counts = PresenceCounts(worker.region, counts_bytes(self.settings))
@@ -177,18 +178,19 @@ class RealtimeService:
     def _disconnect_clients(self) -> None:
         """Disconnect this worker's clients, spread over `timeouts.drain` if another worker may take them over."""
         assert self.node is not None
-        serving = self.node.metrics.serving_workers
+        serving_workers = self.node.metrics.serving_workers
         timeouts = self.settings.timeouts
-        serving.set(0)
+        serving_workers.set(0)
         self.node.stop_deadline = time.monotonic() + timeouts.drain / 1000 - CLOSING_SECONDS / 2
         # Let the master signal all exiting workers, so that clients do not reconnect to one of them.
         gevent.sleep(DRAIN_DELAY_SECONDS)
         seconds = timeouts.drain / 1000
         is_drain_configured = "drain" in timeouts.model_fields_set
-        if not serving.value and not self._may_have_successor and not is_drain_configured:
+        # The gauge is summed over all workers, so 0 means that none of them accepts clients.
+        if not serving_workers.value and not self._may_have_successor and not is_drain_configured:
             seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
         closing_seconds = min(seconds / 3, CLOSING_SECONDS)
-        editors = self.rooms.editors if self.rooms else tuple
+        editors = self.rooms.editors if self.rooms else tuple  # Calling `tuple` returns no editors.
         self.node.drain(seconds - closing_seconds, editors)
 
     def drained(self) -> bool:
@@ -202,6 +204,7 @@ class RealtimeService:
         return self.rooms is None or not self.rooms.editors()
 
     def stop(self) -> None:
+        """Stop the parts that have been started. The node stops after the rooms, which use its engine."""
         if self._disk_logger is not None:
             self._disk_logger.kill()
         if self.history is not None:

@@ -121,6 +121,7 @@ class TokenVerifier:
         return claims
 
     def _check_signature(self, token: Token) -> None:
+        """Raise CredentialError unless a configured key, or else a key from `jwks_url`, has signed `token`."""
         keys = _candidate_keys(self._static_keys, token)
         for key in keys:
             if key.has_signed(token):

@@ -213,15 +213,18 @@ class _Endpoint:
         parse: Callable[[Fields], Result],
         setup: Setup = None,
     ) -> Result:
+        """Post `payload`, and return the reply's `result` as converted by `parse`. A failure becomes error 100."""
         key = caller_key(payload.get("user", ""), address, payload["client"])
         try:
             with self.monitor.observe():
-                return parse(self._read_result(self.post(payload, headers, address, key, setup)))
+                body = self.post(payload, headers, address, key, setup)
+                return parse(self._read_result(body))
         except (OSError, ValueError, RecursionError) as failure:
             self.monitor.log_failure(failure)
             raise CommandError(codes.INTERNAL, f"the {self._name} webhook failed: {failure}") from None
 
     def _read_result(self, body: bytes) -> Fields:
+        """Return the `result` in a webhook's reply. Raises the error or disconnect that the reply has instead."""
         response = lenient_json.decode(_reply_decoder, body)
         disconnect = response.disconnect
         if disconnect is not None:
@@ -246,22 +249,23 @@ class _Endpoint:
         """
         timeout = self.settings.timeout / 1000
         session, since = setup or (None, time.monotonic())
-        seconds = REPLY_SECONDS if session else timeout
-        sent = {name: headers[name] for name in self.forwarded if name in headers}
+        total_seconds = REPLY_SECONDS if session else timeout
+        request_headers = {name: headers[name] for name in self.forwarded if name in headers}
         if address:
-            sent |= dict.fromkeys(ADDRESS_HEADERS, address)
-        sent |= self._static
+            request_headers |= dict.fromkeys(ADDRESS_HEADERS, address)
+        request_headers |= self._static
 
         def request() -> Response:
             if session and session.is_closed:
                 raise ClientLeftError
-            left = min(timeout, since + seconds - time.monotonic())
+            seconds_left = min(timeout, since + total_seconds - time.monotonic())
             return self.connections.request(
-                "POST", sent.items(), msgspec.json.encode(payload), left, RESPONSE_BYTES_MAX
+                "POST", request_headers.items(), msgspec.json.encode(payload), seconds_left, RESPONSE_BYTES_MAX
             )
 
+        # A client that has already been admitted overtakes new ones, so that the work spent on it is not lost.
         is_urgent = session is not None and (session.is_from_webhook or bool(session.subscriptions))
-        budget = CONNECT_SECONDS if self._name == "connect" else seconds
+        budget = CONNECT_SECONDS if self._name == "connect" else total_seconds
         status, _, body = self._admission.run(request, key, since, budget, is_urgent)
         if status in self._refusal_statuses:
             error = codes.UNAUTHORIZED if status == 401 else codes.PERMISSION_DENIED

@@ -23,6 +23,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Print the config entry for a key. A new key goes to standard error, so that the entry can be redirected."""
     key = sys.stdin.readline().rstrip("\r\n") if arguments.from_stdin else generate_key()
     digest = hashlib.sha256(key.encode()).hexdigest()
     scopes = f", scopes: [{', '.join(arguments.scope)}]" if arguments.scope else ""

@@ -71,6 +71,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _settings(arguments: argparse.Namespace) -> Settings:
+    """Return the demo's settings from the environment, overridden by the flags. Raises CommandError."""
     settings = from_environment(os.environ)
     if arguments.realtime:
         url = arguments.realtime.rstrip("/")
@@ -83,7 +84,7 @@ def _settings(arguments: argparse.Namespace) -> Settings:
         settings = replace(settings, modules=arguments.modules)
     if settings.modules is not None:
         try:
-            modules.read(settings.modules)
+            modules.read(settings.modules)  # This only checks that the directory has all packages.
         except OSError as error:
             needed = " ".join(modules.ENTRIES)
             raise CommandError(

@@ -46,6 +46,7 @@ class ServerApi:
         openapi.add_routes(self._falcon, _endpoints(self._methods, tracer, limits))
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Execute a valid, untraced API request directly, and leave every other request to Falcon."""
         name = self._names.get(environ["PATH_INFO"])
         length = int(environ.get("CONTENT_LENGTH") or 0)
         is_usual = name and environ["REQUEST_METHOD"] == "POST" and "HTTP_TRACEPARENT" not in environ
@@ -59,16 +60,17 @@ class ServerApi:
         return [body]
 
 
-def _endpoints(methods: Methods, tracer: ApiTracer, limits: dict[str, int]) -> list[Endpoint]:
+def _endpoints(methods: Methods, tracer: ApiTracer, body_limits: dict[str, int]) -> list[Endpoint]:
+    """Return an endpoint for each method, one for the legacy `/api`, and one for the OpenAPI document."""
     endpoints = [
         Endpoint(
             f"/api/{name}",
             method.summary,
-            tracer.wrap(partial(_execute, methods, name, limits.get(name, BODY_BYTES))),
+            tracer.wrap(partial(_execute, methods, name, body_limits.get(name, BODY_BYTES))),
             method="POST",
             body=method.request,
             body_types=(falcon.MEDIA_JSON, openapi.ANY_TYPE),  # Centrifugo's curl examples send no JSON type.
-            body_bytes=limits.get(name, BODY_BYTES),
+            body_bytes=body_limits.get(name, BODY_BYTES),
             responses={200: "`result`, or `error` with `code` and `message`"},
             headers={"X-Centrifugo-Error-Mode": Parameter("`transport` reports errors with an HTTP status")},
             errors={401: "X-API-Key is missing or wrong"},
@@ -100,7 +102,10 @@ def _transport_error(body: bytes) -> tuple[str, bytes]:
     A broadcast also fails if a retry could reach further channels, because such a caller does not read the body.
     """
     if found := _ERROR.match(body):
-        return falcon.code_to_http_status(ERROR_STATUSES.get(int(found[1]), 500)), body[len(b'{"error":') : -1]
+        status = ERROR_STATUSES.get(int(found[1]), 500)
+        error_object = body[len(b'{"error":') : -1]
+        return falcon.code_to_http_status(status), error_object
+    # Only a broadcast has `responses`, and 100 is the code of a temporary internal error.
     is_incomplete = body.startswith(b'{"result":{"responses":') and b'{"error":{"code":100,' in body
     return falcon.HTTP_500 if is_incomplete else falcon.HTTP_200, body
 
@@ -162,6 +167,7 @@ class KeyGuard:
         return is_accepted(key.encode("latin-1", "replace"), self._keys)
 
     def process_resource(self, req: falcon.Request, resp: falcon.Response, resource: object, params: object) -> None:
+        """Reject the request unless it has the key in `X-API-Key`, the query string or `Authorization`."""
         if not self._keys:
             raise falcon.HTTPUnauthorized(description="the server API is disabled; set api_key to enable it")
         supplied = req.get_header("X-API-Key") or req.get_param("api_key") or ""

@@ -78,6 +78,7 @@ class Documents:
 
 @contextlib.contextmanager
 def _api_errors() -> Iterator[None]:
+    """Translate the errors of the document store into error replies of the server API."""
     try:
         yield
     except StorageLimitError as error:
@@ -86,4 +87,4 @@ def _api_errors() -> Iterator[None]:
         raise CommandError(ErrorCode(INTERNAL.code, str(error))) from None
     except StoreUnavailableError:
         message = "the document store is unavailable; see the server log"
-        raise CommandError(ErrorCode(INTERNAL.code, message, True)) from None
+        raise CommandError(ErrorCode(INTERNAL.code, message, temporary=True)) from None

@@ -82,9 +82,7 @@ class Methods:
         self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in self.table.items()}
 
     def handle(self, name: str, body: bytes, environ: dict[str, Any]) -> bytes:
-        """Execute an API method and return the response body: `{"result":...}`, `{"error":...}` or a batch's
-        replies.
-        """
+        """Execute a method, and return the response body: `{"result":...}`, `{"error":...}` or a batch's replies."""
         _environ.set(environ)
         try:
             # Validate the UTF-8. Payloads are forwarded unparsed in WebSocket text frames, and clients disconnect on
@@ -102,15 +100,15 @@ class Methods:
 
         Raises ValueError or RecursionError if the body is malformed. No command is executed in that case.
         """
-        body.decode()
+        body.decode()  # This validates the UTF-8, as in `handle`.
         commands = lenient_json.decode_lines(msgspec.json.Decoder(requests.LegacyCommand), body)
         if not commands:
             raise ValueError("the body must have at least one command")
         _environ.set(environ)
-        names: dict[int | str, str] = dict(enumerate(NUMBERED.split()))
+        names_by_number: dict[int | str, str] = dict(enumerate(NUMBERED.split()))
         calls: list[Command] = []
         for command in commands:
-            name = names.get(command.method, str(command.method).lower())
+            name = names_by_number.get(command.method, str(command.method).lower())
             calls.append((name, encode(command.params)))
         replies = []
         for command, result in zip(commands, self._execute_all(calls), strict=True):
@@ -128,6 +126,7 @@ class Methods:
         return lenient_json.decode(self._decoders[name], body)
 
     def _execute(self, command: Command) -> bytes | ErrorCode:
+        """Decode and execute one command. Return its encoded result, or the error with which it was refused."""
         name = command[0]
         request = None
         try:
@@ -143,20 +142,21 @@ class Methods:
     def _execute_all(self, commands: list[Command]) -> list[bytes | ErrorCode]:
         """Execute the commands in order. Consecutive ones of the same method do not wait for each other's replies."""
         results: list[bytes | ErrorCode] = []
-        for name, run in groupby(paced(commands), _run_name):
+        for name, consecutive in groupby(paced(commands), _run_name):
             if name == "publish":
-                results += self._publish_all(run)
+                results += self._publish_all(consecutive)
             elif name in CONFIRMED or (self._node.engine.may_block and name not in self._sequential):
+                # These commands wait for other workers or for Redis, so they run concurrently.
                 execute = partial(self._execute_in_greenlet, _environ.get())
-                results += gevent.pool.Pool(CONCURRENT_MAX).map(execute, list(run))
+                results += gevent.pool.Pool(CONCURRENT_MAX).map(execute, list(consecutive))
             else:
-                results += map(self._execute, run)
+                results += map(self._execute, consecutive)
         return results
 
     def _refuse(self, name: str, cause: Exception, channel: str = "", user: str = "") -> ErrorCode:
         """Log why the method `name` failed, and return the error for the response."""
         level = logging.INFO
-        name = name if name in self.table else "batch"
+        name = name if name in self.table else "batch"  # An unknown name is the caller's text, so it is not logged.
         if isinstance(cause, CommandError):
             error = cause.error
             detail = cause.detail
@@ -192,12 +192,15 @@ class Methods:
 
     def broadcast(self, request: requests.Broadcast) -> bytes:
         publications: list[Publication] = []
-        return self._plan(request, publications)(self._node.engine.broker.publish(publications))
+        report = self._plan(request, publications)
+        return report(self._node.engine.broker.publish(publications))
 
     def _publish_all(self, commands: Iterable[Command]) -> list[bytes | ErrorCode]:
-        """Execute `publish` and `broadcast` commands with one call of the broker."""
+        """Execute `publish` and `broadcast` commands with one call of the broker, and return their results in order."""
         publications: list[Publication] = []
-        plans: list[int | Report | ErrorCode] = []  # For `publish`, the index of its publication.
+        # Each command gets a plan: the index of its publication for `publish`, the function that builds the result for
+        # `broadcast`, or the error if the command is invalid.
+        plans: list[int | Report | ErrorCode] = []
         for name, body in commands:
             try:
                 if name == "broadcast":
@@ -224,32 +227,37 @@ class Methods:
         return results
 
     def _plan(self, request: requests.Broadcast, publications: list[Publication]) -> Report:
-        """Validate a broadcast, and append one publication per namespace to `publications`."""
+        """Validate a broadcast, and append one publication per namespace to `publications`.
+
+        Returns the function that builds the broadcast's result from the outcomes of all `publications`.
+        """
         if not request.channels:
             raise ValueError("channels must not be empty in a broadcast request")
         entry = _entry(request)
         options_of = self._node.rules.options
-        indexes: dict[int, int] = {}  # By the `id` of a namespace's options.
-        parts: list[int | ErrorCode] = []  # For each channel, the index of its publication, or why it has none.
+        index_by_options: dict[int, int] = {}  # By the `id` of a namespace's options.
+        channel_plans: list[int | ErrorCode] = []  # For each channel, the index of its publication, or why it has none.
         for channel in chain.from_iterable(in_chunks(request.channels, CHUNK)):
             try:
                 options = options_of(channel)
             except CommandError as error:
-                parts.append(self._refuse("broadcast", error, channel))
+                channel_plans.append(self._refuse("broadcast", error, channel))
                 continue
-            index = indexes.get(id(options))
+            index = index_by_options.get(id(options))
             if index is None:
                 index = len(publications)
-                indexes[id(options)] = index
+                index_by_options[id(options)] = index
                 publications.append(publication_of(request, [], entry, options))
             publications[index].channels.append(channel)
-            parts.append(index)
+            channel_plans.append(index)
 
         def report(outcomes: list[list[Outcome]]) -> bytes:
             responses = {
-                index: iter(self._responses(publications[index], outcomes[index])) for index in indexes.values()
+                index: iter(self._responses(publications[index], outcomes[index]))
+                for index in index_by_options.values()
             }
-            ordered = [next(responses[part]) if isinstance(part, int) else _error(part) for part in parts]
+            # The responses are grouped by publication. Merge them back into the order of the request.
+            ordered = [next(responses[plan]) if isinstance(plan, int) else _error(plan) for plan in channel_plans]
             return b'{"responses":[%s]}' % b",".join(ordered)
 
         return report
@@ -305,6 +313,7 @@ class Methods:
 
     def subscribe(self, request: requests.Subscribe) -> bytes:
         details = msgspec.to_builtins(request)
+        # The next three calls only validate the request, so that the caller gets the error.
         claims.check_not_expired(details, time.time())
         claims.grant(details)
         self._node.rules.options(request.channel)
@@ -318,8 +327,9 @@ class Methods:
         return self._apply([_client_command("unsubscribe", request)])
 
     def refresh(self, request: requests.Refresh) -> bytes:
+        """Change the expiry or info of the selected clients, or disconnect them if the request expires them now."""
         if request.expired or (request.expire_at and request.expire_at <= time.time()):
-            return self._disconnect(request, codes.CONNECTION_EXPIRED, [])
+            return self._disconnect(request, codes.CONNECTION_EXPIRED, whitelist=[])
         if request.expire_at is None and request.info is None:
             lenient_json.log_ignored("a refresh request without `expired`, `expire_at` or `info`")
         commands = [_client_command("refresh", request)]
@@ -349,6 +359,7 @@ class Methods:
     def _apply(self, commands: list[messenger.Command]) -> bytes:
         """Return once all workers have applied the commands. Raises EngineError if that is not known."""
         environ = _environ.get()
+        # After one command of this request has waited in vain, the others hardly wait.
         seconds = IMPATIENT_SECONDS if HAS_WAITED in environ else messenger.CONFIRM_SECONDS
         try:
             self._node.messenger.execute(commands, seconds)
@@ -359,6 +370,7 @@ class Methods:
 
     def batch(self, request: requests.Batch) -> bytes:
         """Execute a batch of commands, and return their replies as JSON. `parallel` lets them be grouped by method."""
+        # `in_chunks` lets other greenlets run during a long batch.
         commands = [self._batch_command(each) for (each,) in in_chunks(request.commands, 1)]
         order = list(range(len(commands)))
         if request.parallel:
@@ -377,6 +389,7 @@ class Methods:
         """Return the command in an entry of a batch. Several are an error, because all but one would be lost."""
         named = lenient_json.lowercase_names(members).items()
         found = [(name, body) for name, body in named if name in self._batchable and bytes(body) != b"null"]
+        # `_decode` refuses both of the names below: the empty one as ambiguous, and the other as unknown.
         if len(found) > 1:
             return "", b""
         if not found:

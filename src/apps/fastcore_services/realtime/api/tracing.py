@@ -60,25 +60,26 @@ class ApiTracer:
             if not parent:
                 _, resp.data = execute(req)
                 return
-            start = time.time_ns()
+            started_ns = time.time_ns()
             status = 500
-            body = b""
-            response = b""
+            request_body = b""
+            response_body = b""
             try:
-                body, response = execute(req)
+                request_body, response_body = execute(req)
                 status = 200
-                resp.data = response
+                resp.data = response_body
             except falcon.HTTPError as error:
                 status = error.status_code
                 raise
             finally:
-                self._record(req, parent, start, status, _channel(body), response)
+                self._record(req, parent, started_ns, status, _channel(request_body), response_body)
 
         return on_post
 
     def _record(
         self, req: falcon.Request, parent: Parent, start: int, status: int, channel: str, response: bytes
     ) -> None:
+        """Log a traced request, and queue its span for the exporter. `start` is Unix time in nanoseconds."""
         end = time.time_ns()
         route = req.uri_template or ""
         error = _error_type(status, response)
@@ -87,6 +88,7 @@ class ApiTracer:
             return
         from fastcore._internal.proxy.spans import Span
 
+        # This is the gateway's span type. `upstream` carries the channel, and the other proxy fields stay empty.
         span = Span(
             trace=int(parent.trace_id, 16),
             span=secrets.randbits(64) or 1,

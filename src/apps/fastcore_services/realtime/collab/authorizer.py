@@ -92,7 +92,7 @@ class Authorizer:
             raise AccessDeniedError(UNAUTHORIZED, f"invalid token: {error}") from None
 
     def _call_webhook(self, room: str, user: str, headers: Mapping[str, str], address: str) -> Permit:
-        """Ask the collab webhook for a permit. A refusal becomes AccessDeniedError, with BUSY if a retry may succeed."""
+        """Ask the collab webhook for a permit. Raises AccessDeniedError, with BUSY if a retry may succeed."""
         try:
             return self._node.webhooks.authorize_editor(str(uuid.uuid4()), room, user, headers, address)
         except CommandError as rejection:

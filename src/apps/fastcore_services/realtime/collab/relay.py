@@ -79,7 +79,7 @@ class Relay:
         self.send(room, Stored(changes if size <= UPDATE_BYTES_MAX else None))
 
     def send(self, room: str, message: Message) -> None:
-        """Send a message to the other workers. If the engine can block, it is queued, or dropped if the queue is full."""
+        """Send a message to the other workers. If the engine can block, queue it, or drop it if the queue is full."""
         encoded = msgspec.msgpack.encode(message)
         if not self._engine.may_block:
             self._publish(room, [encoded])
@@ -107,7 +107,7 @@ class Relay:
             self._queued_bytes -= sum(map(len, self._queues.pop(room)))
 
     def _publish(self, room: str, batch: list[bytes]) -> bool:
-        """Publish encoded messages, and return whether that has succeeded. The ID in front lets this worker skip them."""
+        """Publish encoded messages, and return whether that succeeded. The ID in front lets this worker skip them."""
         data = self._id + msgspec.msgpack.encode([msgspec.Raw(message) for message in batch])
         try:
             self._engine.broker.send(_channel(room), data)

@@ -110,8 +110,9 @@ class RoomManager:
         message_max = self._message_max
         address = client_address(environ, self._node.settings.trusted_proxies)
         connected_at = int(time.time())
-        key = client_key(environ, address)
+        backoff_key = client_key(environ, address)
         try:
+            # WSGI decodes the path as Latin-1, so this restores the original bytes.
             name = self.authorizer.parse_room_name(path.encode("latin-1"))
             permit = self.authorizer.authorize(name, environ["QUERY_STRING"], headers, address)
             room = self._rooms.get(name) or self._open(name)
@@ -119,12 +120,11 @@ class RoomManager:
                 raise AccessDeniedError(BUSY, "too many editors in this room (collab.limits.editors)")
         except AccessDeniedError as denied:
             self.log_refusal(denied.code, denied.detail, address, path, denied.user)
-            self.backoff.record(key)
-            reject(
-                self._upgrade_handler.accept(environ, RejectedSession(), connection_options), denied.code, str(denied)
-            )
+            self.backoff.record(backoff_key)
+            rejected_client = self._upgrade_handler.accept(environ, RejectedSession(), connection_options)
+            reject(rejected_client, denied.code, str(denied))
             return
-        editor = Editor(self, room, permit, address, connected_at, key)
+        editor = Editor(self, room, permit, address, connected_at, backoff_key)
         try:
             self._upgrade_handler.accept(environ, editor, connection_options, message_max=message_max, user=permit.user)
             self._node.metrics.connects.inc()
@@ -135,6 +135,7 @@ class RoomManager:
             self._close_if_empty(room)
 
     def _open(self, name: str) -> Room:
+        """Create and register this worker's state for a room. Raises AccessDeniedError if the engine fails."""
         # A new browser tab gets all states from another tab, and sends them to the server in one message. Half of that
         # message is reserved for states that have expired here, but not yet in the other tab.
         states = Awareness(self._settings.limits.awareness, min(self._message_max // 2, AWARENESS_BYTES_MAX))
@@ -240,6 +241,7 @@ class RoomManager:
             room.close()
 
     def _run_maintenance(self) -> None:
+        """Periodically update the gauges, send keepalives, and disconnect the editors whose access has expired."""
         while True:
             background.wait_for_tick(MAINTENANCE_SECONDS)
             now = time.time()
@@ -253,6 +255,7 @@ class RoomManager:
                     editor.reject(UNAUTHORIZED, EXPIRED_REASON)
 
     def _expire_documents(self) -> None:
+        """Apply `collab.retention` shortly after the start, and then every RETENTION_SECONDS."""
         delay = MAINTENANCE_SECONDS
         while True:
             gevent.sleep(delay)

@@ -25,7 +25,7 @@ def copy_documents(source: Store, destination: Store, settings: Collab) -> Itera
     reader = DocumentCache(settings, source)
     writer = DocumentCache(settings.model_copy(update={"limits": limits}), destination)
     after = ""
-    while page := source.listing("", after, PAGE_ROOMS):
+    while page := source.listing(prefix="", after=after, limit=PAGE_ROOMS):
         for name, _, _ in page:
             try:
                 writer.write(name, *reader.export(name))
@@ -33,5 +33,5 @@ def copy_documents(source: Store, destination: Store, settings: Collab) -> Itera
                 yield name, error
             else:
                 yield name, None
-        after = page[-1][0]
+        after, _, _ = page[-1]
     writer.wait()

@@ -69,14 +69,15 @@ class Plane:
         self.started = service.started
 
     def not_ready(self) -> list[str]:
+        """Return the reasons why this worker should get no new clients, or an empty list if it is ready."""
         if self._service.node is None:
             return ["the service has not started"]
         rooms = self._service.rooms
         if rooms is not None and rooms.documents.store.failure:
             return [rooms.documents.store.failure]
-        missing = [verifier.problem for verifier in self._service.node.verifiers if not verifier.has_keys]
-        if missing:
-            return missing
+        key_problems = [verifier.problem for verifier in self._service.node.verifiers if not verifier.has_keys]
+        if key_problems:
+            return key_problems
         health = self._service.node.engine.health()
         if not health.is_ready:
             return [f"the backbone is {health.state}"]

@@ -87,6 +87,7 @@ class ChannelViews:
     def list_channels(
         self, req: falcon.Request, resp: falcon.Response, text: str, order: Order, limit: int, after: str | None
     ) -> None:
+        """Merge the workers' channel names into one page. Only the order by name has further pages."""
         replies = self._workers.query("list_channels", text=text, order=order, after=after or "", limit=limit)
         names: list[str] = sorted(set().union(*replies))
         channels = self._summaries(names[:limit] if order == "name" else names)
@@ -100,6 +101,7 @@ class ChannelViews:
         """Return each channel's number of clients and publication rate, summed over all workers."""
         replies = self._workers.query("describe_channels", names=names) if names else []
         channels = []
+        # Each worker replies with (clients, rate) for every name. The inner `zip` regroups those by channel.
         for name, per_worker in zip(names, zip(*replies, strict=True), strict=True):
             total_clients = sum(clients for clients, _ in per_worker)
             total_rate = sum(rate for _, rate in per_worker)
@@ -110,7 +112,9 @@ class ChannelViews:
         node = self._workers.node
         options = self._options(channel)
         [stats] = self._summaries([channel])
-        latest, position = node.engine.broker.history(channel, options, None, PUBLICATIONS_MAX, True)
+        latest, position = node.engine.broker.history(
+            channel, options, since=None, limit=PUBLICATIONS_MAX, reverse=True
+        )
         presence = list(node.engine.presence.get(channel).values()) if options.presence else []
         # Payloads stay JSON text, because a client can publish numbers that do not fit a float.
         resp.data = msgspec.json.encode(

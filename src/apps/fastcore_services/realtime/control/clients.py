@@ -110,6 +110,7 @@ class ClientViews:
     def list_clients(
         self, req: falcon.Request, resp: falcon.Response, limit: int, after: str | None, **filters: Any
     ) -> None:
+        """Merge the workers' pages of clients into one page, in the order of the client IDs."""
         replies = self._workers.query("list_clients", after=after or "", limit=limit, **filters)
         found = []
         for clients in replies:
@@ -136,6 +137,7 @@ class ClientViews:
         self._disconnect(req, resp, client=None, user=user, **close)
 
     def _disconnect(self, req: falcon.Request, resp: falcon.Response, code: int, reason: str, **selector: Any) -> int:
+        """Make all workers disconnect the clients that match `selector`, and return their total number."""
         if len(reason.encode()) > 123:  # The payload limit of a Close frame, less the code (RFC 6455, section 5.5).
             raise falcon.HTTPBadRequest(description="reason must be at most 123 bytes long to fit into a Close frame")
         command = ("dismiss", {"code": code, "reason": reason, **selector})

@@ -30,14 +30,14 @@ class QueryHandlers:
     def _list_clients(self, details: Details) -> list[dict[str, Any]]:
         """Return one page of this worker's clients for `GET /connections`. `details` holds the query parameters."""
         sessions = self._node.sessions
-        found: Iterable[str] = (
+        client_ids: Iterable[str] = (
             sessions if details["user"] is None else [session.id for session in self._sessions_of(details["user"])]
         )
         if details["slow"]:
-            found = [client for client in found if sessions[client].client.lagging]
+            client_ids = [client for client in client_ids if sessions[client].client.lagging]
         if details["after"]:
-            found = [client for client in found if client > details["after"]]
-        return [self._summary(sessions[client]) for client in nsmallest(details["limit"], found)]
+            client_ids = [client for client in client_ids if client > details["after"]]
+        return [self._summary(sessions[client]) for client in nsmallest(details["limit"], client_ids)]
 
     def _sessions_of(self, user: str) -> Iterable[Session]:
         if user:
@@ -58,6 +58,7 @@ class QueryHandlers:
         }
 
     def _describe_client(self, details: Details) -> dict[str, Any] | None:
+        """Return the details of a client, or None if it is not connected to this worker."""
         session = self._node.sessions.get(details["client"])
         if session is None:
             return None
@@ -65,7 +66,7 @@ class QueryHandlers:
             {
                 "channel": subscription.channel,
                 "positioned": subscription.is_positioned,
-                "given": subscription.is_server_side,
+                "given": subscription.is_server_side,  # The endpoint renames this to `server_side`.
                 "expires": subscription.expires,
             }
             for subscription in session.subscriptions

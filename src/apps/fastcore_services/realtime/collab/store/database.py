@@ -92,17 +92,17 @@ class Database:
         self._settings = settings
         self._notifies = notifies
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
-        found = self._format()
-        if found not in (0, FORMAT):
+        found_format = self._format()
+        if found_format not in (0, FORMAT):
             self._db.close()
             raise OSError(
-                f"the document database {path} has format {found}, but this version of fastcore requires format "
+                f"the document database {path} has format {found_format}, but this version of fastcore requires format "
                 f"{FORMAT}"
             )
         self._db.execute("PRAGMA journal_mode = WAL")
         self._db.execute("PRAGMA synchronous = NORMAL")
         with self._writing():
-            if not self._format():
+            if not self._format():  # The database is new, and no other worker has created the tables meanwhile.
                 for table in TABLES:
                     self._db.execute(table)
                 self._db.execute(f"PRAGMA user_version = {FORMAT}")
@@ -111,21 +111,24 @@ class Database:
         self._db.close()
 
     def read(self, name: str, known: Version | None) -> Log:
+        """Return the updates after the version `known`, or the whole document if those do not suffice."""
         with self._transaction("BEGIN"):
-            room = self._version(name)
+            current = self._version(name)
             snapshot = None
-            if known is None or not room.id or known.id != room.id or known.last < room.last_compacted:
-                row = self._db.execute("SELECT data FROM snapshots WHERE room = ?", (room.id,)).fetchone()
+            # The caller's copy is useless if it is of another document, or if updates that it lacks were compacted.
+            if known is None or not current.id or known.id != current.id or known.last < current.last_compacted:
+                row = self._db.execute("SELECT data FROM snapshots WHERE room = ?", (current.id,)).fetchone()
                 snapshot = row[0] if row else b""
-                after = room.last_compacted
+                after_number = current.last_compacted
             else:
-                after = known.last
+                after_number = known.last
             rows = self._db.execute(
-                "SELECT data FROM updates WHERE room = ? AND number > ? ORDER BY number", (room.id, after)
+                "SELECT data FROM updates WHERE room = ? AND number > ? ORDER BY number", (current.id, after_number)
             )
-            return Log(room, snapshot, [data for (data,) in rows])
+            return Log(current, snapshot, [data for (data,) in rows])
 
     def append(self, name: str, known: Version, updates: Sequence[bytes]) -> Version:
+        """Append `updates` to the version `known`, record a notification if required, and return the new version."""
         now = time.time()
         with self._writing():
             if self._version(name) != known:
@@ -133,14 +136,15 @@ class Database:
             previous = known
             if not known.id:  # The room has no document yet.
                 previous = known._replace(id=self._create(name))
-            room = previous.appended(updates)
-            rows = [(room.id, number, update) for number, update in enumerate(updates, known.last + 1)]
+            version = previous.appended(updates)
+            rows = [(version.id, number, update) for number, update in enumerate(updates, known.last + 1)]
             self._db.executemany("INSERT INTO updates VALUES (?, ?, ?)", rows)
             self._db.execute(
                 "UPDATE rooms SET last = ?, bytes = ?, used = ? WHERE id = ?",
-                (room.last, room.bytes, int(now), room.id),
+                (version.last, version.bytes, int(now), version.id),
             )
             if self._notifies:
+                # Each change postpones the notification by `debounce`, but not beyond the first change's deadline.
                 debounce = self._settings.change_debounce / 1000
                 max_delay = self._settings.change_max_delay / 1000
                 self._db.execute(
@@ -148,18 +152,19 @@ class Database:
                     " ON CONFLICT (room) DO UPDATE SET change = excluded.change,"
                     " due = min(excluded.due, ifnull(deadline, excluded.deadline)),"
                     " deadline = ifnull(deadline, excluded.deadline)",
-                    (room.id, secrets.randbits(63), now + debounce, now + max_delay),
+                    (version.id, secrets.randbits(63), now + debounce, now + max_delay),
                 )
-        return room
+        return version
 
     def replace(self, name: str, known: Version, snapshot: bytes) -> None:
+        """Replace the updates up to `known` with `snapshot`, unless the document was compacted or removed since."""
         with self._writing():
-            room = self._version(name)
-            if (room.id, room.last_compacted) == (known.id, known.last_compacted):
-                size = room.bytes - known.bytes + len(snapshot)
-                self._db.execute("DELETE FROM updates WHERE room = ? AND number <= ?", (room.id, known.last))
-                self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, known.last, snapshot))
-                self._db.execute("UPDATE rooms SET bytes = ? WHERE id = ?", (size, room.id))
+            current = self._version(name)
+            if (current.id, current.last_compacted) == (known.id, known.last_compacted):
+                size = current.bytes - known.bytes + len(snapshot)
+                self._db.execute("DELETE FROM updates WHERE room = ? AND number <= ?", (current.id, known.last))
+                self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (current.id, known.last, snapshot))
+                self._db.execute("UPDATE rooms SET bytes = ? WHERE id = ?", (size, current.id))
 
     def positions(self, names: Sequence[str]) -> list[Position]:
         with self._transaction("BEGIN"):
@@ -187,15 +192,16 @@ class Database:
             self._delete(self._version(name).id)
 
     def claim_notifications(self, limit: int, lease: float) -> list[Notification]:
+        """Return up to `limit` due notifications, and hide them from all workers for `lease` seconds."""
         now = time.time()
-        due = (
+        select_due = (
             "SELECT id, name, change, attempts + 1 FROM notifications JOIN rooms ON id = room"
             " WHERE max(due, hidden_until) <= ? ORDER BY max(due, hidden_until) LIMIT ?"
         )
-        if not self._db.execute(due, (now, 1)).fetchall():  # An idle worker must not take the write lock.
+        if not self._db.execute(select_due, (now, 1)).fetchall():  # An idle worker must not take the write lock.
             return []
         with self._writing():
-            rows = self._db.execute(due, (now, limit)).fetchall()
+            rows = self._db.execute(select_due, (now, limit)).fetchall()
             self._db.executemany(
                 "UPDATE notifications SET hidden_until = ?, deadline = NULL, attempts = attempts + 1 WHERE room = ?",
                 [(now + lease, room) for room, *_ in rows],

@@ -58,16 +58,17 @@ class LogSync:
 
     def sync(self) -> None:
         """Wait until all committed transactions are on disk. Concurrent calls share a sync. Raises SyncFailedError."""
-        needed = self._started + 1
+        # Syncs are numbered. One that is already running may miss the latest commits, so only the next one counts.
+        needed_number = self._started + 1
         with self._lock:
-            if self._finished < needed and self.failure is None:
+            if self._finished < needed_number and self.failure is None:
                 self._started += 1
-                in_flight = self._started
+                own_number = self._started
                 try:
                     in_thread_of(self._thread, os.fdatasync, self._fd)
                 except OSError as error:
                     self._fail(error)
-                self._finished = in_flight
+                self._finished = own_number
         self.check()
 
     def schedule(self) -> None:

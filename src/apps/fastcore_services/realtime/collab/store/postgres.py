@@ -161,12 +161,13 @@ class PostgresStore:
 
     @contextlib.contextmanager
     def locking(self, name: str, size: int = 0) -> Iterator[Writer]:
-        lock = _timeouts() + LOCK.format(key=_lock_key(self._pool.schema, name))
+        """Yield a writer in a transaction that holds the room's advisory lock, and commit it after the block."""
+        lock_statements = _timeouts() + LOCK.format(key=_lock_key(self._pool.schema, name))
         with contextlib.ExitStack() as stack:
             if size > LARGE_BYTES:
                 stack.enter_context(self._large_writers)
             with self._operation():
-                connection = stack.enter_context(self._pool.transaction(lock))
+                connection = stack.enter_context(self._pool.transaction(lock_statements))
 
             def run(statement: LiteralString, parameters: Mapping[str, Any]) -> list[Row]:
                 with self._operation():
@@ -227,9 +228,9 @@ class PostgresStore:
     @contextlib.contextmanager
     def _operation(self) -> Iterator[None]:
         """Migrate the schema if necessary, limit the duration of the block, and log the start and end of an outage."""
-        timeout = StoreUnavailableError(f"the database has not responded within {STATEMENT_SECONDS:g} s")
+        timeout_error = StoreUnavailableError(f"the database has not responded within {STATEMENT_SECONDS:g} s")
         try:
-            with gevent.Timeout(STATEMENT_SECONDS, timeout):
+            with gevent.Timeout(STATEMENT_SECONDS, timeout_error):
                 with self._migration:
                     if not self._is_migrated:
                         apply_migrations(self._pool, read_sql(__package__, "migrations"), "collab_migrations")
@@ -258,6 +259,7 @@ class _Writer:
         return _read(self._run, name, known)
 
     def append(self, name: str, known: Version, updates: Sequence[bytes]) -> Version:
+        """Append `updates` to the version `known`, and return the new version. Raises LookupError if it is gone."""
         previous = known
         if not known.id:  # The room has no document yet.
             previous = known._replace(id=self._create(name))

@@ -32,9 +32,8 @@ class RoomLocks:
 
     @contextlib.contextmanager
     def holding(self, room: str) -> Iterator[None]:
-        """Lock `room` against other workers for the duration of the block. Raises TimeoutError after
-        TIMEOUT_SECONDS.
-        """
+        """Lock `room` against other workers during the block. Raises TimeoutError after TIMEOUT_SECONDS."""
+        # The hash of its name gives each room two adjacent bytes, which need not exist in the file.
         turnstile = 2 * int.from_bytes(hashlib.blake2b(room.encode(), digest_size=7).digest())
         deadline = time.monotonic() + TIMEOUT_SECONDS
         try:
@@ -48,10 +47,10 @@ class RoomLocks:
                             f"timed out after {TIMEOUT_SECONDS:g} s, because another worker has locked room {room!r}"
                         )
                     gevent.sleep(POLL_SECONDS)
-            self._set(fcntl.F_UNLCK, turnstile, 1)
+            self._set(fcntl.F_UNLCK, turnstile, length=1)
             yield
         finally:
-            self._set(fcntl.F_UNLCK, turnstile, 2)
+            self._set(fcntl.F_UNLCK, turnstile, length=2)
 
     def _set(self, kind: int, offset: int, length: int) -> None:
         fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, struct.pack("hhqqq", kind, os.SEEK_SET, offset, length, 0))

@@ -132,7 +132,7 @@ class HealthMonitor:
         self._test_at = 0.0
 
     def _test(self) -> None:
-        """Check the deployment, and then run the self-test, if a test is due. After a failure, it is due again at once."""
+        """Check the deployment and run the self-test, if that is due. After a failure, it is due again at once."""
         servers = self._topics.servers
         if time.monotonic() < self._test_at or not self._count_connections():
             return

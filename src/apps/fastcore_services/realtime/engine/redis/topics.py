@@ -336,7 +336,7 @@ class Topics:
     # --- connection events ---
 
     def on_message(self, link: Link, key: bytes, message: bytes) -> None:
-        """Copy a Pub/Sub message to the ring buffer. Its first line has the offset, the epoch and the batching delay."""
+        """Copy a Pub/Sub message to the ring buffer. Its first line has the offset, epoch and batching delay."""
         topic = self._topics.get(key)
         if topic is None or topic.link is not link or not topic.is_open.is_set():
             return
