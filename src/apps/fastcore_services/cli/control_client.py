@@ -85,6 +85,7 @@ class ControlClient:
 
     @contextmanager
     def _reaching(self) -> Iterator[None]:
+        """Report a network or protocol error in the block as CommandError: the control plane is unreachable."""
         try:
             yield
         except (OSError, ValueError) as error:
@@ -96,6 +97,7 @@ class ControlClient:
             ) from None
 
     def _error(self, path: str, response: Response) -> CommandError:
+        """Return the CommandError for an error response, with advice if TLS or credentials are missing."""
         body = response.body
         if response.status == 400 and b"HTTPS" in body and self._tls is None:
             return CommandError(
@@ -133,6 +135,7 @@ def _pinned_context(server: Tls) -> ssl.SSLContext:
     """Return a context that trusts exactly the certificates of `server`, whatever their host names."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
+    # This lets a leaf certificate be a trust anchor. Its issuers are left out, so that they vouch for no other.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     for item in server.all_certificates():
         chain = read(item.file).decode("ascii", "ignore")

@@ -25,21 +25,22 @@ def find_other_owner(path: str | Path) -> tuple[int, int] | None:
     """
     if os.geteuid() != 0:
         return None
+    # Resolve the path one component at a time, to learn the owner of each symbolic link on the way.
     current = Path("/")
-    pending = list(Path(path).absolute().parts)
+    remaining_parts = list(Path(path).absolute().parts)
     status = current.lstat()
     links = list[tuple[Path, int]]()
-    while pending and len(links) <= LINKS_MAX:
-        step = Path(os.path.normpath(current / pending.pop(0)))
+    while remaining_parts and len(links) <= LINKS_MAX:
+        next_path = Path(os.path.normpath(current / remaining_parts.pop(0)))
         try:
-            found = step.lstat()
-            if stat.S_ISLNK(found.st_mode):
-                pending[:0] = step.readlink().parts
-                links.append((step, found.st_uid))
+            next_status = next_path.lstat()
+            if stat.S_ISLNK(next_status.st_mode):
+                remaining_parts[:0] = next_path.readlink().parts
+                links.append((next_path, next_status.st_uid))
             else:
-                current = step
-                status = found
-        except OSError:
+                current = next_path
+                status = next_status
+        except OSError:  # The rest of the path does not exist, so `current` is its nearest parent.
             break
     for link, uid in links:
         if uid not in (0, status.st_uid):
@@ -64,7 +65,7 @@ def become_backup_owner(backups: str | Path, uses_credentials: bool, data: str |
     """
     owner = find_other_owner(backups) if uses_credentials else None
     if owner is not None:
-        user = owner[0]
+        user, _ = owner
         data_owner = None
         if data is not None and Path(data).is_dir():
             data_owner = find_other_owner(data)
@@ -96,6 +97,7 @@ def acting_as_owner(path: str | Path) -> Iterator[None]:
 
 def _switch_user(path: str | Path, owner: tuple[int, int], saved_uid: int) -> str:
     """Switch to the `owner` of `path`, and return that user's name. The process can later return to `saved_uid`."""
+    # If the directory's group is root's (0), it is replaced below, so that no privilege of root remains.
     uid, gid = owner
     try:
         entry = pwd.getpwuid(uid)

@@ -27,7 +27,8 @@ def unescaped(text: str) -> bytes:
 
     def decode(match: re.Match[bytes]) -> bytes:
         code = match[1].decode("latin-1")
-        if code not in _PLAIN and len(code) != 3:
+        is_hex_escape = len(code) == len("xNN")
+        if code not in _PLAIN and not is_hex_escape:
             raise ValueError(
                 f"{text!r} has an invalid escape sequence; the valid ones are \\\\, \\n, \\r, \\t and \\xNN"
             )

@@ -30,6 +30,7 @@ def run(arguments: Sequence[str], environment: Mapping[str, str], kept_fds: Coll
                 signal.signal(number, handler)
         for fd in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208
             if fd > 2 and fd not in kept_fds:
+                # Unlike `close`, this ignores the descriptor of the listing, which is already closed.
                 os.closerange(fd, fd + 1)
         os.environ.clear()
         os.environ.update(environment)

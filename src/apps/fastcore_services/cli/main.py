@@ -105,6 +105,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         gc.disable()
     args = sys.argv[1:] if argv is None else argv
     try:
+        # Only the named command is imported. Later words that look like commands are its arguments.
         commands = [word for word in args if word in SUMMARIES]
         arguments = parser(commands[:1]).parse_args(args)
         reject_unused_process_flags(arguments)

@@ -54,7 +54,7 @@ def read(directory: Path) -> list[Row]:
         with (directory / LOCK_NAME).open("rb") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
+            except BlockingIOError:  # A running `fastcore up` holds the lock.
                 return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=dict[str, list[Row]])["processes"]
     except (FileNotFoundError, NotADirectoryError):
         pass

@@ -29,14 +29,15 @@ def back_up_for_root(
 
         def copy_files(target: Path) -> None:
             statuses = {name: os.fstat(file.fileno()) for name, file in files.items()}
-            done = 0
-            total = sum(status.st_size for status in statuses.values())
+            copied_bytes = 0
+            total_bytes = sum(status.st_size for status in statuses.values())
             for name, status in statuses.items():
                 # Not durable: the files are temporary, and the backup syncs its own copies.
                 with (target / name).open("wb") as copy:
+                    # Copy no more than the size that was seen, because the owner could keep appending to the file.
                     while chunk := files[name].read(min(COPY_BYTES, status.st_size - copy.tell())):
-                        done += copy.write(chunk)
-                        progress(done, total)
+                        copied_bytes += copy.write(chunk)
+                        progress(copied_bytes, total_bytes)
                 os.utime(target / name, ns=(status.st_atime_ns, status.st_mtime_ns))
 
         return backup_from(copy_files, backups)

@@ -75,6 +75,7 @@ class Supervisor:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> bool:
+        """Stop the children in reverse order, and restore the signal handlers. A stop request is not an error."""
         # A closing terminal sends HUP more than once, which must not count as a second request to stop.
         self._stops_on_hangup = False
         if kind is _StopRequestedError:
@@ -85,6 +86,7 @@ class Supervisor:
                 self._pause(0)
         try:
             with contextlib.suppress(_StopRequestedError):
+                # A second stop signal ends this loop, and the remaining children are killed below.
                 for child, run in reversed(self._runs.items()):
                     self._stop(child, run)
         finally:
@@ -142,6 +144,7 @@ class Supervisor:
     def serve(self, watch: Callable[[], object] | None = None) -> None:
         """Restart each child that exits, until a stop signal arrives. Call `watch` every WATCH_SECONDS."""
         self._is_serving = True
+        # `watch_at` stays 0 if there is no `watch`.
         watch_at = 0.0
         while True:
             if watch is not None and time.monotonic() >= watch_at:
@@ -174,6 +177,7 @@ class Supervisor:
             process_table.write(self._table, (each.row for each in self._runs))
 
     def _wait_until_ready(self, child: Child) -> None:
+        """Supervise the children until `child` listens and is ready. Raises CommandError if it listens too late."""
         deadline = time.monotonic() + self._start_seconds
         for address in child.addresses:
             while not accepts_connections(address):
@@ -236,6 +240,7 @@ class Supervisor:
             raise CommandError(message, status if status > 0 else UNAVAILABLE)
 
     def _restart(self, child: Child, previous: Run) -> None:
+        """Start a child that has crashed, and double the delay before its next restart."""
         delay = min(2 * self._restart_delays[child], RESTART_SECONDS_MAX)
         self._restart_delays[child] = delay
         try:
@@ -259,7 +264,7 @@ class Supervisor:
             self._relay.copy()
         if self._signals not in ready:
             return
-        for number in os.read(self._signals, 4096):
+        for number in os.read(self._signals, 4096):  # Each byte is the number of a signal.
             if number == signal.SIGUSR1:  # Forward the log rotation signal, which would kill most other programs.
                 for child in self._runs:
                     if not child.is_user_command:
@@ -274,6 +279,7 @@ class Supervisor:
         return self._stops_on_hangup and not _has_terminal()
 
     def _stop(self, child: Child, run: Run) -> None:
+        """Send TERM to a child, wait for its exit until the timeout, and then kill what is left of its group."""
         if child.is_user_command:
             run.signal_group(signal.SIGTERM)
             run.signal_group(signal.SIGCONT)  # It may be suspended.

@@ -30,14 +30,15 @@ class TerminalLoan:
     def update(self) -> None:
         """Suspend this job if the terminal has suspended the child, and give the child the foreground if we have it."""
         with contextlib.suppress(OSError, termios.error):  # The child has exited, or the terminal is closed.
-            stop = os.waitid(os.P_PID, self.group, os.WSTOPPED | os.WNOHANG)
-            if stop and stop.si_status != signal.SIGSTOP and os.tcgetpgrp(STDIN) != os.getpgrp():
+            stop_report = os.waitid(os.P_PID, self.group, os.WSTOPPED | os.WNOHANG)
+            # SIGSTOP does not come from the terminal. Any other stop suspends this job too, so that the shell sees it.
+            if stop_report and stop_report.si_status != signal.SIGSTOP and os.tcgetpgrp(STDIN) != os.getpgrp():
                 os.killpg(0, signal.SIGTSTP)  # This returns after `fg` or `bg`.
             is_foreground = os.tcgetpgrp(STDIN) == os.getpgrp()
             if is_foreground:
                 self._modes = self._modes or termios.tcgetattr(STDIN)
                 os.tcsetpgrp(STDIN, self.group)
-            if is_foreground or (stop and stop.si_status == signal.SIGTSTP):
+            if is_foreground or (stop_report and stop_report.si_status == signal.SIGTSTP):
                 os.killpg(self.group, signal.SIGCONT)
 
     def end(self) -> None:

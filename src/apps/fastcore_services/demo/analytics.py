@@ -97,6 +97,7 @@ class Analytics:
                 is_healthy = True
 
     def _to_payload(self, window: Window) -> dict[str, Any]:
+        """Return the publication for a closed window, with the number of views rejected since the previous one."""
         rejected = self._rejected
         self._rejected = 0
         sliding = _statistics(window.sliding) | {"seconds": STEP * PANES, "pages": window.sliding.top(TOP_PAGES)}

@@ -75,21 +75,24 @@ class Messages:
         self._kv_url = kv_url if importlib.util.find_spec("redis") else ""
 
     def on_post(self, req: falcon.Request, resp: falcon.Response, room: str) -> None:
+        """Publish the user's message. Then count it in the ranking, or for `/top` enqueue the task that shows that."""
         user, name = self._backend.authenticate(req)
         if not ROOM.fullmatch(room):
             raise falcon.HTTPNotFound(description="a room name must have 1 to 32 characters from a-z, 0-9 and -")
         message = read(req, Message)
-        result = MESSAGES.hit(user)
-        if not result:
+        allowance = MESSAGES.hit(user)
+        if not allowance:
             raise falcon.HTTPTooManyRequests(
-                description="too many messages; try again shortly", retry_after=int(result.retry_after) + 1
+                description="too many messages; try again shortly", retry_after=int(allowance.retry_after) + 1
             )
         is_command = message.text.strip() == "/top"
         if is_command and not self._kv_url:
             raise falcon.HTTPConflict(description="/top needs FASTCORE_KV_URL and a package: pip install redis")
         payload = {"id": message.id, "user": user, "name": name, "text": message.text, "at": int(time.time() * 1000)}
-        key = f"{user}/{message.id}"
-        resp.media = self._backend.call("publish", channel=f"chat:{room}", data=payload, idempotency_key=key)
+        idempotency_key = f"{user}/{message.id}"
+        resp.media = self._backend.call(
+            "publish", channel=f"chat:{room}", data=payload, idempotency_key=idempotency_key
+        )
         try:
             if is_command:
                 tasks.announce_ranking.enqueue(room)

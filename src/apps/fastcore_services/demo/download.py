@@ -107,6 +107,7 @@ def install(directory: Path) -> None:
         for parent in staging.glob("**/"):
             durable.sync(parent)
         durable.write(staging / MARKER, b"", 0o666)
+        # Any previous installation moves into the temporary directory, and is deleted with it.
         with contextlib.suppress(FileNotFoundError):
             directory.rename(Path(temporary, "old"))
         durable.rename(staging, directory)

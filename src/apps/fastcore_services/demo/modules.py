@@ -79,6 +79,10 @@ def read(directory: Path) -> Modules:
 
 
 def _resolve_import(directory: Path, resolved: Modules, imported: str, file: Path | None) -> None:
+    """Add the bare import specifier `imported` to `resolved`, with its package and all that it imports.
+
+    `file` is its entry file, or None to look that up in the package's manifest.
+    """
     if imported in resolved.imports:
         return
     package = _package(imported)
@@ -92,6 +96,7 @@ def _resolve_import(directory: Path, resolved: Modules, imported: str, file: Pat
 
 
 def _scan_file(directory: Path, resolved: Modules, file: Path) -> None:
+    """Add the checksum of `file` to `resolved`, and follow its imports. Each file is visited once."""
     if str(file) in resolved.integrity:
         return
     data = (directory / file).read_bytes()
@@ -134,10 +139,12 @@ def import_map(directory: Path | None) -> tuple[dict[str, dict[str, str]], list[
         package = _package(file)
         return f"{CDN}{package}@{known.versions[package]}{file.removeprefix(package)}"
 
-    return {
+    cdn_map = {
         "imports": {name: url(file) for name, file in known.imports.items()},
         "integrity": {url(file): digest for file, digest in known.integrity.items()},
-    }, [f"{CDN}{package}@{version}/" for package, version in known.versions.items()]
+    }
+    script_sources = [f"{CDN}{package}@{version}/" for package, version in known.versions.items()]
+    return cdn_map, script_sources
 
 
 if __name__ == "__main__":

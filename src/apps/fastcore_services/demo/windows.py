@@ -109,9 +109,9 @@ class Windows:
 
         After a long pause, windows that closed more than one sliding window's length ago are skipped.
         """
-        due = self._first_open_pane(now)
-        self._first = max(self._first, due - self._panes)
-        while self._first < due:
+        first_open = self._first_open_pane(now)
+        self._first = max(self._first, first_open - self._panes)
+        while self._first < first_open:
             self._first += 1
             yield self._window(self._first)
 
@@ -124,6 +124,7 @@ class Windows:
         return int((now - self._late) // self._step)
 
     def _window(self, end: int) -> Window:
+        """Return the windows that end before the pane with the index `end`, and drop the panes that are older."""
         covered = range(end - self._panes, end)
         expired = [index for index in self._summaries if index < covered.start]
         for index in expired:

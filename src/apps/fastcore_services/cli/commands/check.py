@@ -112,7 +112,9 @@ def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
 
     others = {name: _load(name, file) for name in COUNTED if name != "gateway"}
     best = min(map(mismatch, others.values()))
-    return {name: loaded for name, loaded in others.items() if mismatch(loaded) == best < mismatch(gateway)}
+    if best >= mismatch(gateway):
+        return {}
+    return {name: loaded for name, loaded in others.items() if mismatch(loaded) == best}
 
 
 def schema(service: str) -> dict[str, object]:

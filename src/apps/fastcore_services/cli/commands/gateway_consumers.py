@@ -105,9 +105,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _request(arguments: argparse.Namespace) -> tuple[str, str, Any]:
+    """Return the method, the path below `/consumers` and the body of the request for an action on one consumer."""
     given = vars(arguments)
     path = "/" + quote(arguments.name, safe="")
     fields = {field: given[field] for field in ("plan", "groups", "scopes") if given.get(field) is not None}
+    # An empty object makes the gateway generate the key.
     key = {"key": sys.stdin.readline().rstrip("\r\n")} if given.get("from_stdin") else {}
     return {
         "show": ("GET", path, None),
@@ -121,20 +123,20 @@ def _request(arguments: argparse.Namespace) -> tuple[str, str, Any]:
 
 def _load(call: Call, lines: list[bytes]) -> None:
     """Store the consumers in `lines` of JSON. A dry run comes first, so that an invalid file changes nothing."""
-    consumers: dict[int, Any] = {}
+    consumers_by_line: dict[int, Any] = {}
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
         try:
-            consumers[number] = json.loads(line)
+            consumers_by_line[number] = json.loads(line)
         except ValueError as error:
             raise CommandError(f"line {number}: invalid JSON: {error}", FAILED) from None
-    numbers = list(consumers)
+    line_numbers = list(consumers_by_line)
     for query in ("?dry_run=true", ""):
-        for start in range(0, len(numbers), BATCH):
-            batch = numbers[start : start + BATCH]
+        for start in range(0, len(line_numbers), BATCH):
+            batch = line_numbers[start : start + BATCH]
             try:
-                result = call("PUT", query, [consumers[number] for number in batch])
+                result = call("PUT", query, [consumers_by_line[number] for number in batch])
                 _print(*result["consumers"])
             except CommandError as error:
                 # The gateway names a position in the batch, but the user needs the line in the file.
@@ -144,21 +146,23 @@ def _load(call: Call, lines: list[bytes]) -> None:
                 line_number = batch[int(position[1])]
                 message = str(error).replace(position[0], "`$")
                 raise CommandError(f"line {line_number}: {message}", FAILED) from None
-        if query:
-            _check_repeated_keys(consumers)
+        if query:  # The dry run has just ended.
+            _check_repeated_keys(consumers_by_line)
 
 
 def _check_repeated_keys(consumers: dict[int, Any]) -> None:
     """Raise CommandError if two lines have the same key. A dry run finds this only within one batch."""
-    first: dict[str, int] = {}
+    first_line_by_digest: dict[str, int] = {}
     for number, consumer in consumers.items():
         for key in filter(None, consumer.get("keys", ())):
             digest = key.get("sha256", "").lower()
             if not digest:
                 digest = hashlib.sha256(key["key"].encode()).hexdigest()
-            first_number = first.setdefault(digest, number)
+            first_number = first_line_by_digest.setdefault(digest, number)
             if first_number != number:
-                raise CommandError(f"line {number}: a key is also on line {first[digest]} - at `$.keys`", FAILED)
+                raise CommandError(
+                    f"line {number}: a key is also on line {first_line_by_digest[digest]} - at `$.keys`", FAILED
+                )
 
 
 def _words(text: str) -> list[str]:

@@ -58,6 +58,7 @@ def add_process_flags(parser: argparse.ArgumentParser) -> None:
         help="permissions to remove from Unix sockets, such as 007 (default: 0)",
     )
     for names, alternative in ALTERNATIVES.items():
+        # Reject gunicorn's other options with advice, unless the service has an option of that name itself.
         if names[-1] not in parser._option_string_actions:
             hidden = argparse.SUPPRESS
             group.add_argument(*names, action=_Unsupported, const=alternative, nargs="?", dest=hidden, help=hidden)
@@ -70,7 +71,7 @@ def _parse_umask(text: str) -> int:
     try:
         mask = int(text, base)
     except ValueError:
-        mask = -1
+        mask = -1  # The range check reports the error.
     if not 0 <= mask <= 0o777:
         raise argparse.ArgumentTypeError(f"must be a number from 0 to 0777, such as 007, not {text!r}")
     return mask
@@ -88,6 +89,7 @@ def process_flags(arguments: argparse.Namespace) -> "Flags":
 
 def reject_unused_process_flags(arguments: argparse.Namespace) -> None:
     """Raise CommandError if a process option precedes a subcommand, which would ignore it."""
+    # A subcommand replaces `run`, while `run_service` keeps the function of the service itself.
     if getattr(arguments, "run_service", arguments.run) is not arguments.run:
         for name, flag in {**SETTINGS, "umask": "--umask"}.items():
             if getattr(arguments, PREFIX + name) is not None:

@@ -57,6 +57,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _copy(directory: str, settings: Collab) -> tuple[int, int]:
+    """Copy the documents in `directory` to PostgreSQL, and return how many were copied and how many failed."""
     from fastcore_services.realtime.collab.store.postgres import PostgresStore  # psycopg is an optional dependency.
 
     copied = 0

@@ -37,11 +37,16 @@ def run_service(service: ServiceDescriptor[Any], arguments: argparse.Namespace, 
         settings: Any = loaded.settings
         logformat.configure(settings.log_level, settings.log_format)
         account = worker_account(service.prefix, file, flags)
-        wanted = account or account_of(dict(settings))
-        if account is None and wanted and (wanted.uid, wanted.gid) != (os.geteuid(), os.getegid()):
+        configured_account = account or account_of(dict(settings))
+        if (
+            account is None
+            and configured_account
+            and (configured_account.uid, configured_account.gid) != (os.geteuid(), os.getegid())
+        ):
             raise InvalidSettingsError(
                 "user: to change the user or group, root must start the service and name another user"
             )
+        # gunicorn asks for a plan at the start and at each reload, so every launch but the first is a reload.
         launches = (Launch(file, flags, is_reload=number > 0, account=account) for number in itertools.count())
         if not listeners.is_inherited():
             listeners.probe(service.addresses(settings))

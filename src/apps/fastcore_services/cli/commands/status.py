@@ -50,6 +50,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _is_ready(row: process_table.Row) -> bool:
+    """Return whether a running process passes /readyz, or else accepts connections if it has an address."""
     if row.state != "running":
         return False
     if row.health:

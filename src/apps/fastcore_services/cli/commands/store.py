@@ -66,6 +66,7 @@ def _action(
     run: Callable[[argparse.Namespace], int],
     requires_store: bool = True,
 ) -> argparse.ArgumentParser:
+    """Add and return the parser of an action that `run` executes. With `requires_store`, it takes a DIR."""
     parser = command(actions, name, summary, examples, EXIT_STATUSES)
     parser.set_defaults(run=lambda arguments: _run_action(run, arguments))
     if requires_store:
@@ -139,6 +140,7 @@ def _verify(arguments: argparse.Namespace) -> int:
 
 
 def _print_check(directory: str, report: "CheckReport") -> None:
+    """Print the problems that `verify` has found, a summary, and the next steps if the store is damaged."""
     harmful = [problem for problem in report.problems if problem.kind != "leftover"]
     leftovers = len(report.problems) - len(harmful)
     for problem in harmful[:PROBLEMS_SHOWN]:
@@ -217,35 +219,38 @@ def _repair(arguments: argparse.Namespace) -> int:
 
 
 def _print_repair(directory: str, report: "RepairReport") -> None:
+    """Print the data that a repair has lost, and a summary of what it has done."""
     if not report.changed:
         print(f"{directory}: nothing is damaged, nothing was changed")
         return
-    done = [f"{_count(report.tables_intact, 'table')} intact"]
+    summary_parts = [f"{_count(report.tables_intact, 'table')} intact"]
     if report.tables_salvaged:
-        done.append(f"{_count(report.tables_salvaged, 'table')} salvaged")
+        summary_parts.append(f"{_count(report.tables_salvaged, 'table')} salvaged")
     if report.tables_lost:
-        done.append(f"{_count(report.tables_lost, 'table')} lost")
+        summary_parts.append(f"{_count(report.tables_lost, 'table')} lost")
     if report.log_records:
-        done.append(f"{_count(report.log_records, 'log record')} read into tables")
+        summary_parts.append(f"{_count(report.log_records, 'log record')} read into tables")
     if report.keyspaces_rebuilt:
-        done.append(f"{_count(report.keyspaces_rebuilt, 'keyspace')} rebuilt")
+        summary_parts.append(f"{_count(report.keyspaces_rebuilt, 'keyspace')} rebuilt")
     if report.manifest_lost:
-        done.append("manifest rebuilt")
+        summary_parts.append("manifest rebuilt")
     if report.log_replaced:
-        done.append("log replaced")
+        summary_parts.append("log replaced")
     for loss in report.losses[:PROBLEMS_SHOWN]:
         print(f"lost: {loss.file}:{loss.offset}: {loss.reason}{_format_range(loss.keyspace, loss.first, loss.last)}")
     if len(report.losses) > PROBLEMS_SHOWN:
         print(f"... and {len(report.losses) - PROBLEMS_SHOWN:,} more; --json prints them")
-    print(f"{directory}: repaired ({', '.join(done)})")
+    print(f"{directory}: repaired ({', '.join(summary_parts)})")
     if report.moved:
         moved = _count(len(report.moved), "file")
         print(f"{moved} moved to {Path(directory) / 'lost'}; delete that directory once you have checked your data")
 
 
 def _format_range(keyspace: str | None, first: bytes | None, last: bytes | None) -> str:
+    """Describe the keys that a loss may affect, as a suffix for its line. None is an open end of the range."""
     if first is None and last is None:
         return "" if keyspace is None else f"; keyspace {keyspace}, any keys"
+    # The slices remove the prefix `b` of a bytes literal.
     begin = "the first key" if first is None else repr(first)[1:]
     end = "the last key" if last is None else repr(last)[1:]
     keys = f"; keys from {begin} to {end}"
@@ -286,6 +291,7 @@ def _as_dict(value: object) -> object:
 
 
 def _table(stats: "StoreStats") -> str:
+    """Format the statistics as a table of the keyspaces' levels, followed by the log and the manifest."""
     rows: list[tuple[str, ...]] = [("keyspace", "level", "tables", "bytes", "entries", "deletions")]
     for name, keyspace in sorted(stats.keyspaces.items()):
         rows += _keyspace_rows(name, keyspace)
@@ -305,10 +311,10 @@ def _keyspace_rows(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]
     rows: list[tuple[str, ...]] = []
     if keyspace.memtable_entries:
         rows.append((name, "memory", "", readable_bytes(keyspace.memtable_bytes), f"{keyspace.memtable_entries:,}", ""))
-    for i, level in enumerate(keyspace.levels):
+    for level_number, level in enumerate(keyspace.levels):
         if level.tables:
             cells = (readable_bytes(level.bytes), f"{level.entries:,}", f"{level.deletes:,}")
-            rows.append((name, str(i), f"{level.tables:,}", *cells))
+            rows.append((name, str(level_number), f"{level.tables:,}", *cells))
     return rows or [(name, "empty", "", "", "", "")]
 
 
@@ -401,6 +407,7 @@ def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
 
 
 def _backup(arguments: argparse.Namespace) -> int:
+    """Create a backup and purge the old ones, or only list the backups. Return the exit status."""
     from fastcore.lsm.backup import backup, backups, purge
     from fastcore_services.cli.store_backup import back_up_for_root
 
@@ -413,6 +420,7 @@ def _backup(arguments: argparse.Namespace) -> int:
         raise CommandError(
             "give the store directory and the backup directory: fastcore store backup DIR BACKUPS", USAGE
         )
+    # If the store is a user's but the backups are root's, no single user can do the whole backup safely.
     if find_other_owner(arguments.dir) and not find_other_owner(arguments.backups):
         with Progress("backup") as progress:
             info = back_up_for_root(Path(arguments.dir), lambda: _open(arguments), arguments.backups, progress)

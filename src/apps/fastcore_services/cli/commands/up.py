@@ -125,17 +125,20 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _read_commands(arguments: argparse.Namespace) -> dict[str, str]:
     """Check the user's command, and return the entries of the Procfile, if one applies."""
-    words = arguments.command
-    file = arguments.procfile
-    if words and arguments.app:
-        raise CommandError(f"pass either --app or a command, but not both --app and `{shlex.join(words)}`", USAGE)
-    if words and not shutil.which(words[0]):
-        raise CommandError(f"{words[0]}: no such program; activate your project's environment first", NO_INPUT)
-    if not (file or words or arguments.app) and Path("Procfile").exists():
-        file = "Procfile"
-    if arguments.worker and (file or words) and not arguments.app:
+    command_words = arguments.command
+    procfile = arguments.procfile
+    if command_words and arguments.app:
+        raise CommandError(
+            f"pass either --app or a command, but not both --app and `{shlex.join(command_words)}`", USAGE
+        )
+    if command_words and not shutil.which(command_words[0]):
+        raise CommandError(f"{command_words[0]}: no such program; activate your project's environment first", NO_INPUT)
+    # ./Procfile is the default only if the command line names nothing to run.
+    if not (procfile or command_words or arguments.app) and Path("Procfile").exists():
+        procfile = "Procfile"
+    if arguments.worker and (procfile or command_words) and not arguments.app:
         raise CommandError("--worker would not run in your own environment; add the worker to a Procfile", USAGE)
-    return read_procfile(file) if file else {}
+    return read_procfile(procfile) if procfile else {}
 
 
 def _service_names(text: str) -> list[str]:

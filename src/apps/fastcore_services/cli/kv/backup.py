@@ -104,6 +104,7 @@ def restore(arguments: argparse.Namespace) -> int:
 
 
 def _is_rdb_file(path: Path) -> bool:
+    """Return whether `path` is a readable RDB file of Redis or Valkey that is not part of a fastcore backup."""
     if not os.access(path, os.R_OK) or not path.is_file() or path.with_name("backup.json").exists():
         return False
     with path.open("rb") as file:

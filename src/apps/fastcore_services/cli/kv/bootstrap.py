@@ -33,6 +33,7 @@ def run(arguments: argparse.Namespace) -> int:
         try:
             cluster_id = control.request("POST", "/cluster/bootstrap")["cluster_id"]
         except CommandError as error:
+            # UNAVAILABLE may mean that the nodes are still starting, so it is retried until the deadline.
             if error.status != UNAVAILABLE or time.monotonic() >= deadline:
                 raise
             time.sleep(RETRY_SECONDS)

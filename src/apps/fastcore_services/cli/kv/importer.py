@@ -89,6 +89,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError("--follow cannot be combined with --db, --scan, --replace or --skip-existing", USAGE)
     source = _parse_url(arguments) if "://" in arguments.source else None
     location = source.address if source else Path(arguments.source).resolve()
+    # The same command gets the same ID, which lets it resume an interrupted import.
     identity = repr((location, databases, arguments.follow))
     source_id = hashlib.sha256(identity.encode()).hexdigest()[:32]
     with ExitStack() as stack:
@@ -106,7 +107,7 @@ def run(arguments: argparse.Namespace) -> int:
                     if len(servers) > 1 or store.is_sharded:
                         raise CommandError("--follow supports neither a Redis Cluster nor a sharded store", USAGE)
                     return _follow(source, store, source_id, directory)
-                writes = source.count_writes(servers)
+                writes_before = source.count_writes(servers)
                 with _translate_source_errors(source):
                     for host, port in servers:
                         file = stack.enter_context(tempfile.TemporaryFile(dir=directory))
@@ -118,7 +119,7 @@ def run(arguments: argparse.Namespace) -> int:
             writer.finish()
     print(f"imported {transfer.summarize()}")
     if source:
-        _print_later_writes(writes, source.count_writes(servers))
+        _print_later_writes(writes_before, source.count_writes(servers))
     return OK
 
 
@@ -158,6 +159,7 @@ def _open_file(arguments: argparse.Namespace, stack: ExitStack) -> IO[bytes]:
 
 
 def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
+    """Return the Redis that the source URL and the --source-* flags describe. Raises CommandError."""
     from fastcore_services.kv.transfer.source import RedisSource
 
     # The message omits the URL, because it may contain a password.
@@ -192,6 +194,7 @@ def _check_url_database(arguments: argparse.Namespace, source: "RedisSource") ->
 
 
 def _make_work_directory(arguments: argparse.Namespace) -> Path:
+    """Create and return the directory for temporary files. Raises CommandError if it is not writable."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))  # noqa: PTH111
     directory = Path(arguments.work_dir or cache / "fastcore")
     try:
@@ -225,6 +228,10 @@ def _warn(message: str) -> None:
 
 
 def _print_later_writes(before: int | None, after: int | None) -> None:
+    """Tell the user whether the import may lack writes, given the source's count of them before and after.
+
+    A count is None if it is unknown. One that has decreased was reset, so it tells nothing either.
+    """
     if before is None or after is None or after < before:
         _warn("any writes that reached the source during the import may be missing from the store")
     elif after > before:

@@ -64,7 +64,7 @@ def _recover(directory: Path, configs: str, data: str) -> None:
     staged = list(directory.glob(f".{configs}{STAGED}"))
     if any(directory.glob(configs)):
         for file in staged:
-            config = directory / file.stem.removeprefix(".")
+            config = directory / file.stem.removeprefix(".")  # .NAME.staged becomes NAME.
             if config.exists():
                 durable.remove(file)
             else:
@@ -158,7 +158,7 @@ def read_secret(file: Path) -> str:
 
 def free_ports(host: str, count: int, preferred: tuple[int, ...] = ()) -> list[int]:
     """Return `count` free TCP ports on `host`: the `preferred` ports if all are free, and otherwise ephemeral ones."""
-    ephemeral = (0,) * count
+    ephemeral = (0,) * count  # The port 0 lets the kernel choose.
     for wanted in (preferred or ephemeral, ephemeral):
         with ExitStack() as stack:
             try:

@@ -63,6 +63,7 @@ def _fetch_node(control: ControlClient, name: str) -> NodeView:
 
 
 def _check_majority_remains(cluster: ClusterView, node: NodeView) -> None:
+    """Raise CommandError if half or more of the replicas that would remain without `node` are down."""
     others = [other for other in cluster.nodes if other.id != node.id and other.replicas]
     down = [str(other.id) for other in others if other.state in ("down", "failed")]
     if down and node.replicas and 2 * len(down) >= len(others):
@@ -75,22 +76,22 @@ def _check_majority_remains(cluster: ClusterView, node: NodeView) -> None:
 
 def _wait_until_empty(control: ControlClient, name: str) -> None:
     """Wait until the node has no data left, and print the progress."""
-    shown = ""
-    moved = time.monotonic()
+    shown_remainder = ""
+    progressed_at = time.monotonic()
     while True:
         node = _fetch_node(control, name)
         has_replicas = node.replicas or node.incoming_replicas
         if not has_replicas and node.state in ("drained", "failed"):
             return
-        left = f"{node.replicas} groups"
+        remainder = f"{node.replicas} groups"
         if node.leaderless_keys:
-            left += f" and {node.leaderless_keys:,} leaderless keys"
-        if left != shown:
-            shown = left
-            moved = time.monotonic()
+            remainder += f" and {node.leaderless_keys:,} leaderless keys"
+        if remainder != shown_remainder:
+            shown_remainder = remainder
+            progressed_at = time.monotonic()
             end = "\033[K\r" if sys.stderr.isatty() else "\n"  # On a terminal, the next line overwrites this one.
-            print(f"node {name}: {left} left", end=end, file=sys.stderr)
-        if not node.outgoing_replicas and time.monotonic() > moved + STUCK_SECONDS:
+            print(f"node {name}: {remainder} left", end=end, file=sys.stderr)
+        if not node.outgoing_replicas and time.monotonic() > progressed_at + STUCK_SECONDS:
             _check_can_drain(control, node)
         time.sleep(POLL_SECONDS)
 

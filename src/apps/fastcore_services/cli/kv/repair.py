@@ -109,10 +109,10 @@ def run(arguments: argparse.Namespace) -> int:
     )
     become_owner(path)
     try:
-        needed = repair(path, options, lambda line: print(line, flush=True))
+        needed_repair = repair(path, options, lambda line: print(line, flush=True))
     except RepairError as error:
         raise CommandError(f"{path}: {error}", FAILED) from None
     except OSError as error:
         message = f"{error.filename or path}: {error.strerror or error}. Remove the cause and run the repair again"
         raise CommandError(message, FAILED) from None
-    return FAILED if needed and arguments.dry_run else OK
+    return FAILED if needed_repair and arguments.dry_run else OK

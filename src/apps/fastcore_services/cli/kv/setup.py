@@ -136,6 +136,7 @@ def join(arguments: argparse.Namespace) -> int:
 
 @contextmanager
 def _new_directory(name: str) -> Iterator[Path]:
+    """Create and lock the directory of a new node. Raises CommandError if it already contains a node."""
     directory = Path(name)
     become_owner(directory / "data")
     with preparing(directory, CONFIG_FILE, "data"):
@@ -145,24 +146,24 @@ def _new_directory(name: str) -> Iterator[Path]:
 
 
 def _make_settings(
-    directory: Path, arguments: argparse.Namespace, host: str, secret: Path, membership: dict[str, Any]
+    directory: Path, arguments: argparse.Namespace, host: str, secret_file: Path, membership: dict[str, Any]
 ) -> tuple[Address, dict[str, Any]]:
     """Return a new node's peer address and its settings."""
     try:
         client, control, peer = (Address(host, port) for port in free_ports(host, 3, PORTS))
     except OSError:
         raise CommandError(f"--host must be an address of this machine, not {host}", UNAVAILABLE) from None
-    if "node" in membership:
+    if "node" in membership:  # The first node of a new cluster is its own only peer.
         membership |= {"peers": [f"{membership['node']}={peer}"]}
-    password = directory / CLIENTS_SECRET
+    password_file = directory / CLIENTS_SECRET
     settings = {
         **membership,
         "peer_listen": str(peer),
-        "peer_secret": file_reference(secret),
+        "peer_secret": file_reference(secret_file),
         "listen": [str(client)],
     }
-    if password.exists():
-        settings["password"] = file_reference(password.resolve())
+    if password_file.exists():
+        settings["password"] = file_reference(password_file.resolve())
     settings["control"] = f"127.0.0.1:{control.port}"
     settings["data"] = str((directory / "data").resolve())
     if arguments.zone:
@@ -171,6 +172,7 @@ def _make_settings(
 
 
 def _read_peer_secret(directory: Path) -> str:
+    """Return the peer secret from its file in `directory`, or else ask for it on the terminal."""
     file = directory / PEERS_SECRET
     if file.is_file():
         secret = read_secret(file)

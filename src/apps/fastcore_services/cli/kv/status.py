@@ -122,6 +122,7 @@ def _format_header(*replication: str) -> tuple[str, ...]:
 
 
 def _format_row(node: NodeView, *replication: str) -> tuple[str, ...]:
+    """Return a node's cells for the table of `_format_header`. `replication` has those that depend on the mode."""
     state = f"{node.state}, overloaded" if node.stalled else node.state
     return (
         str(node.id),
@@ -137,6 +138,7 @@ def _format_row(node: NodeView, *replication: str) -> tuple[str, ...]:
 
 
 def _describe_moves(cluster: ClusterView) -> Iterator[str]:
+    """Yield the lines about the groups whose replicas are moving, with the moves in progress first."""
     moving = [group for group in cluster.groups if set(group.goal) != set(group.voters) or group.learners]
     if not moving:
         return

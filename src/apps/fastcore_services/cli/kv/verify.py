@@ -72,6 +72,7 @@ def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results
         The checksums of the Raft groups whose replicas have all reported, and the numbers of the remaining groups.
     """
     applied = call("POST", "/cluster/checksums", {})["applied"]
+    # Only a checksum after the log index that a group had applied at the request is a new one.
     pending = {int(number): index for number, index in applied.items()}
     results: Results = {}
     # Checksums are accumulated across polls by (group, log index), because the nodes report them at different times.
@@ -86,12 +87,12 @@ def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results
         cluster = msgspec.convert(call("GET", "/cluster"), ClusterView, str_keys=True)
         for group in cluster.groups:
             replicas = {*group.voters, *group.learners}
-            for node, (index, value) in group.checksums.items():
-                values = seen.setdefault((group.number, index), {})
-                values[node] = value
+            for node, (index, checksum) in group.checksums.items():
+                checksum_by_node = seen.setdefault((group.number, index), {})
+                checksum_by_node[node] = checksum
                 is_requested = group.number in pending and index > pending[group.number]
-                if is_requested and values.keys() >= replicas:
-                    results[group.number] = index, values
+                if is_requested and checksum_by_node.keys() >= replicas:
+                    results[group.number] = index, checksum_by_node
                     del pending[group.number]
         if pending and elapsed > retry_after:
             retry_after *= 2

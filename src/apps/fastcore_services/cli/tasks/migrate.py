@@ -60,6 +60,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _unlock(db: Database) -> str:
+    """Remove the marker that keeps brokers from opening a moved store, and return the message for the user."""
     if (moved := db.moved()) is None:
         return "the directory is not locked"
     db.put(db.meta, RESTORED, b"")  # Brokers on PostgreSQL may have issued more fencing tokens.
@@ -69,6 +70,7 @@ def _unlock(db: Database) -> str:
 
 
 def _move(db: Database, settings: Tasks, now: int) -> str:
+    """Move the store's contents to PostgreSQL, and return the message for the user. Raises CommandError."""
     from fastcore_services.tasks.store.postgres.pool import ConnectionPool  # psycopg is an optional dependency.
     from fastcore_services.tasks.store.transfer.mover import Mover, TransferError
 

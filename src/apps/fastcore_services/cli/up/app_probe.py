@@ -56,8 +56,8 @@ class AppInfo:
 
 def probe() -> AppInfo:
     """Import the application that the command line names, with the user's gunicorn settings."""
-    environment = dict(os.environ)
-    path = list(sys.path)
+    original_environment = dict(os.environ)
+    original_path = list(sys.path)
     # gunicorn's `chdir` would change the meaning of relative entries.
     python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     inherited = [str(Path(entry).absolute()) for entry in python_path if entry]
@@ -77,13 +77,15 @@ def probe() -> AppInfo:
     info.has_otel_sdk = SDK_MODULE in sys.modules
     if (settings := django_settings()) is not None:
         _inspect_django(settings, info)
-    info.environment = dict(os.environ.items() - environment.items())
-    added = [entry for entry in map(str, sys.path) if entry not in path]
+    # The task worker needs the variables and the import paths that loading the application has added.
+    info.environment = dict(os.environ.items() - original_environment.items())
+    added = [entry for entry in map(str, sys.path) if entry not in original_path]
     info.environment["PYTHONPATH"] = os.pathsep.join([*added, *inherited])
     return info
 
 
 def _is_asgi(app: Any) -> bool:
+    """Guess whether `app` is an ASGI application: it is a coroutine function, or takes `scope` first."""
     if inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(app.__call__):
         return True
     # Middleware may be a plain function that returns a coroutine.
@@ -101,7 +103,7 @@ def _is_factory(app: Any) -> bool:
         inspect.signature(app, follow_wrapped=False).bind("environ", "start_response")
     except TypeError:
         return inspect.isfunction(app)
-    except ValueError:
+    except ValueError:  # It has no signature to inspect.
         pass
     return False
 
@@ -115,31 +117,31 @@ def _inspect_django(settings: Any, info: AppInfo) -> None:
         info.task_apps = [f"{DJANGO_TASKS}:app"]
     media_root = Path(settings.MEDIA_ROOT).resolve() if settings.MEDIA_ROOT else None
     if _is_local_prefix(settings.STATIC_URL):
-        root = Path(settings.STATIC_ROOT).resolve() if settings.STATIC_ROOT else None
-        if root and media_root and media_root.is_relative_to(root):
+        static_root = Path(settings.STATIC_ROOT).resolve() if settings.STATIC_ROOT else None
+        if static_root and media_root and media_root.is_relative_to(static_root):
             info.warnings.append("the gateway does not serve STATIC_ROOT, because it contains MEDIA_ROOT")
-        elif root:
-            info.static[settings.STATIC_URL] = str(root)
-        if not settings.DEBUG and not (root and root.is_dir()):
+        elif static_root:
+            info.static[settings.STATIC_URL] = str(static_root)
+        if not settings.DEBUG and not (static_root and static_root.is_dir()):
             info.warnings.append("static files are missing: set STATIC_ROOT and run `manage.py collectstatic`")
     if media_root is None:
         return
-    prefix = settings.MEDIA_URL
-    if not _is_local_prefix(prefix):
+    media_prefix = settings.MEDIA_URL
+    if not _is_local_prefix(media_prefix):
         return
     # Only the application knows which uploads are public, so the gateway serves none that it is not sure about.
-    info.media[prefix] = None
+    info.media[media_prefix] = None
     if apps.is_installed("wagtail"):
         for name in WAGTAIL_PUBLIC:
-            info.media[f"{prefix}{name}/"] = str(media_root / name)
+            info.media[f"{media_prefix}{name}/"] = str(media_root / name)
             # The gateway would warn about each directory that no upload has created yet.
             with contextlib.suppress(OSError):
                 durable.make_directory(media_root / name, settings.FILE_UPLOAD_DIRECTORY_PERMISSIONS or 0o777)
         if getattr(settings, "WAGTAILDOCS_SERVE_METHOD", None) in ("direct", "redirect"):
-            info.media[f"{prefix}documents/"] = str(media_root / "documents")
+            info.media[f"{media_prefix}documents/"] = str(media_root / "documents")
         else:
             # Wagtail checks permissions at /documents/, but its DEBUG view would also serve the files here.
-            info.private.append(f"{prefix}documents/")
+            info.private.append(f"{media_prefix}documents/")
 
 
 def _is_local_prefix(url: str | None) -> bool:

@@ -57,6 +57,7 @@ class AppServer(WSGIApplication, _WithIdleMaster):  # type: ignore[misc]
         return COMMON_DEFAULTS | DEFAULTS[self._interface]
 
     def load_config(self) -> None:
+        """Load gunicorn's settings, and adjust them to a supervised server that stays in the foreground."""
         super().load_config()
         self.cfg.set("daemon", False)
         # With several threads, gunicorn would replace the sync worker that the user has asked for.

@@ -27,12 +27,14 @@ def find_task_apps() -> dict[str, Any]:
         if package in ("fastcore", "fastcore_client"):
             continue
         for name, value in list(getattr(module, "__dict__", {}).items()):
+            # `isinstance` would read `__class__`, which evaluates lazy objects.
             if issubclass(type(value), App):
                 found[id(value)] = (f"{module_name}:{name}", value)
     return dict(found.values())
 
 
 def __getattr__(name: str) -> Any:
+    """Resolve the module attribute `app` on demand (PEP 562), by importing the application and finding its App."""
     if name != "app":
         raise AttributeError(name)
     application = os.environ[APPLICATION_VARIABLE]
@@ -42,4 +44,5 @@ def __getattr__(name: str) -> Any:
         raise ImportError(f"cannot import {application}: {error}") from error
     if len(found := find_task_apps()) != 1:
         raise ImportError(f"{application} must import exactly one task App, not {len(found)}; choose one with --worker")
-    return found.popitem()[1]
+    [task_app] = found.values()
+    return task_app

@@ -116,9 +116,12 @@ class Application:
 
     def user_command(self, name: str, command: list[str] | str, port: int) -> Child:
         """Return a process that runs `command` in the user's own environment. A string is run by the shell."""
-        words, text = (
-            (["/bin/sh", "-c", command], command) if isinstance(command, str) else (command, shlex.join(command))
-        )
+        if isinstance(command, str):
+            words = ["/bin/sh", "-c", command]
+            text = command
+        else:
+            words = command
+            text = shlex.join(command)
         environment = {"PYTHONUNBUFFERED": "1", **self.dotenv, **self.variables, "PORT": str(port)}
         return Child(name, words, (), environment, is_user_command=True, row=Row(role="application", command=text))
 

@@ -59,35 +59,35 @@ class Banner:
     def _demo_examples(self) -> list[str]:
         """Return the banner's lines with commands and pages to try, for the services that are running."""
         services = self.services
-        console = self._console()
+        console_url = self._console()
         tcp_addresses = [listener.address for listener in self.gateway.listen if not listener.address.path]
-        front = url(tcp_addresses[0]) if tcp_addresses else ""
-        queue = services.tasks and url(services.tasks.settings.control)
+        gateway_url = url(tcp_addresses[0]) if tcp_addresses else ""
+        queue_url = services.tasks and url(services.tasks.settings.control)
         examples = [f"source {shlex.quote(str(self.files.environment))}"]
-        if front:
-            examples += [f"curl -i {front}/", f"curl {front}/echo?hello=world"]
-            examples += [f"curl -s {front}/bytes/1000000 | wc -c"]
-        if console:
-            examples += [f"curl {console}/readyz", f"curl {console}/metrics {BEARER}"]
-        if queue:
-            jobs = f"{front}/tasks/jobs" if front and is_private(self.gateway) else f"{queue}/jobs"
+        if gateway_url:
+            examples += [f"curl -i {gateway_url}/", f"curl {gateway_url}/echo?hello=world"]
+            examples += [f"curl -s {gateway_url}/bytes/1000000 | wc -c"]
+        if console_url:
+            examples += [f"curl {console_url}/readyz", f"curl {console_url}/metrics {BEARER}"]
+        if queue_url:
+            jobs = f"{gateway_url}/tasks/jobs" if gateway_url and is_private(self.gateway) else f"{queue_url}/jobs"
             examples += [f"curl --json '{JOB}' {jobs} {BEARER}", f"curl {jobs}/mail-1 {BEARER}"]
         if services.realtime:
             examples.append(f"curl {API_KEY} --json '{MESSAGE}' {url(services.realtime.address)}/api/publish")
         if services.kv:
             examples.append(f"redis-cli -p {services.kv.address.port} set greeting hello")
-        if front:
+        if gateway_url:
             installed = shlex.quote(str(Path(sys.executable).with_name("fastcore")))
             program = "fastcore" if shutil.which("fastcore") else installed
-            examples.append(f"{program} bench {front}/")
+            examples.append(f"{program} bench {gateway_url}/")
         lines = ["Try:", *(f"  {line}" for line in examples), ""]
-        if front and services.realtime:
+        if gateway_url and services.realtime:
             lines += ["Open in two windows:"]
-            lines += [f"  {front}/chat       chat rooms; send /top to use all four services"]
-            lines += [f"  {front}/editor     collaborative editor"]
-            lines += [f"  {front}/analytics  live analytics", ""]
-        if queue and console:
-            page = f"{console}/instances/tasks/#/job/mail-1{self._token_parameter('?')}"
+            lines += [f"  {gateway_url}/chat       chat rooms; send /top to use all four services"]
+            lines += [f"  {gateway_url}/editor     collaborative editor"]
+            lines += [f"  {gateway_url}/analytics  live analytics", ""]
+        if queue_url and console_url:
+            page = f"{console_url}/instances/tasks/#/job/mail-1{self._token_parameter('?')}"
             lines += [f"Watch that job fail and be retried at {page}", ""]
         return lines
 

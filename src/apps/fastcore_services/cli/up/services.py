@@ -110,12 +110,12 @@ class Service:
             if not self.is_set(key):
                 text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value)
                 self.variables[self._prefix + key.upper()] = text
-        vars(self).pop("settings", None)
+        vars(self).pop("settings", None)  # Discard the cached property.
 
     def validate(self) -> None:
         """Raise InvalidSettingsError or CommandError unless the settings are valid with the defaults added so far."""
         self._awaits_token = False
-        vars(self).pop("settings", None)
+        vars(self).pop("settings", None)  # Discard the cached property, so that the next line loads and validates it.
         _ = self.settings
 
     def changes_needing_restart(self) -> list[str]:
@@ -222,6 +222,7 @@ class Services:
         """Return the default of the ServiceAddresses field `name` if it is available, and otherwise a free port."""
         preferred: Address = getattr(ServiceAddresses(), name)
         if self._in_development and preferred.port in DEVELOPMENT_PORTS:
+            # Leave the port to the user's development server.
             preferred = Address(preferred.host, preferred.port + 10_000)
         address = preferred
         try:
@@ -299,6 +300,7 @@ def load_awaiting_token(load: Callable[..., Loaded[Any]], prefix: str, environ: 
     """
     loaded = load(environ=environ)
     if loaded.problems and "control_token" not in loaded.data:
+        # Validate with a placeholder token, and then remove it from the result.
         loaded = load(environ={**environ, f"{prefix}CONTROL_TOKEN": secrets.token_hex()})
         if loaded.settings is not None:
             loaded.settings = loaded.settings.model_copy(update={"control_token": None})

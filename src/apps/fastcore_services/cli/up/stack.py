@@ -78,6 +78,7 @@ class Stack:
         self._other_commands = dict(procfile)
         web = self._other_commands.pop("web", None)
         self._web_command = None if arguments.app else (arguments.command or web)
+        # Drop the variables that `source var/env` has set, so that they do not count as the user's settings.
         exported = os.environ.pop(EXPORTED_VARIABLE, "").split()
         for name, value in list(os.environ.items()):
             if _digest(name, value) in exported:
@@ -94,27 +95,30 @@ class Stack:
     def run(self, lock: int) -> int:
         """Run everything until it is stopped, and return the exit status. The descriptor `lock` locks the directory."""
         gateway = self._gateway
-        front = [listener.address for listener in (*gateway.listen, *gateway.tls.listen)]
-        front.append(gateway.control)
-        chosen = _chosen_app_address()
-        if chosen:
-            front.append(chosen)
-        listeners.probe(front)
-        names = [name for name in LOADERS if name not in self._arguments.without]
-        config_files = {name: getattr(self._arguments, f"{name}_config") for name in names}
+        front_addresses = [listener.address for listener in (*gateway.listen, *gateway.tls.listen)]
+        front_addresses.append(gateway.control)
+        chosen_app_address = _chosen_app_address()
+        if chosen_app_address:
+            front_addresses.append(chosen_app_address)
+        listeners.probe(front_addresses)
+        service_names = [name for name in LOADERS if name not in self._arguments.without]
+        config_files = {name: getattr(self._arguments, f"{name}_config") for name in service_names}
         with_web = bool(self._web_command)
         runs_own_commands = with_web or bool(self._other_commands and not self._arguments.app)
         self._services = Services(
-            config_files, self._files, front, with_demo=self._with_demo, in_development=runs_own_commands
+            config_files, self._files, front_addresses, with_demo=self._with_demo, in_development=runs_own_commands
         )
         self._realtime = self._services.realtime.address if self._services.realtime else None
-        self._app_address = chosen or self._services.allocate("app")
+        self._app_address = chosen_app_address or self._services.allocate("app")
         self._configure_gateway()
         if self._with_demo:
             self._write_demo_routes()
         elif not (self._config or self._arguments.app):
             self._files.write_gateway(routes.web_routes(self._realtime, with_web=with_web))
-        for name in ("gateway", *names):  # The services are forks of this process, and share what it has imported.
+        for name in (
+            "gateway",
+            *service_names,
+        ):  # The services are forks of this process, and share what it has imported.
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
         prepare_patching()
         # Each eviction from Python's method cache changes a name's reference count, and so copies a shared page.
@@ -131,19 +135,21 @@ class Stack:
         self._application = Application(self._arguments, self._export_variables(), self._dotenv)
         with _private_directory() as self._accepted_directory, self._supervisor as supervisor:
             # The services start first, because an application may connect to them when it is imported.
-            children = {service.child(): service.file for service in self._services.all}
-            for child in children:
+            config_file_by_child = {service.child(): service.file for service in self._services.all}
+            for child in config_file_by_child:
                 self._prepare_service(child, lock)
-            supervisor.start(*children)
-            rows = self._start_application() | self._start_other_commands()
+            supervisor.start(*config_file_by_child)
+            banner_rows = self._start_application() | self._start_other_commands()
             self._gateway_child = self._create_gateway(lock)
-            children[self._gateway_child] = self._config
+            config_file_by_child[self._gateway_child] = self._config
             if self._web_command:
-                rows = self._start_web(self._web_command, is_address_fixed=bool(chosen)) | rows
+                banner_rows = (
+                    self._start_web(self._web_command, is_address_fixed=bool(chosen_app_address)) | banner_rows
+                )
             supervisor.start(self._gateway_child)
-            self._reloadable += [child for child, file in children.items() if file]
+            self._reloadable += [child for child, file in config_file_by_child.items() if file]
             banner = Banner(self._gateway, self._services, self._files)
-            print(banner.format(rows, with_demo=self._with_demo), flush=True)
+            print(banner.format(banner_rows, with_demo=self._with_demo), flush=True)
             supervisor.serve(self._follow_web if with_web else None)
         return self._supervisor.status
 
@@ -152,13 +158,17 @@ class Stack:
         file = self._config or self._files.find_modified_gateway()
         load = functools.partial(load_settings, file, flags=flags(self._arguments))
         environ = {**os.environ, **variables}
-        is_final = up_environment.VARIABLE in variables
+        is_final = up_environment.VARIABLE in variables  # That variable supplies the shared `control_token`.
         loaded = load(environ=environ) if is_final else load_awaiting_token(load, PREFIX, environ)
         if loaded.settings is None:
             raise InvalidSettingsError.of(loaded.problems)
         return loaded.settings, up_environment.token_source(loaded.document.data)
 
     def _configure_gateway(self) -> None:
+        """Set the variables that tell the gateway about the other processes, and load its final settings.
+
+        Raises CommandError if the user's own config file has no upstream for the application.
+        """
         variables = self._gateway_variables
         services = self._services
         variables[APP_VARIABLE] = str(self._app_address)
@@ -176,10 +186,10 @@ class Stack:
         variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
         variables["STATE_DIRECTORY"] = str(self._files.directory.absolute() / "gateway")
         self._gateway, _ = self._load_gateway(variables)
-        ports: set[int] = set()
+        upstream_ports: set[int] = set()
         for upstream in self._gateway.upstreams.values():
-            ports.update(target.address.port for target in upstream.targets)
-        if self._config and self._arguments.app and self._app_address.port not in ports:
+            upstream_ports.update(target.address.port for target in upstream.targets)
+        if self._config and self._arguments.app and self._app_address.port not in upstream_ports:
             raise CommandError(
                 f"{self._config} has no upstream for the application, which listens on {self._app_address}; "
                 f'add `upstreams: {{app: {{targets: ["${{{APP_VARIABLE}}}"]}}}}` and a route to it',
@@ -187,6 +197,10 @@ class Stack:
             )
 
     def _export_variables(self) -> dict[str, str]:
+        """Write var/env for other terminals, and return the variables with which the application reaches the services.
+
+        The file also has digests of the values that `fastcore up` supplies; see EXPORTED_VARIABLE.
+        """
         for_clients = self._services.client_variables()
         variables = for_clients | self._services.operator_variables()
         supplied = [name for name, value in variables.items() if os.environ.get(name) != value]
@@ -209,12 +223,12 @@ class Stack:
         application = self._application
         arguments = self._arguments
         info = AppInfo()
-        target = arguments.worker
+        worker_target = arguments.worker
         children = []
         rows = {}
         if self._with_demo:
             children.append(application.demo(self._app_address))
-            target = target or DEMO_WORKER
+            worker_target = worker_target or DEMO_WORKER
         elif arguments.app:
             info = application.probe(self._supervisor)
             if tracing.is_enabled() and not (info.has_otel_sdk or tracing.can_instrument()):
@@ -223,13 +237,13 @@ class Stack:
                 self._write_app_routes(info)
             children.append(application.server(info, self._app_address))
             rows["application"] = f"{arguments.app} ({info.interface.upper()})"
-            if not target and len(info.task_apps) == 1:
+            if not worker_target and len(info.task_apps) == 1:
                 [task_app] = info.task_apps
-                target = task_app if task_app.startswith(DJANGO_TASKS) else app_tasks.TARGET
+                worker_target = task_app if task_app.startswith(DJANGO_TASKS) else app_tasks.TARGET
         wants_worker = not arguments.no_worker and (self._services.tasks or arguments.worker)
-        if target and wants_worker:
-            children.insert(0, application.worker(target, info, self._services.allocate("worker_health")))
-            rows["task worker"] = info.task_apps[0] if target == app_tasks.TARGET else target.split()[0]
+        if worker_target and wants_worker:
+            children.insert(0, application.worker(worker_target, info, self._services.allocate("worker_health")))
+            rows["task worker"] = info.task_apps[0] if worker_target == app_tasks.TARGET else worker_target.split()[0]
         elif arguments.app and wants_worker:
             rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
         self._supervisor.start(*children)
@@ -285,6 +299,7 @@ class Stack:
         return is_listening
 
     def _write_app_routes(self, info: AppInfo) -> None:
+        """Write the gateway's config for the application and its files. Raises CommandError if it would serve --var."""
         info.static |= dict(self._arguments.static)
         info.media |= dict(self._arguments.media)
         for directory in filter(None, [*info.static.values(), *info.media.values()]):
@@ -300,6 +315,7 @@ class Stack:
         self._files.write_gateway(routes.app_routes(self._app_address, self._realtime, info))
 
     def _create_gateway(self, lock: int) -> Child:
+        """Return the gateway's process, which gets the gateway flags of this command. It inherits `lock`."""
         gateway = self._gateway
         config = self._config or str(self._files.directory / "gateway.yaml")
         command = ["fastcore", "gateway", "-c", config]
@@ -327,30 +343,30 @@ class Stack:
 
     def _reload(self) -> None:
         """Reload the application's code, and the services that have a config file of the user's."""
-        environment = None
+        worker_environment = None
         try:
             with translate_settings_errors():
                 self._check_reloadable()
             if self._arguments.app:
                 # gunicorn would exit if its new workers failed to import the application.
                 info = self._application.probe(self._supervisor)
-                environment = self._application.worker_environment(info)
+                worker_environment = self._application.worker_environment(info)
         except CommandError as error:
             log.error("the reload is cancelled, and the previous code keeps running: %s", error)
             return
         log.info("reloading %s", ", ".join(child.name for child in (*self._reloadable, *self._others)) or "nothing")
         for child in self._reloadable:
-            accepted = child.environment.get(accepted_files.VARIABLE)
-            if accepted and child.process is not None and child.process.poll() is not None:
+            accepted_copy = child.environment.get(accepted_files.VARIABLE)
+            if accepted_copy and child.process is not None and child.process.poll() is not None:
                 # A service that is down cannot receive the signal, so its next start must read the current files.
-                Path(accepted).unlink(missing_ok=True)
+                Path(accepted_copy).unlink(missing_ok=True)
             # The supervisor starts a child again after TERM.
             if child.name == "app" and self._is_preloaded:
                 log.warning("restarting app, because gunicorn cannot reload an application with preload_app")
                 child.send_signal(signal.SIGTERM)
-            elif child.name == "worker" and environment and environment != child.environment:
+            elif child.name == "worker" and worker_environment and worker_environment != child.environment:
                 log.warning("restarting worker, because the variables that the application sets have changed")
-                child.environment = environment
+                child.environment = worker_environment
                 child.send_signal(signal.SIGTERM)
             else:
                 child.send_signal(signal.SIGHUP)
@@ -359,6 +375,7 @@ class Stack:
     def _check_reloadable(self) -> None:
         """Raise CommandError if a config file has a change that only a restart of `fastcore up` can apply."""
         variables = self._gateway_variables
+        # This first load only validates the file.
         self._load_gateway(variables)
         # The supplied token hides a change in the file that contains the user's token.
         gateway, _ = self._load_gateway({name: variables[name] for name in (APP_VARIABLE, REALTIME_VARIABLE)})

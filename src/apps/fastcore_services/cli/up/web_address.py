@@ -40,24 +40,27 @@ class WebAddress:
         if self._is_fixed:
             return True
         with contextlib.suppress(OSError):
+            # Once the choice is settled, it is enough that the chosen socket is still open.
             if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
                 return True
-        everyone = list(_listening())
-        links = dict(_open_sockets(group))
-        listening = {
-            address: name for address, name in everyone if name in links and address.port not in self._passed_over
+        all_listeners = list(_listening())
+        link_by_socket = dict(_open_sockets(group))
+        own_listeners = {
+            address: name
+            for address, name in all_listeners
+            if name in link_by_socket and address.port not in self._passed_over
         }
-        if listening:
-            best = min(listening, key=self._rank)
+        if own_listeners:
+            best = min(own_listeners, key=self._rank)
             self.found = best
-            self._link = links[listening[best]]
-            self._target = listening[best]
-            self._passed_over |= {address.port for address in listening} - {best.port}
+            self._link = link_by_socket[own_listeners[best]]
+            self._target = own_listeners[best]
+            self._passed_over |= {address.port for address in own_listeners} - {best.port}
             if best.port in (self._offered.port, *USUAL_PORTS):
-                self._settled_at = 0
-        elif self.found and any(address.port == self.found.port for address, _ in everyone):
-            self.found = None
-        return bool(listening)
+                self._settled_at = 0  # An expected port settles the choice at once.
+        elif self.found and any(address.port == self.found.port for address, _ in all_listeners):
+            self.found = None  # Another program has taken the port.
+        return bool(own_listeners)
 
     def _rank(self, address: Address) -> tuple[object, ...]:
         return address.port != self._offered.port, address.port not in USUAL_PORTS, address.port, ":" in address.host

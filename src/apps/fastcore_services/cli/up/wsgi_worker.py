@@ -22,6 +22,7 @@ class WsgiWorker(ThreadWorker):  # type: ignore[misc]
         super().wait_for_and_dispatch_events(timeout)
 
     def notify(self) -> None:
+        """Send the heartbeat, and warn if all threads stay busy. `_warn_at` is infinite while a thread is free."""
         super().notify()
         now = time.monotonic()
         busy_threads = self.nr_conns - len(self.keepalived_conns) - len(self.pending_conns)
