@@ -545,7 +545,7 @@ class Session:
         """Close the connection if it has not been authenticated. The code is final only if the client is at fault."""
         if self.may_retry:
             self.disconnect(codes.FORCE_RECONNECT)
-        elif self.is_closed:  # Its `connect` was rejected for good.
+        elif self.is_closed:  # The socket can still be open if `connect` was rejected for good.
             self.disconnect(codes.STALE)
         elif self.awaits_connect and self._commands is not None:  # The client's `connect` is still being executed.
             self.disconnect(codes.SERVER_ERROR, "the server did not authenticate the client within timeouts.connect")
