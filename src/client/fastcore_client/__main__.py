@@ -29,7 +29,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(f"{parser.prog}: {error}", file=sys.stderr)
         return error.status
     except KeyboardInterrupt:
-        return 130
+        return 130  # Shells report this status for SIGINT.
     return status
 
 

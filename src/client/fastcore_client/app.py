@@ -93,6 +93,7 @@ class App:
         schema: str | None = None,
         defaults: OptionArgs | None = None,
     ):
+        # The default name is that of the calling module.
         self.name: str = sys._getframe(1).f_globals.get("__name__", "app") if name is None else name
         if not (0 < len(self.name) <= NAME_MAX and self.name.isprintable()):
             raise ValueError(f"the App's name must be printable text of 1 to {NAME_MAX} characters, not {name!r}")
@@ -199,7 +200,7 @@ class App:
                 raise ValueError("tz requires cron: a time zone applies only to a task with a cron schedule")
             self.tasks.add(task)
             if cron is not None or every is not None:
-                self.declared_schedules[task.name] = Schedule(task.name, task, cron, every, tz, 1)
+                self.declared_schedules[task.name] = Schedule(task.name, task, cron, every, tz, missed=1)
             return task
 
         return register if function is None else register(function)
@@ -379,14 +380,15 @@ class App:
         try:
             return self.broker.push(job) or _check_duplicate(job)
         except IdInUseError:
-            if _has_random_id(job):
+            if _has_random_id(job):  # The broker has this very job, from an attempt whose reply was lost.
                 return True
             raise
 
     def send_op(self, job: Job, connection: Any = None) -> Operation[bool]:
         """Enqueue a job like `send`, in the transaction of `connection` if one is given."""
         delivery = self._push_op(job) if connection is None else self._push_with_op(connection, [job])
-        return (yield from self.submit_op([job], delivery, connection))[0]
+        created = yield from self.submit_op([job], delivery, connection)
+        return created[0]
 
     def send_many(self, jobs: Sequence[Job]) -> list[bool]:
         """Enqueue jobs in bulk. Raises BulkEnqueueError if the broker rejects any of them.
@@ -405,34 +407,38 @@ class App:
         return None
 
     def _push_op(self, job: Job) -> Operation[list[bool]]:
+        """Send one job, and return whether it was created, as the one-item list that `submit_op` expects."""
         try:
-            return [(yield from self.broker.push_op(job)) or _check_duplicate(job)]
+            is_new = yield from self.broker.push_op(job)
+            return [is_new or _check_duplicate(job)]
         except IdInUseError:
             if _has_random_id(job):
                 return [True]
             raise
 
     def _push_many_op(self, jobs: Sequence[Job]) -> Operation[list[bool]]:
+        """Send jobs in bulk, and return whether each was created. Raises BulkEnqueueError if any is rejected."""
         # If several jobs have the same job id, send only the first. The broker reports errors by job id, so its reply
         # would not show which of those jobs an error belongs to.
         repeated = _find_repeated(jobs)
         distinct = jobs
         if repeated:
             distinct = [job for job in jobs if id(job) not in repeated]
-        replies = yield from self.broker.push_many_op(distinct)
-        if not replies and not repeated:
+        rejections = yield from self.broker.push_many_op(distinct)
+        if not rejections and not repeated:
             return [True] * len(jobs)
         created = []
         errors = {}
         for job in jobs:
-            reply = replies.get(job.jid)
+            rejection = rejections.get(job.jid)
             try:
-                if reply is None or (isinstance(reply, IdInUseError) and _has_random_id(job)):
+                # A random id can be in use only by this very job, from an attempt whose reply was lost.
+                if rejection is None or (isinstance(rejection, IdInUseError) and _has_random_id(job)):
                     created.append(id(job) not in repeated)
-                elif reply.code == "DUPLICATE":
+                elif rejection.code == "DUPLICATE":
                     created.append(_check_duplicate(job))
                 else:
-                    raise reply
+                    raise rejection
             except RejectedError as error:
                 errors[job.jid] = error
         if errors:
@@ -452,7 +458,7 @@ class App:
         jids = [job.jid for job in jobs]
         with apply_middleware(self._enqueue_middleware, jobs):
             for job, jid in zip(jobs, jids, strict=True):
-                if job.jid != jid:
+                if job.jid != jid:  # Middleware has chosen the id, and such an id needs a token.
                     job.custom |= new_enqueue_token(self.timeout)
                 values = [*job.args, *job.custom.get("kwargs", {}).values()]
                 if from_json(to_json(values)) != values:
@@ -611,9 +617,10 @@ def _find_repeated(jobs: Sequence[Job]) -> set[int]:
     first: dict[str, Job] = {}
     repeated = set()
     for job in jobs:
-        if "enqueue_token" not in job.custom:
+        if _has_random_id(job):
             continue
-        if first.setdefault(job.jid, job) is not job:
+        first_with_id = first.setdefault(job.jid, job)
+        if first_with_id is not job:
             repeated.add(id(job))
     return repeated
 

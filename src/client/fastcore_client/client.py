@@ -136,6 +136,7 @@ class Client(Commands):
         return await self._acall(command, lambda _: argument)
 
     async def _acall(self, command: str, argument_for: Callable[[AsyncConnection], bytes]) -> bytes | None:
+        """Send a command with retries. `argument_for` builds its argument for the connection of each attempt."""
         started = time.monotonic()
         retries = None
         while True:
@@ -159,17 +160,19 @@ class Client(Commands):
         return operation if seconds == math.inf else step(_run_within, self._arun_within, seconds, operation)
 
     async def _arun_within(self, seconds: float, operation: Operation[T]) -> T:
+        """Execute an operation, and raise TimeoutError after `seconds`, or later if the broker is still replying."""
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle
 
         def expire(due: float) -> None:
+            """Trigger the timeout, unless there is a reason to wait longer. `due` is when this call was due."""
             nonlocal timer
             connection = self._async_connections.get((loop, "TRACK"))
-            extra = 0.0 if connection is None else connection.responsive_until - time.monotonic()
+            extra_seconds = 0.0 if connection is None else connection.responsive_until - time.monotonic()
             if loop.time() - due > LATE_SECONDS:  # The loop is busy, so the broker may not be at fault.
-                extra = RESPONSIVE_SECONDS
-            if extra > 0:
-                timer = loop.call_later(extra, expire, loop.time() + extra)
+                extra_seconds = RESPONSIVE_SECONDS
+            if extra_seconds > 0:
+                timer = loop.call_later(extra_seconds, expire, loop.time() + extra_seconds)
             else:
                 timeout.reschedule(loop.time())
 
@@ -227,12 +230,14 @@ class Client(Commands):
         with self._mutex:
             wait_client = self._idle_wait_clients.pop() if self._idle_wait_clients else None
             has_capacity = self._waiting < WAIT_CONNECTIONS_MAX
-            self._waiting += has_capacity
+            if has_capacity:
+                self._waiting += 1
         if not has_capacity:
             time.sleep(POLL_SECONDS)
             return self.track(jid)
         wait_client = wait_client or Client(self.addresses, timeout=self.timeout)
         try:
+            # The base class's method sends the request. The client's own would look for yet another connection.
             return Commands.wait(wait_client, jid)
         finally:
             with self._mutex:
@@ -290,12 +295,14 @@ class Client(Commands):
         command = "WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else "PUSH"
         request = _encode_request(command, to_json(job))
         if len(request) > LARGE_JOB_BYTES and not self._get_connection().greeting:
+            # This harmless request only opens the connection, which receives the greeting.
             self.call("TRACK", b"GET " + job.jid.encode())
         limit = self._get_connection().greeting.get("line_bytes")
         if limit is not None and len(request) > limit + 1:  # The broker does not count the line feed.
-            check_long_request(request, limit, 0)
+            check_long_request(request, limit, result_bytes=0)
 
     def _get_connection(self) -> Connection:
+        """Return the shared blocking connection. If it has failed, replace it with one to the next broker."""
         with self._mutex:
             if self._connection is not None and self._connection.error is not None:
                 self._advance(self._connection)
@@ -321,9 +328,10 @@ class Client(Commands):
             return connection
 
     def _connection_settings(self) -> tuple[Address, dict[str, Any], float]:
+        """Return the arguments of a new connection: the current broker's address, the HELLO fields and the timeout."""
         hello = {
-            "v": 2,
-            "fastcore": 1,
+            "v": 2,  # The version of Faktory's protocol.
+            "fastcore": 1,  # The client uses fastcore's extensions of that protocol.
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
             "labels": ["python"],
@@ -332,10 +340,14 @@ class Client(Commands):
             hello["wid"] = self.wid
         hello.update(self._hello() if callable(self._hello) else self._hello)
         # Split the timeout among the brokers, so that one unresponsive broker leaves time to try the others.
-        timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
+        equal_share = self.timeout / len(self.addresses)
+        # With many brokers, a share may be too short to connect. The minimum still leaves time for a second attempt.
+        shortest_attempt = min(self.timeout / 2, ATTEMPT_SECONDS_MIN)
+        timeout = max(equal_share, shortest_attempt)
         return self.addresses[0], hello, timeout
 
     def _after_fork(self) -> None:
+        """Drop the connections that a forked child has inherited, so that it opens its own."""
         self._mutex = threading.Lock()  # Another thread may have held the lock during the fork.
         self._idle_wait_clients = []
         self._waiting = 0
@@ -380,6 +392,7 @@ class _Retries:
             if self._failures >= len(client.addresses):
                 raise error
             return 0.0
+        # There is a pause only after each full round of the brokers.
         tried_all = self._failures % len(client.addresses) == 0
         next_attempt_at = time.monotonic() + (pause if tried_all else 0)
         must_not_repeat = self._command in NON_RETRYABLE and (connection.was_opened or tried_all)

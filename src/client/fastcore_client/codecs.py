@@ -108,6 +108,7 @@ class Encoder:
         return {TAG: CODEC_TAG, "value": [codec, self.pack(encoded)]}
 
     def _encode(self, value: Any, depth: int) -> Any:
+        """Encode one value that is nested `depth` levels deep, by the first rule that applies to its type."""
         cls = type(value)
         if cls is not list and cls is not dict and (is_plain(value) or self._is_native(value)):
             return value
@@ -127,6 +128,7 @@ class Encoder:
             return items
         if cls is dict:
             return self._encode_dict(value, depth)
+        # An arbitrary factory cannot be sent, so such a defaultdict arrives as a plain dict.
         if isinstance(value, defaultdict) and value.default_factory not in DEFAULT_FACTORIES.values():
             return self._encode_dict(value, depth)
         converter = self._types.for_class(cls)
@@ -144,6 +146,7 @@ class Encoder:
                 return self._encode(_AS_JSON_TYPE[base](value), depth)
             if (converter := BUILTIN_BY_CLASS.get(base)) is not None:
                 return self._encode_object(converter, value, depth)
+        # A Promise is one of Django's lazy strings, such as a translation.
         if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ())):
             return self._encode(str(value), depth)
         if hasattr(cls, "__json__"):  # Celery's serializer calls this method.
@@ -167,6 +170,7 @@ class Encoder:
             return False
 
     def _encode_dict(self, value: dict[Any, Any], depth: int) -> Any:
+        """Encode a dict as a JSON object if its keys allow that, and otherwise as a tagged list of key-value pairs."""
         is_object = TAG not in value and all(type(key) is str and is_plain(key) for key in value)
         depth += 1 if is_object else 3  # A tagged list of pairs nests its items more deeply than an object does.
         pairs = []
@@ -182,6 +186,7 @@ class Encoder:
         return dict(pairs) if is_object else self._tag("dict", pairs)
 
     def _encode_object(self, converter: Converter, value: Any, depth: int) -> Any:
+        """Return the type tag for `value`. A secret's state is packed into Base64 text with a prefix that masks it."""
         try:
             state = converter.dump(value)
         except Exception as error:
@@ -243,6 +248,7 @@ class Decoder:
         return self._find_codec(codec).decode(_read_base64(text))
 
     def _decode(self, value: Any) -> Any:
+        """Return `value` with each type tag in it, at any depth, replaced by the object that it stands for."""
         cls = type(value)
         if cls is msgpack.Ext:
             if value.code != EXTENSION_TYPE:
@@ -250,7 +256,8 @@ class Decoder:
             return self._decode_tag(MSGPACK.decode(value.data))
         if cls is dict and TAG in value:
             is_well_formed = value.keys() == {TAG, "value"}
-            return self._decode_tag([value[TAG], value["value"]] if is_well_formed else None)
+            tag = [value[TAG], value["value"]] if is_well_formed else None  # None is rejected as malformed.
+            return self._decode_tag(tag)
         if cls is not list and cls is not dict:
             return value
         restored = value.copy()
@@ -285,7 +292,7 @@ class Decoder:
         except ValuePathError as error:
             if not converter.secret:
                 raise
-            reason = error.reason
+            reason = error.reason  # The path is left out, because it would reveal keys inside the secret.
         except Exception as error:
             reason = _explain(error)
         raise ValuePathError(f"cannot decode this {type_name(converter.cls)} in a task argument or result: {reason}")

@@ -35,7 +35,9 @@ def _field_annotations(cls: type) -> dict[str, Any]:
     for base in reversed(cls.__mro__):
         if base.__module__.partition(".")[0] == "pydantic":
             continue
-        namespace = {**vars(base), **getattr(sys.modules.get(base.__module__), "__dict__", {}), base.__name__: base}
+        # An annotation may name a nested class, a global of the module, or the class itself.
+        module_globals = getattr(sys.modules.get(base.__module__), "__dict__", {})
+        namespace = {**vars(base), **module_globals, base.__name__: base}
         # Python 3.14 evaluates annotations lazily, so an undefined name raises NameError only here.
         with contextlib.suppress(NameError):
             for name, annotation in inspect.get_annotations(base).items():
@@ -71,7 +73,7 @@ def _is_typed_dict(cls: Any) -> bool:
 def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
     """Yield the classes that `annotations` name, directly or in the fields of such classes."""
     pending = list(annotations)
-    seen = {}
+    seen = {}  # By id, because an annotation may be unhashable. Keeping the object prevents the reuse of its id.
     while pending:
         annotation = _unwrap(pending.pop())
         if id(annotation) in seen:
@@ -94,6 +96,7 @@ def is_json_type(annotation: Any, depth: int = 0) -> bool:
     annotation = _unwrap(annotation)
     origin = get_origin(annotation)
     args = get_args(annotation)
+    # The keys of a JSON object are always strings.
     if origin in (dict, Mapping) and args and args[0] not in (str, Any):
         return False
     is_json = origin in _UNIONS or (origin or annotation) in _JSON_CLASSES
@@ -162,14 +165,14 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
         choices = [compile_inner(arg) for arg in args]
 
         def check_union(value: Any) -> None:
-            deepest = None
+            item_error = None
             for choice in choices:
                 try:
                     return choice(value)
                 except ValuePathError as error:
                     if error.path:  # The value has this choice's type, so its error is the more precise one.
-                        deepest = error
-            raise deepest or mismatch(value)
+                        item_error = error
+            raise item_error or mismatch(value)
 
         return check_union
 
@@ -203,6 +206,7 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
         return check_fields
     if not args or cls.__module__ not in _CONTAINER_MODULES or not issubclass(cls, Iterable):
         return None
+    # With an unpacked type, as in `tuple[int, *Ts]`, the arguments do not correspond to the items one by one.
     if any(get_origin(arg) is typing.Unpack or getattr(arg, "__unpacked__", False) for arg in args):
         return None
     checks = [compile_inner(arg) for arg in args]
@@ -217,6 +221,7 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
             _check_each((index, item, checks[0]) for index, item in enumerate(value))
 
     def check_mapping(value: Mapping[Any, Any]) -> None:
+        """Check the keys and, unless the annotation names only their type as `Counter[str]` does, the values."""
         try:
             _check_each((key, key, checks[0]) for key in value)
         except ValuePathError as error:
@@ -266,6 +271,7 @@ def convert(value: Any, annotation: Any, load_registered: Mapping[type, Callable
 
 
 def _validate(annotation: Any, value: Any) -> Any:
+    """Convert a JSON value to the annotated type with pydantic. Raises ValuePathError."""
     from pydantic import ValidationError
 
     try:

@@ -57,6 +57,7 @@ class AsyncConnection(BaseConnection):
 
     async def request(self, request: bytes, wait: float = 0.0) -> Any:
         """Send a request and return its reply, like `Connection.request`."""
+        # One caller opens the connection and the others wait. If that caller is cancelled, the next one takes over.
         while self._sock is None and self.error is None:
             if self._opening is None:
                 await self._open()
@@ -65,7 +66,7 @@ class AsyncConnection(BaseConnection):
         if self.error is not None:
             raise copy.copy(self.error)  # A shared exception would collect the tracebacks of all callers.
         reply = await self.send(request, wait)
-        if reply is PENDING:
+        if reply is PENDING:  # `close` has failed the call.
             raise ConnectionLostError(str(self.error))
         return reply
 
@@ -74,12 +75,12 @@ class AsyncConnection(BaseConnection):
 
         Raises TooLargeError if the broker would not accept the request.
         """
-        if len(request) > self._line_bytes + 1:
+        if len(request) > self._line_bytes + 1:  # The broker does not count the line feed.
             self._check_long_request(request)
         future = self._loop.create_future()
         self._calls.append((future, wait))
         self._out += self._encrypt(request)
-        if len(self._calls) == 1:
+        if len(self._calls) == 1:  # The connection was idle, so the timeout starts now.
             self._progress_at = self._loop.time()
             self._schedule_check(self._timeout)
             self._flush()
@@ -122,6 +123,7 @@ class AsyncConnection(BaseConnection):
     # --- opening ---
 
     async def _open(self) -> None:
+        """Connect and authenticate while other callers wait for `_opening`. A failure is stored in `error`."""
         opening = asyncio.Event()
         self._opening = opening
         try:
@@ -145,6 +147,7 @@ class AsyncConnection(BaseConnection):
         if address.path:
             return await self._connect_to(socket.AF_UNIX, address.path)
         try:
+            # An IP address needs no lookup, so this call cannot block. A name makes it fail.
             found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         except socket.gaierror:
             async with asyncio.timeout(self._timeout):
@@ -152,6 +155,7 @@ class AsyncConnection(BaseConnection):
         for family, *_, target in found[:-1]:
             with contextlib.suppress(OSError):
                 return await self._connect_to(family, target)
+        # Only the error of the last address reaches the caller.
         family, *_, target = found[-1]
         return await self._connect_to(family, target)
 
@@ -184,6 +188,7 @@ class AsyncConnection(BaseConnection):
             self._loop.remove_writer(self._sock.fileno())
 
     def _write(self) -> None:
+        """Send as much of the buffered requests as the socket accepts now. An error closes the connection."""
         assert self._sock is not None
         try:
             if self._out:
@@ -195,6 +200,7 @@ class AsyncConnection(BaseConnection):
             self.close(describe_error(error))
 
     def _read(self) -> None:
+        """Read from the socket once, and deliver each complete reply to the oldest pending call."""
         assert self._sock is not None
         try:
             data = self._sock.recv(CHUNK)
@@ -215,7 +221,7 @@ class AsyncConnection(BaseConnection):
         except OSError as error:
             self.close(describe_error(error))
         if self._is_retired:
-            self.retire()
+            self.retire()  # This closes the connection if that was the last reply.
 
     def _deliver(self, reply: Any) -> None:
         future, _ = self._calls.popleft()
@@ -229,11 +235,12 @@ class AsyncConnection(BaseConnection):
             self._loop.call_later(seconds, self._check_progress)
 
     def _check_progress(self) -> None:
+        """Close the connection if the broker has been silent for too long while a call is pending, or check later."""
         self._is_check_scheduled = False
         self._read()  # The reply may have arrived while the application was blocking the loop.
         if self._calls:
-            _, wait = self._calls[0]
-            remaining = self._progress_at + self._timeout + wait - self._loop.time()
+            _, blocking_seconds = self._calls[0]
+            remaining = self._progress_at + self._timeout + blocking_seconds - self._loop.time()
             if remaining > 0:
                 self._schedule_check(min(remaining, self._timeout))
             else:

@@ -44,12 +44,12 @@ class Steps:
 
     def finish(self, name: str, result: Any) -> None:
         """Record what a step's function has returned. From now on, this attempt does not call it again."""
-        codec = self._job.custom.get("codec", self._task.job_options.codec)
-        encoder = Encoder(self._task.signature.types, codec and self._app.codec(codec))
+        codec_name = self._job.custom.get("codec", self._task.job_options.codec)
+        encoder = Encoder(self._task.signature.types, codec_name and self._app.codec(codec_name))
         try:
             encoded = encoder.encode(result)
-            if codec is not None:
-                encoded = encoder.tag_packed(codec, encoded)
+            if codec_name is not None:
+                encoded = encoder.tag_packed(codec_name, encoded)
             # A round trip through JSON gives this attempt the same value that a later one would receive.
             encoded = from_json(to_json(encoded))
         except ValuePathError as error:

@@ -93,6 +93,7 @@ class Connection(BaseConnection):
             alone = not self._calls
             self._calls.append(call)
             self._out.append(request)
+            # If another caller is writing, it also sends this request.
             is_writer = not self._writing
             self._writing = True
         try:
@@ -100,6 +101,7 @@ class Connection(BaseConnection):
                 self._write(alone)
             if (wakeup := self._lead_or_follow(call)) is not None:
                 self._acquire(wakeup, deadline)
+            # A caller that still has no reply here is the leader.
             while call.reply is PENDING:
                 if deadline is not None:
                     self._wait_readable(deadline)
@@ -132,7 +134,8 @@ class Connection(BaseConnection):
             if self._sock is None and self.error is None:
                 timeout = self._timeout if deadline is None else min(self._timeout, _seconds_until(deadline))
                 with self._recording_open_error():
-                    run(self._handshake_op(sock := self._connect(timeout)))
+                    sock = self._connect(timeout)
+                    run(self._handshake_op(sock))
                     sock.settimeout(self._timeout)
             if self.error is not None:
                 raise self.error

@@ -54,8 +54,9 @@ def _dump_datetime(value: datetime | time) -> Any:
         offset = value.utcoffset()
         zone = None if offset is None else timezone(offset)
         value = value.replace(tzinfo=zone)
-    is_simple = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
-    if is_simple and not value.fold and not (value.utcoffset() or timedelta()).microseconds:
+    # The text can hold an offset, but no name. `_dump_timezone` returns one item for a zone without a custom name.
+    text_keeps_zone = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
+    if text_keeps_zone and not value.fold and not (value.utcoffset() or timedelta()).microseconds:
         return value.isoformat()
     return [value.replace(tzinfo=None).isoformat(), zone, value.fold]
 
@@ -155,7 +156,7 @@ def secret_converters() -> list[Converter]:
     """Return the built-in converters for secrets. They are created lazily because importing pydantic is slow."""
     from pydantic import SecretBytes, SecretStr
 
-    return [Converter(cls.__name__, cls, cls.get_secret_value, cls, True) for cls in (SecretStr, SecretBytes)]
+    return [Converter(cls.__name__, cls, cls.get_secret_value, cls, secret=True) for cls in (SecretStr, SecretBytes)]
 
 
 def type_name(cls: type) -> str:
@@ -184,6 +185,7 @@ def _importable_name(main: str) -> str:
         return main
     path = Path(file).absolute()
     names = [path.stem]
+    # Prepend the names of the packages that contain the script.
     for directory in path.parents:
         if not (directory / "__init__.py").exists():
             break
@@ -193,30 +195,30 @@ def _importable_name(main: str) -> str:
 
 def derive_converter(cls: Any) -> Converter | None:
     """Return a converter for one of the application's classes, or None if its structure is not supported."""
-    make = functools.partial(Converter, tag_name(cls), cls)
+    make_converter = functools.partial(Converter, tag_name(cls), cls)
     if issubclass(cls, Flag):
-        return make(lambda member: member.value, cls)
+        return make_converter(lambda member: member.value, cls)
     if issubclass(cls, Enum):
-        return make(_dump_member, cls.__members__.__getitem__)
+        return make_converter(_dump_member, cls.__members__.__getitem__)
     if issubclass(cls, str):
-        return make(_dump_string, functools.partial(_load_string, cls))
+        return make_converter(_dump_string, functools.partial(_load_string, cls))
     if issubclass(cls, tuple) and hasattr(cls, "_fields"):
-        return make(_dump_named_tuple, functools.partial(_load_named_tuple, cls))
+        return make_converter(_dump_named_tuple, functools.partial(_load_named_tuple, cls))
     if issubclass(cls, msgspec.Struct):
-        return make(_dump_struct, functools.partial(_load_struct, cls))
+        return make_converter(_dump_struct, functools.partial(_load_struct, cls))
     if dataclasses.is_dataclass(cls) and cls.__new__ is object.__new__:
-        return make(_dump_dataclass, functools.partial(_load_dataclass, cls))
+        return make_converter(_dump_dataclass, functools.partial(_load_dataclass, cls))
     if "pydantic" in sys.modules:
         import pydantic
         import pydantic.networks
 
         if issubclass(cls, pydantic.BaseModel):
-            return make(_dump_model, functools.partial(_load_model, cls))
+            return make_converter(_dump_model, functools.partial(_load_model, cls))
         if issubclass(cls, pydantic.SecretStr | pydantic.SecretBytes | pydantic.Secret):
-            return make(cls.get_secret_value, cls, True)
+            return make_converter(cls.get_secret_value, cls, secret=True)
         if cls.__module__ == pydantic.networks.__name__ and hasattr(cls, "unicode_string"):
             # Serialize pydantic's URL types, such as HttpUrl and PostgresDsn, as strings.
-            return make(str, cls)
+            return make_converter(str, cls)
     return None
 
 
@@ -265,6 +267,7 @@ def _with_attributes(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def _set_attributes(value: Any, attributes: Mapping[str, Any]) -> Any:
+    """Set decoded attributes on `value`, even if its class is frozen, and return it. Dunder names are rejected."""
     for name, attribute in attributes.items():
         if name.startswith("__"):
             raise UnsupportedValueError(
@@ -296,6 +299,7 @@ def _load_named_tuple(cls: Any, state: dict[str, Any]) -> Any:
 
 
 def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
+    """Return the state of a Struct. If it has `__post_init__`, first check that a worker could rebuild it."""
     fields = msgspec.structs.asdict(value)
     if hasattr(value, "__post_init__"):
         try:
@@ -309,8 +313,10 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
 
 
 def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
+    """Restore a Struct from its encoded state, in which "__dict__" has the attributes that are not fields."""
     others = state.pop("__dict__", {})
-    _check_fields(state, cls.__struct_fields__, cls.__struct_fields__)
+    # The constructor itself reports a missing field. It gets a copy if __post_init__ could modify the values.
+    _check_fields(state, cls.__struct_fields__, defaults=cls.__struct_fields__)
     arguments = copy.deepcopy(state) if hasattr(cls, "__post_init__") else state
     value = cls(**arguments)
     # Assign the decoded field values again, because the constructor ran __post_init__, which may have changed them.
@@ -335,7 +341,7 @@ def _load_dataclass(cls: Any, state: dict[str, Any]) -> Any:
             state[name] = field.default
         elif name not in state and field.default_factory is not dataclasses.MISSING:
             state[name] = field.default_factory()
-    _check_fields(state, fields, [name for name, field in fields.items() if not field.init])
+    _check_fields(state, fields, defaults=[name for name, field in fields.items() if not field.init])
     return _set_attributes(object.__new__(cls), state | others)
 
 
@@ -343,6 +349,7 @@ def _dump_model(model: Any) -> dict[str, Any]:
     """Return a pydantic model's fields by name, which bypasses aliases, serializers and `exclude`."""
     fields = type(model).model_fields
     state = {name: model.__dict__[name] for name in fields if name in model.__dict__}
+    # The dunder keys carry the rest of pydantic's instance state, and are left out where `_load_model` can infer it.
     if model.model_fields_set != state.keys():
         state["__fields_set__"] = sorted(model.model_fields_set)
     if len(model.__dict__) > len(fields):
@@ -375,6 +382,7 @@ def _load_model(cls: Any, state: dict[str, Any]) -> Any:
     object.__setattr__(model, "__dict__", values | others)
     given_fields = state if fields_set is None else _require(list, fields_set)
     object.__setattr__(model, "__pydantic_fields_set__", set(given_fields))
+    # A RootModel defines these two attributes as None on its class.
     if not cls.__pydantic_root_model__:
         object.__setattr__(model, "__pydantic_extra__", extra)
     if not cls.__pydantic_root_model__ or private is not None:

@@ -63,6 +63,7 @@ class Database:
         return step(self._query, self._aquery, statement, parameters)
 
     def _query(self, statement: str, parameters: tuple[Any, ...]) -> str:
+        """Run a statement on a blocking connection, and return its only value."""
         connection = self._connection
         self.require_blocking()
         if self._is(*_SESSION):
@@ -74,6 +75,7 @@ class Database:
             return _only_column(cursor.fetchone())
 
     async def _aquery(self, statement: str, parameters: tuple[Any, ...]) -> str:
+        """Run a statement on an asynchronous connection, in the way that its library requires, and return its value."""
         connection = self._connection
         self.require_async()
         if self._is("asyncpg.Connection"):

@@ -35,6 +35,7 @@ def postpone(app: "App", job: ReceivedJob, problem: Exception) -> None:
         age = min(age, time.time() - created.timestamp())
     if age < DEPLOY_SECONDS:
         shortest, longest = DELAYS
+        # The delay grows with the age, so that a job that no release can run is tried less and less often.
         delay = min(max(shortest, age / 10), longest)
         log.warning(
             "%s %s is requeued for %.0f s, for another release to run: %s", job.jobtype, job.jid, delay, problem

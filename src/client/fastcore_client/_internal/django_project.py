@@ -24,6 +24,7 @@ def set_up_django() -> None:
     """In a Django project, set up Django unless that has been done."""
     if not is_django_project():
         return
+    # A worker that manage.py has started must find the same modules.
     if path := os.environ.pop(PATH_VARIABLE, None):
         sys.path[:] = json.loads(path)
     import django

@@ -46,9 +46,9 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
         task.add_done_callback(lambda _: loop.stop())
         run_until(loop, task.done)
         return _unwrap(task.result())
-    ended = threading.Lock()
+    ended = threading.Lock()  # It is held until the task has ended.
     ended.acquire()
-    tasks: list[asyncio.Task[R | _Exit]] = []
+    tasks: list[asyncio.Task[R | _Exit]] = []  # It gets its only item when `start` runs on the loop.
 
     def start() -> None:
         tasks.append(loop.create_task(_contain_exit(coroutine), context=context))

@@ -98,14 +98,15 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
 def attempt(app: "App", context: Context) -> Outcome:
     """Run the job of an entered context, and return its outcome if it succeeds. Exceptions propagate."""
     job = context.job
+    # Such a job is the broker's notice that another job is dead.
     if job.jobtype == DEAD_LETTER_TASK:
-        dead = msgspec.convert(job.args[0], ReceivedJob)
+        dead_job = msgspec.convert(job.args[0], ReceivedJob)
         if not app.hooks.dead_letter:  # The notice is retried, so that a worker with the hook can receive it.
             raise UnknownTaskError(
-                f"{dead.jobtype} job {dead.jid} is dead, but this worker's app has no on_dead_letter hook; "
+                f"{dead_job.jobtype} job {dead_job.jid} is dead, but this worker's app has no on_dead_letter hook; "
                 f"register one in every app that serves the queue {job.queue!r}"
             )
-        app.hooks.run_dead_letter(dead)
+        app.hooks.run_dead_letter(dead_job)
         return Done(job.jid, job.token)
     task = _find_or_postpone(app, job)
     return outcome_from_result(task, job, run(task, context))
@@ -176,10 +177,10 @@ def run(task: Task[..., Any], context: Context) -> Any:
                 exit_process(sys.exception())
         if type(result) not in _COMMON_RESULTS and (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
             # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
-            pending = result
+            awaitable = result
             result = None
-            remaining = [layer for layer in middleware if layer.has_two_forms]
-            result = eventloop.run(_call_async(lambda: pending, remaining, context))
+            two_form_middleware = [layer for layer in middleware if layer.has_two_forms]
+            result = eventloop.run(_call_async(lambda: awaitable, two_form_middleware, context))
     return result
 
 
@@ -233,6 +234,7 @@ def _find_or_postpone(app: "App", job: ReceivedJob) -> Task[..., Any]:
 
 
 def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:
+    """Return the job's task, importing it first if it belongs to Django's Tasks API. Raises UnknownTaskError."""
     try:
         return app.tasks[job.jobtype]
     except KeyError:
@@ -249,7 +251,8 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
     Raises SerializationError if it cannot be encoded.
     """
     custom = job.custom
-    if not ("track" in custom or "workflow_id" in custom or "bid" in custom):
+    is_result_readable = "track" in custom or "workflow_id" in custom or "bid" in custom  # "bid" is a batch's id.
+    if not is_result_readable:
         return Done(job.jid, job.token)
     try:
         options = task.job_options
@@ -268,6 +271,7 @@ def _error_type_name(kind: type[BaseException]) -> str:
 
 
 def _backtrace_lines(error: BaseException) -> list[str]:
+    """Return the lines of the error's traceback, starting at the first frame outside the SDK."""
     trace = error.__traceback__
     while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(_SDK_PACKAGE):
         trace = trace.tb_next  # Omit the SDK's own frames.
@@ -300,7 +304,7 @@ def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
         _sanitize(message, MESSAGE_MAX),
         [_sanitize(line, LINE_MAX) for line in lines[-BACKTRACE_MAX:]],
         retry_in,
-        isinstance(error, Discard | StepError),
+        final=isinstance(error, Discard | StepError),
     )
 
 

@@ -54,6 +54,7 @@ def _log(
     seconds: float | None = None,
     error: BaseException | None = None,
 ) -> None:
+    """Log a failed attempt. `fate` says what happens to the job next, and `seconds` is the attempt's run time."""
     fields = {
         "job_id": job.jid,
         "trace_id": logformat.parse_trace_id(job.custom.get("traceparent")),
@@ -62,7 +63,12 @@ def _log(
     log.log(
         level,
         "%s %s failed on attempt %d and %s: %s: %s",
-        *(job.jobtype, job.jid, job.attempt, fate, outcome.errtype, outcome.message),
+        job.jobtype,
+        job.jid,
+        job.attempt,
+        fate,
+        outcome.errtype,
+        outcome.message,
         exc_info=error,
         extra={"fields": fields},
     )

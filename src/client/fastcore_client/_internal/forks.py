@@ -21,14 +21,14 @@ def is_greenlet_exit(error: BaseException | None) -> bool:
 
 def exit_process(error: BaseException | None) -> NoReturn:
     """Exit as the interpreter does when a program returns or raises `error`, without running the worker's clean-up."""
-    status = int(error is not None)
+    status = 0 if error is None else 1
     try:
         if not isinstance(error, SystemExit):
             if error is not None:
                 traceback.print_exception(error)
         elif isinstance(error.code, int | None):
             status = (error.code or 0) & 0xFF
-        else:
+        else:  # As in `sys.exit("message")`.
             print(error.code, file=sys.stderr)
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):

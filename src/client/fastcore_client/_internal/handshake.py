@@ -125,11 +125,13 @@ class BaseConnection:
         weakref.finalize(self, sock.close).atexit = False  # Other exit handlers may still enqueue jobs.
 
     def _start_tls_op(self, sock: socket.socket, tls: TlsSession) -> Operation[None]:
+        """Run the TLS handshake on `sock`, and then use `tls` for all further data."""
         data = b""
         try:
             while not tls.continue_handshake(data):
                 yield from _send_op(sock, tls.outgoing())
-                if not (data := (yield from _receive_op(sock))):
+                data = yield from _receive_op(sock)
+                if not data:
                     raise ConnectionError("connection closed during the TLS handshake; check that the broker uses TLS")
         except ssl.SSLError:
             yield from _send_op(sock, tls.outgoing())  # Send the TLS alert to the broker.
@@ -140,17 +142,18 @@ class BaseConnection:
         self._feed(b"")
 
     def _hello_op(self, sock: socket.socket) -> Operation[None]:
+        """Read the broker's greeting, and answer it with HELLO, which carries the password hash if one is required."""
         greeting = yield from self._read_reply_op(sock)
         if not isinstance(greeting, bytes) or not greeting.startswith(b"HI "):
             raise ConnectionLostError(f"the server is not a task broker: expected a HI greeting, got {greeting!r}")
-        self.greeting = msgspec.json.decode(greeting[3:], type=dict[str, Any])
+        self.greeting = msgspec.json.decode(greeting.removeprefix(b"HI "), type=dict[str, Any])
         self._line_bytes = self.greeting.get("line_bytes", math.inf)
         hello = {**self._hello, **self._password_hash()}
         request = b"HELLO %b\r\n" % msgspec.json.encode(hello)
         yield from _send_op(sock, self._encrypt(request))
         reply = yield from self._read_reply_op(sock)
         if isinstance(reply, RejectedError):
-            if reply.code == "UNAVAILABLE":
+            if reply.code == "UNAVAILABLE":  # This is temporary, so the caller retries as after a lost connection.
                 raise ConnectionLostError(str(reply))
             if "pwdhash" in hello:
                 raise AuthenticationError(f"{self.address}: {reply}")
@@ -177,7 +180,8 @@ class BaseConnection:
 
     def _read_reply_op(self, sock: socket.socket) -> Operation[Any]:
         while (reply := self._reader.next_reply()) is PENDING:
-            if not (data := (yield from _receive_op(sock))):
+            data = yield from _receive_op(sock)
+            if not data:
                 raise ConnectionLostError("the broker closed the connection during the handshake")
             self._feed(data)
         return reply

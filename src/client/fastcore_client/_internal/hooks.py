@@ -36,7 +36,7 @@ class Hooks:
 
     def run_start(self) -> bool:
         """Call the start hooks until one fails, and return whether all succeeded."""
-        return all(_call("on_worker_start", hook, (), ()) for hook in self.start)
+        return all(_call("on_worker_start", hook, args=(), middleware=()) for hook in self.start)
 
     def run_stop(self) -> None:
         for hook in reversed(self.stop):

@@ -16,20 +16,20 @@ def find_application(target: str, kind: type) -> Any:
     try:
         module: Any = importlib.import_module(name)
     except ModuleNotFoundError as error:
-        parent, _, last = name.rpartition(".")
+        parent, _, last_part = name.rpartition(".")
         # "package.app" may name an attribute of the package instead of a module.
         may_be_attribute = not attribute and error.name == name and parent
-        if not may_be_attribute or not hasattr(pkgutil.resolve_name(parent), last):
+        if not may_be_attribute or not hasattr(pkgutil.resolve_name(parent), last_part):
             raise
-        return find_application(f"{parent}:{last}", kind)
+        return find_application(f"{parent}:{last_part}", kind)
     if attribute:
         return _first([getattr(module, attribute, None)], kind)
-    found = [getattr(module, each, None) for each in ("app", "celery")]
+    candidates = [getattr(module, each, None) for each in ("app", "celery")]
     has_celery_module = hasattr(module, "__path__") and importlib.util.find_spec(f"{name}.celery")
-    if has_celery_module and not _first(found, kind):
-        found.append(find_application(f"{name}.celery", kind))
-    found += vars(module).values()
-    return _first(found, kind)
+    if has_celery_module and not _first(candidates, kind):
+        candidates.append(find_application(f"{name}.celery", kind))
+    candidates += vars(module).values()
+    return _first(candidates, kind)
 
 
 def _first(candidates: list[Any], kind: type) -> Any:

@@ -40,6 +40,7 @@ class RunMiddleware(Generic[T]):
         self.has_two_forms = for_async is not None
         self._async = None if for_async is None else contextlib.asynccontextmanager(for_async)
         self.around_sync: ContextFactory[T]
+        # An async `function` serves both kinds of task. Around a synchronous one, it runs on the shared event loop.
         if _is_async_generator(function):
             factory = contextlib.asynccontextmanager(function)
             self._async = self._async or factory

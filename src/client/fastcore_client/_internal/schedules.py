@@ -49,10 +49,11 @@ class Schedule:
 
     def to_wire(self) -> dict[str, Any]:
         """Return the schedule's protocol fields. Raises the errors of `Task.enqueue` for invalid arguments."""
-        draft_job = self._draft().build()[0]
+        draft_job, _ = self._draft().build()
         template = from_json(to_json(draft_job), type=dict[str, Any])
         steps = template["args"] if isinstance(self.job, Workflow) else []
         jobs = [step["job"] for step in steps if "job" in step]
+        # Each run needs its own expiry time, so the absolute time is replaced by the duration.
         for job, call in zip(jobs or [template], self._draft().calls(), strict=False):
             if job.get("custom", {}).pop("expires_at", None):
                 job["custom"]["expires_in"] = call.task.job_options.expires

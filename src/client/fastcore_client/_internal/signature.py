@@ -65,6 +65,7 @@ class Signature:
         self._min_args = sum(param.default is Parameter.empty for param in self._positional)
         is_variadic = any(param.kind is Parameter.VAR_POSITIONAL for param in parameters)
         self._max_args = sys.maxsize if is_variadic else len(self._positional)
+        # With a required keyword-only parameter, no such call is valid.
         if any(param.kind is Parameter.KEYWORD_ONLY and param.default is Parameter.empty for param in parameters):
             self._min_args = sys.maxsize
         self._resolved: _Annotations | None = None
@@ -134,8 +135,9 @@ class Signature:
         kwargs = custom.get("kwargs") or {}
         decoder = Decoder(annotations.types, self._app.codec)
         if "codec" in custom:
-            own, kwargs = decoder.unpack(custom["codec"], args[-1])
-            args = [*args[:-1], *own]
+            # The last argument packs all those of the producer. Any before it were added by the broker.
+            unpacked_args, kwargs = decoder.unpack(custom["codec"], args[-1])
+            args = [*args[:-1], *unpacked_args]
         is_typed = "codec" in custom or bool(custom.get("typed"))
 
         def restore(slot: _Slot, value: Any, is_result: bool = False) -> Any:
@@ -176,6 +178,11 @@ class Signature:
         return encoded
 
     def _decode(self, decoder: Decoder | None, slot: _Slot, value: Any, must_match: bool) -> Any:
+        """Return an argument or result as the task expects it. Raises TypeError.
+
+        `decoder` restores type tags, and is None if the value is plain JSON. With `must_match`, a value that does not
+        have the slot's annotated type is converted to it.
+        """
         try:
             value, had_tags = (value, False) if decoder is None else decoder.decode(value)
             try:
@@ -210,18 +217,20 @@ class Signature:
         return self._resolved
 
     def _resolve(self) -> _Annotations:
+        """Evaluate the annotations of the parameters and the result, and register the classes that they name."""
         parameters = self._signature.parameters
         slots = {
             name: self._slot(name, param.annotation, is_optional=param.default is None)
             for name, param in parameters.items()
         }
-        by_kind = {param.kind: slots[name] for name, param in parameters.items()}
+        by_kind = {param.kind: slots[name] for name, param in parameters.items()}  # It finds *args and **kwargs.
         unannotated = self._slot("args", Any)
         positional = [slots[param.name] for param in self._positional]
         variadic = by_kind.get(Parameter.VAR_POSITIONAL, unannotated)
         keyword_kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         result = self._slot("return", self._signature.return_annotation)
         if typing.get_origin(result.annotation) in (Awaitable, Coroutine):
+            # The job's result is the awaited value, whose type is the last argument of both.
             type_arguments = typing.get_args(result.annotation)
             result = self._slot("return", type_arguments[-1] if type_arguments else Any)
         types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
@@ -237,6 +246,7 @@ class Signature:
         )
 
     def _slot(self, name: str, annotation: Any, is_optional: bool = False) -> _Slot:
+        """Return the slot for a parameter or the result. `is_optional` also allows None, for a default of None."""
         function = inspect.unwrap(getattr(self._function, "func", self._function))  # Also unwraps functools.partial.
         module = sys.modules.get(getattr(function, "__module__", ""))
         namespace = getattr(function, "__globals__", None) or getattr(module, "__dict__", {})

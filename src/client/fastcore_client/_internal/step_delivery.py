@@ -42,7 +42,7 @@ def unsent_steps(jid: str, token: int | None) -> list[StepKey]:
 
 def send_op(broker: Commands, key: StepKey) -> Operation[None]:
     """Send a step's result, if it is still kept, until the broker stores it. Raises RejectedError if it never will."""
-    is_logged = False
+    has_logged_delay = False
     while (request := _unsent.get(key)) is not None:
         try:
             yield from broker.call_op("CHECKPOINT", request)
@@ -50,8 +50,8 @@ def send_op(broker: Commands, key: StepKey) -> Operation[None]:
             if not _is_temporary(error):
                 _unsent.pop(key, None)
                 raise
-            if not is_logged:
-                is_logged = True
+            if not has_logged_delay:
+                has_logged_delay = True
                 jid, _, name = key
                 message = "job %s: the result of step %r is kept until the broker stores it: %s"
                 log.warning(message, jid, name, str(error), extra={"fields": {"job_id": jid}})

@@ -38,6 +38,7 @@ def is_tracing() -> bool:
     """Return whether jobs that are enqueued now need `send_span`."""
     api: Any = sys.modules.get(API)
     if api is not None:
+        # A current span or baggage must be passed on even without a tracer provider.
         if sys.modules["opentelemetry.context"].get_current():
             return True
         # The API hands out a ProxyTracer until the program installs a tracer provider.
@@ -57,6 +58,7 @@ def send_span(jobs: Sequence[Job]) -> Iterator[None]:
             _propagator().inject(carrier)
         elif (context := running()) is not None:
             carrier = _carrier_of(context.job)
+        # Each step gets a copy of the fields. If the copies would be too large, only `traceparent` is kept.
         optional_bytes = sum(len(value) for name, value in carrier.items() if name != "traceparent")
         if len(steps) * optional_bytes > COPIED_BYTES_MAX:
             carrier = {name: value for name, value in carrier.items() if name == "traceparent"}
@@ -121,7 +123,7 @@ def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterat
     ) as span:
         try:
             yield
-        except (Retry, Snooze, GeneratorExit):
+        except (Retry, Snooze, GeneratorExit):  # These control the flow, and are not errors.
             raise
         except BaseException as error:
             span.record_exception(error)

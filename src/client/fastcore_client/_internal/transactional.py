@@ -52,11 +52,11 @@ def push_op(broker: "Commands", connection: Any, jobs: Sequence[Job], schema: st
         outcomes = yield from database.query_op(statement, [to_json(job).decode() for job in jobs])
     except Exception as error:  # Each driver has its own exception classes.
         # SQLAlchemy's message also quotes the parameters, so only the first line is searched.
-        found = re.match(r".*?(job rejected: .*)", str(error))
-        if found is None:
+        rejection = re.match(r".*?(job rejected: .*)", str(error))
+        if rejection is None:
             raise
-        reason = found[1]
-        if reason.startswith("job rejected: it has "):
+        reason = rejection[1]
+        if reason.startswith("job rejected: it has "):  # The message goes on with the job's size.
             raise TooLargeError(reason) from error
         raise RejectedError(reason) from error
     return [outcome == "created" for outcome in outcomes.split()]

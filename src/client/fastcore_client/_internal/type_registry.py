@@ -96,7 +96,7 @@ class TypeRegistry:
         """Return the converter for a type name in an encoded job, such as "UUID" or "shop:Order", or None if
         unknown.
         """
-        if ":" not in name:
+        if ":" not in name:  # Only the application's classes are named with their module.
             if name in _BUILTIN_BY_NAME:
                 return _BUILTIN_BY_NAME[name]
             return next((secret for secret in secret_converters() if secret.name == name), None)

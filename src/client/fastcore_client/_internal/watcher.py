@@ -44,6 +44,7 @@ class Watcher:
         if self._task is None:
             self._task = loop.create_task(self._run(), name="fastcore_client watcher", context=contextvars.Context())
         elif self._is_blocked:
+            # This ends the pending WATCH, so that the next one includes the new id.
             self._unwatch()
         timer = loop.call_later(min(timeout, 86_400), _resolve, future, None)
         try:
@@ -53,10 +54,11 @@ class Watcher:
             if not loop.is_closed():
                 await self._leave(jid, future)
         if isinstance(outcome, Exception):
-            raise copy.copy(outcome)
+            raise copy.copy(outcome)  # A shared exception would collect the tracebacks of all waiters.
         return None if outcome is None else _STATUS.decode(outcome)
 
     async def _leave(self, jid: str, future: "asyncio.Future[Raw | Exception | None]") -> None:
+        """Remove a waiter, and stop watching its job if no other waiter needs it."""
         futures = self._waiters.get(jid, set())
         if future in futures:
             futures.remove(future)
@@ -79,6 +81,7 @@ class Watcher:
             connection.send(b"UNWATCH %b\r\n" % to_json(jids))
 
     async def _run(self) -> None:
+        """Repeat WATCH while there are waiters, and give each its job's final status. An error goes to all of them."""
         try:
             while self._waiters:
                 reply = await self._call("WATCH", self._next_request)
@@ -96,6 +99,7 @@ class Watcher:
                 self._task = None
 
     def _next_request(self, connection: AsyncConnection) -> bytes:
+        """Return the argument of the next WATCH. It adds a batch of unsent ids, and blocks only if no more remain."""
         if connection is not self._connection:  # The broker forgets the watched jobs when a connection closes.
             self._connection = connection
             self._unsent = dict.fromkeys(self._waiters)

@@ -50,6 +50,7 @@ class AsyncioPool(Pool):
             eventloop.run_until(self._loop, lambda: self._is_stopping and not self._busy_slots)
 
     def _interrupt(self) -> None:
+        """Interrupt each running job for which the supervisor has requested that in the job table, at most once."""
         for index, task in self._running.items():
             if index in self._in_threads:
                 self._in_threads[index].interrupt()
@@ -76,9 +77,12 @@ class AsyncioPool(Pool):
         self._dispatch()
 
     def _start(self, index: int) -> None:
+        """Run the job at table `index` in a new asyncio task, which occupies a slot until its done callback runs."""
+
         def on_done(task: asyncio.Task[None]) -> None:
             self._busy_slots -= 1
-            if task.cancelled() and self._running.get(index) is task:  # It was cancelled before its first step.
+            # A task that was cancelled before its first step has not begun its job, which still has to run.
+            if task.cancelled() and self._running.get(index) is task:
                 self._start(index)
             self._dispatch()
 
@@ -88,6 +92,7 @@ class AsyncioPool(Pool):
         self._running[index].add_done_callback(on_done)
 
     async def _run(self, index: int) -> None:
+        """Run the job at table `index`, and pass on its outcome. Any exception fails only the job."""
         started = time.monotonic()
         job = self._inflight.begin(index, started)
         try:
@@ -97,6 +102,7 @@ class AsyncioPool(Pool):
                 outcome = await self._in_thread(index, job)
         except BaseException as error:
             if isinstance(error, asyncio.CancelledError):
+                # If `_interrupt` has cancelled the task, report the real cause, such as the time limit.
                 cause = self._inflight.table.interruption(index)
                 if cause:
                     error = cause().with_traceback(error.__traceback__)
@@ -107,6 +113,7 @@ class AsyncioPool(Pool):
         self._on_outcome(index, outcome, started)
 
     async def _in_thread(self, index: int, job: ReceivedJob) -> Outcome:
+        """Run a synchronous job in a thread, and wait for its outcome even if this coroutine is cancelled."""
         slot = ThreadSlot(self._app, self._inflight, self._on_outcome)
         self._in_threads[index] = slot
         try:

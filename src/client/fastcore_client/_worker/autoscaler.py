@@ -45,6 +45,7 @@ class Autoscaler(threading.Thread):
         self._stabilizer = Stabilizer(process_group.group.min_children, process_group.group.max_children)
 
     def run(self) -> None:
+        """Ask the broker for its recommendation periodically, and set the size that the supervisor then applies."""
         process_group = self._process_group
         client: Client | None = None
         while True:

@@ -51,29 +51,31 @@ def fork(
 
     The child's parent exits at once, so that the supervisor adopts it, and gets its exit status.
     """
-    is_orphan, tell_orphan = os.pipe()
-    if parent := os.fork():
+    orphaned_read_fd, orphaned_write_fd = os.pipe()
+    # The template waits until the intermediate process has exited, and then tells the child through the pipe.
+    if intermediate_pid := os.fork():
         with contextlib.suppress(ChildProcessError):  # The application may ignore SIGCHLD.
-            os.waitpid(parent, 0)
-        os.write(tell_orphan, b"1")
-        for fd in (is_orphan, tell_orphan, *fds):
+            os.waitpid(intermediate_pid, 0)
+        os.write(orphaned_write_fd, b"1")
+        for fd in (orphaned_read_fd, orphaned_write_fd, *fds):
             os.close(fd)
         return
     try:
         if os.fork():
             os._exit(0)
-        os.read(is_orphan, 1)
-        os.close(is_orphan)
-        os.close(tell_orphan)
+        os.read(orphaned_read_fd, 1)
+        os.close(orphaned_read_fd)
+        os.close(orphaned_write_fd)
         template.close()
         control = _leave_template(config, request, fds)
         os.register_at_fork(after_in_child=pool_class.after_fork)
         with pool_class.prepare_process():
             if has_started := app.hooks.run_start():
+                # `_leave_template` has used the first three descriptors: the control socket and the two outputs.
                 Child(config, request, control, fds[3:], app, broker, pool_class).run()
                 app.hooks.run_stop()
         _flush_telemetry()
-        sys.exit(not has_started)
+        sys.exit(not has_started)  # The status is 1 if a start hook has failed.
     finally:
         # The interpreter's own exit would cost more than the fork, and would run the template's `atexit` handlers.
         exit_process(sys.exception())
@@ -88,10 +90,11 @@ def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> so
     control = socket.socket(fileno=fds[0])
     control.settimeout(None)
     messages.send(control, Forked(os.getpid()))
-    if not control.recv(messages.PACKET_MAX):
+    if not control.recv(messages.PACKET_MAX):  # Wait for Adopted. End of file means that the child is not wanted.
         os._exit(1)
     signals.stop_with_parent(config.supervisor)
     # /proc shows the environment that the template was started with, also for the forks of this process.
+    # Setting the variable does not change that memory, so the inherited tag is overwritten in place.
     getenv = ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_char_p)(("getenv", ctypes.CDLL(None)))
     inherited_tag = os.environ.get(process_tree.TAG_VARIABLE, "")
     if len(inherited_tag) == len(request.tag):
@@ -99,15 +102,18 @@ def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> so
         if address:
             ctypes.memmove(address, request.tag.encode(), len(request.tag))
     os.environ[process_tree.TAG_VARIABLE] = request.tag
-    signals.reset_in_forks([fds[0], *fds[3:6]])
+    table_and_pipe_fds = fds[3:6]
+    signals.reset_in_forks([fds[0], *table_and_pipe_fds])
     return control
 
 
 def _flush_telemetry() -> None:
+    """Send what Sentry, OpenTelemetry and logging have buffered, because a child exits without `atexit` handlers."""
     sentry.flush()
     for module, signal in (("trace", "tracer"), ("metrics", "meter"), ("_logs", "logger")):
         api = sys.modules.get(f"opentelemetry.{module}")
         get_provider = getattr(api, f"get_{signal}_provider", None)
+        # The application may not have imported this part of OpenTelemetry.
         if get_provider is None:
             continue
         provider = get_provider()
@@ -133,6 +139,7 @@ class Child:
         self._tag = request.tag
         self._control = control
         table_fd, pipe_read_fd, pipe_write_fd, *isolation_fds = fds
+        # An isolated child runs one suspect job and exits. To the broker, it is the worker that fetched the job.
         self._suspect = None if request.owner is None else read_suspect(isolation_fds[0])
         settings = config.settings
         brokers = broker.addresses
@@ -162,12 +169,14 @@ class Child:
         self._runner.reporter.finish()
 
     def _on_outcome(self, index: int, outcome: Outcome, started: float) -> None:
+        """Report the outcome of the job at table `index`, and retire this child if it now uses too much memory."""
         if slots.is_fork:  # Middleware has forked.
             exit_process(None)
         runner = self._runner
         table = self._inflight.table
         seconds = time.monotonic() - started
         if Context.stopping and isinstance(outcome, Released) and outcome.interrupted:
+            # The supervisor requeues this job, once the child's subprocesses are gone.
             runner.reporter.put_steps(outcome)
             table.states[index] = INTERRUPTED
             return
@@ -185,10 +194,12 @@ class Child:
 
         If there were any, make way for a new process, because later jobs may need them.
         """
-        if (own := process_tree.find(os.getpid())) is None:
+        if (this_process := process_tree.find(os.getpid())) is None:
             return
+        # With one slot, all subprocesses count as the job's. With threads, the kernel knows which thread started each.
+        # Coroutines and greenlets share a thread, so their subprocesses cannot be told apart.
         if self._inflight.slots == 1:
-            roots = [own] if process_tree.has_subprocesses(own, self._tag) else []
+            roots = [this_process] if process_tree.has_subprocesses(this_process, self._tag) else []
             tag = self._tag
         elif self._config.group.pool == "threads":
             roots = process_tree.children_of_thread(started)
@@ -197,7 +208,7 @@ class Child:
             return
         if roots:
             self._retire(Retiring("the subprocesses of an interrupted job were killed"))
-            process_tree.kill_tree(roots, tag, own.started, spare=own.pid)
+            process_tree.kill_tree(roots, tag, this_process.started, spare=this_process.pid)
 
     def _retire(self, message: Retiring) -> None:
         if not self._is_retiring:
@@ -210,6 +221,7 @@ class Child:
         self._inflight.finish()
 
     def _listen(self) -> None:
+        """Handle the supervisor's messages until it closes the control socket."""
         has_crash_events = False
         while packet := self._control.recv(messages.PACKET_MAX):
             match messages.to_child(packet):
@@ -227,6 +239,7 @@ class Child:
                     self._runner.cancellations.mark(cancelled)
 
     def _start(self) -> None:
+        """Begin to fetch jobs or, in an isolated child, queue its only job."""
         critical_thread(self._runner.cancellations.watch, "cancellations").start()
         if self._suspect is not None:
             self._inflight.enqueue([self._suspect], SUSPECT_START_SECONDS)

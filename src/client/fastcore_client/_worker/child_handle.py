@@ -111,18 +111,19 @@ class ChildHandle(ProcessHandle):
         self.stop_requested = isolation is not None
         self.heartbeat: Heartbeat | None = None
         self._timeout = settings.heartbeat_timeout
-        memory = JobTable.create()
-        read, self._write = os.pipe()
-        self.table = JobTable(memory)
-        self._pipe = JobPipe(read, self._write)
+        table_fd = JobTable.create()
+        pipe_read_fd, self._write = os.pipe()
+        self.table = JobTable(table_fd)
+        self._pipe = JobPipe(pipe_read_fd, self._write)
         self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
-        fds = [*self._child_fds, memory, read]
+        child_only_fds = [*self._child_fds, table_fd, pipe_read_fd]
         request = Fork(self.wid, self.tag, isolation.owner.pid if isolation else None)
-        passed_fds = [*fds, self._write]
+        # The descriptors are in the order that `Fork` documents.
+        passed_fds = [*child_only_fds, self._write]
         if isolation:
             passed_fds.append(isolation.json)
         template.fork(request, passed_fds)
-        for fd in fds:
+        for fd in child_only_fds:
             os.close(fd)
         if isolation is not None:
             assert isolation.owner.heartbeat is not None
@@ -184,7 +185,8 @@ class ChildHandle(ProcessHandle):
         """
         if self.killed is not None or self.heartbeat is None:
             return
-        if not self.is_active and self.is_ready and self.table.lent[0] < self.group.slots:
+        has_usable_slot = self.table.lent[0] < self.group.slots
+        if not self.is_active and self.is_ready and has_usable_slot:
             self.is_active = True
             self.table.times[FETCHED] = now
             messages.send(self.control, Start())
@@ -210,20 +212,20 @@ class ChildHandle(ProcessHandle):
 
     def _escalate(self, step: Step, job: Entry, error: type[BaseException], heartbeat: Heartbeat) -> None:
         """Take the next `step` against a job that is to be interrupted with `error`. The last one kills the child."""
-        cleanup = self._escalation.cleanup(job.table_index, error)
+        cleanup_seconds = self._escalation.cleanup(job.table_index, error)
         if step is Step.NOTIFY:
             messages.send(self.control, Cancelled(job.jid))
         elif step is Step.RAISE:
             if error is not WorkerShutdown:
-                heartbeat.extend_lease(job.jid, cleanup)
+                heartbeat.extend_lease(job.jid, cleanup_seconds)
             os.kill(self.pid, INTERRUPT_SIGNAL)
         elif step is Step.DUMP_STACKS:
             os.kill(self.pid, DUMP_STACKS_SIGNAL)
         elif error is JobCancelled:
-            reason = f"job was still running {cleanup:g} s after its cancellation"
+            reason = f"job was still running {cleanup_seconds:g} s after its cancellation"
             self.kill(ExitCause("Cancelled", reason, culprit=job.table_index, fails_jobs=False))
         else:
-            reason = f"job was still running {cleanup:g} s after its timeout"
+            reason = f"job was still running {cleanup_seconds:g} s after its timeout"
             self.kill(ExitCause("HardTimeLimit", reason, culprit=job.table_index))
 
     # --- exit ---
@@ -232,11 +234,13 @@ class ChildHandle(ProcessHandle):
         """Reap the exited child, kill its subprocesses, report its jobs to the broker, and return how it exited."""
         status, cause = self.wait()
         running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
+        # An isolated child shares the worker id, and thus the heartbeat, of the child that fetched its job.
         owner = self.isolation.owner if self.isolation else self
         heartbeat = owner.heartbeat
         if heartbeat is not None:
             del heartbeat.processes[self.tag]
-            heartbeat.report(self._final_report(cause, running, list(heartbeat.processes.values())))
+            other_processes = list(heartbeat.processes.values())
+            heartbeat.report(self._final_report(cause, running, other_processes))
         if self.isolation is not None:
             self.isolation.owner.table.states[self.isolation.job.table_index] = FREE
         self._pipe.close()
@@ -244,9 +248,13 @@ class ChildHandle(ProcessHandle):
         return ExitInfo(status, cause, running, self.table.counts.tolist())
 
     def _final_report(self, cause: ExitCause, running: list[Entry], others: list[str | None]) -> Report:
-        """Return the report for an exited child. `others` has the isolated job of each process with its worker id."""
+        """Return the report that tells the broker what became of an exited child's jobs.
+
+        `others` has an item for each live process with the same worker id: the id of its isolated job, or None.
+        """
         done = [Done(job.jid, job.token) for job in map(self.table.read, self.table.indexes(DONE))]
         tail = self.tail.lines()
+        # If several jobs were running, it is unknown which of them caused the crash.
         shared = cause.crash and len(running) > 1
         failed = [
             Failed(
@@ -261,7 +269,9 @@ class ChildHandle(ProcessHandle):
         if self.isolation is None:
             # Unstarted jobs need not be listed: the broker requeues all but those that still run in isolation.
             holds = [jid for jid in others if jid is not None]
-            return Report(done, failed, released, not others, self.table.count(FREE) < CAPACITY, holds)
-        if not (done or unfinished or any(self.table.counts)):
+            has_jobs = self.table.count(FREE) < CAPACITY
+            return Report(done, failed, released, last=not others, has_jobs=has_jobs, holds=holds)
+        has_started_job = done or unfinished or any(self.table.counts)
+        if not has_started_job:
             released = [Released(self.isolation.job.jid, self.isolation.job.token, REQUEUE_SECONDS)]
-        return Report(done, failed, released, not others)
+        return Report(done, failed, released, last=not others)

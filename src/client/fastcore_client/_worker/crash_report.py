@@ -37,9 +37,12 @@ def describe_exit(status: int, peak_kb: int, oom_kills: int) -> tuple[str, str]:
     memory = f"peak memory {peak_kb // 1024} MB"
     if status >= 0:
         return "ProcessExited", f"worker process exited with status {status}; {memory}"
-    name = signal.Signals(-status).name if -status in signal.Signals.__members__.values() else f"signal {-status}"
-    if -status == signal.SIGKILL and oom_kills:
-        memory += f"; the OOM killer killed {oom_kills} process{'es' * (oom_kills > 1)} on this machine"
+    signal_number = -status
+    has_name = signal_number in signal.Signals.__members__.values()
+    name = signal.Signals(signal_number).name if has_name else f"signal {signal_number}"
+    if signal_number == signal.SIGKILL and oom_kills:
+        plural = "es" if oom_kills > 1 else ""
+        memory += f"; the OOM killer killed {oom_kills} process{plural} on this machine"
     return name, f"worker process was killed by {name}; {memory}"
 
 

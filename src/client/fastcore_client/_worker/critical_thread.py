@@ -19,8 +19,9 @@ def critical_thread(work: Callable[[], None], name: str) -> threading.Thread:
     """Return an unstarted thread that exits the process if `work` raises, so that the supervisor replaces the child."""
 
     def run() -> None:
-        # Under gevent, this is a greenlet on the main thread.
-        if threading.get_native_id() != os.getpid() and hasattr(signal, "pthread_sigmask"):
+        # Under gevent, this is a greenlet on the main thread, whose signals must stay unblocked for the tasks.
+        is_main_thread = threading.get_native_id() == os.getpid()
+        if not is_main_thread and hasattr(signal, "pthread_sigmask"):
             signal.pthread_sigmask(signal.SIG_BLOCK, TASK_SIGNALS)
         try:
             work()

@@ -39,6 +39,7 @@ class ConnectionCleanup:
         app.hooks.middleware.append(middleware)
 
     def _around(self, _: Context) -> Iterator[None]:
+        """Clean up the connections before and after a synchronous job, which runs at the `yield`."""
         if _in_transaction():  # A task runs this job inline, and its transaction must stay open.
             yield
             return
@@ -59,6 +60,7 @@ class ConnectionCleanup:
 
     @contextlib.asynccontextmanager
     async def _database_thread(self) -> AsyncIterator[None]:
+        """Make `sync_to_async` use a thread that no other running job uses. Reusing it keeps its connections open."""
         if not _ACCEPTS_EXECUTOR:
             async with ThreadSensitiveContext():
                 yield

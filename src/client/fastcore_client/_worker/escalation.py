@@ -44,6 +44,7 @@ class Shutdown:
             self.raise_at = now
             self.kill_at = min(self.kill_at, now + HURRIED_CLEANUP_SECONDS)
             return
+        # The end of the grace period, at most half of it, is left for the interrupted jobs to clean up.
         wait = grace - min(SHUTDOWN_CLEANUP_SECONDS, grace / 2)
         self.raise_at = now + wait
         self.kill_at = now + grace
@@ -69,12 +70,13 @@ class Escalation:
         if is_repeated:
             cancelled = ()
         table = self._table
-        plans = self._plans
+        # The plans are rebuilt from the running jobs, which drops those of the jobs that have ended.
+        previous_plans = self._plans
         self._plans = {}
         for index in table.indexes(RUNNING):
             deadline = table.deadlines[index]
-            if (index, deadline) in plans:
-                error, steps = plans[index, deadline]
+            if (index, deadline) in previous_plans:
+                error, steps = previous_plans[index, deadline]
             elif now >= deadline:
                 error = SoftTimeLimitError
                 steps = self._steps_from(now, self.cleanup(index, SoftTimeLimitError))

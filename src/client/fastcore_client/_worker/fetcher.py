@@ -93,6 +93,7 @@ class Fetcher:
         self._client.close()
 
     def _run(self) -> None:
+        """Fetch jobs until stopped or until `max_jobs` is reached. After a failure, back off exponentially."""
         pause = 0.0
         while not self._stopped and self._remaining != 0:
             count = self._wait_for_capacity()
@@ -108,6 +109,7 @@ class Fetcher:
                 # processes.
                 if isinstance(error, RejectedError):
                     log.error("the broker rejected this worker's request to fetch jobs: %s", error)
+                    # The fetcher is still working, so the supervisor must not consider it stuck.
                     self._inflight.table.times[FETCHED] = time.monotonic()
                 # Jitter keeps the workers from retrying at the same time.
                 self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311
@@ -133,18 +135,21 @@ class Fetcher:
         that other workers could run would sit unread in the socket.
         """
         self._wake.clear()
-        queued, running, free = self._inflight.counts()
+        queued, running, free_entries = self._inflight.counts()
         busy = queued + running
-        if busy >= self._inflight.slots or not free:
+        if busy >= self._inflight.slots or not free_entries:
             # Wait until there is capacity for more jobs. While fetched jobs are waiting to start, also recheck
             # periodically: the supervisor process may return those jobs to the broker without waking this thread.
             self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
-        extra = 0 if self._inflight.lent else self._prefetch.count()  # The empty slots would start these at once.
-        capacity = min(self._inflight.slots - busy + extra, free, FETCHED_MAX)
+        prefetch_count = (
+            0 if self._inflight.lent else self._prefetch.count()
+        )  # The empty slots would start these at once.
+        capacity = min(self._inflight.slots - busy + prefetch_count, free_entries, FETCHED_MAX)
         return capacity if self._remaining is None else min(capacity, self._remaining)
 
     def _fetch(self, count: int) -> None:
+        """Long-poll the broker for up to `count` jobs, and queue them for the pool."""
         started = time.monotonic()
         request = {"n": count, "queues": self._queues, "weights": self._weights, "wait": WAIT}
         reply = self._client.call("FETCHB", to_json(request))
@@ -152,7 +157,7 @@ class Fetcher:
         now = time.monotonic()
         self._inflight.table.times[FETCHED] = now
         if self._stopped:
-            return
+            return  # The broker requeues these jobs when this process exits.
         if jobs:
             self._inflight.enqueue(self.divert(jobs), self._prefetch.start_timeout)
             if self._remaining is not None:
@@ -162,17 +167,18 @@ class Fetcher:
             # fetching. Pause to avoid a busy loop.
             self._wake.wait(1.0)
 
-    def _read(self, text: bytes) -> list[ReceivedJob]:
+    def _read(self, reply: bytes) -> list[ReceivedJob]:
         """Decode the broker's reply to a fetch, and return the valid jobs.
 
         A job that cannot be decoded, for example because a number is out of range, is reported as failed and left out.
         """
         try:
-            return _JOBS.decode(text)
+            return _JOBS.decode(reply)
         except (msgspec.DecodeError, RecursionError):
             pass
         jobs = []
-        for raw in _RAW.decode(text):
+        # Decode the jobs one by one, so that an invalid job does not affect the others.
+        for raw in _RAW.decode(reply):
             try:
                 jobs.append(msgspec.json.decode(raw, type=ReceivedJob))
             except (msgspec.DecodeError, RecursionError) as error:

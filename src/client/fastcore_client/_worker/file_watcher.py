@@ -26,7 +26,7 @@ def _scan(root: Path) -> tuple[int, int]:
         subdirectories[:] = [
             name for name in subdirectories if not name.startswith((".", "__")) and name != "node_modules"
         ]
-        if "pyvenv.cfg" in names:
+        if "pyvenv.cfg" in names:  # This directory is a virtual environment.
             subdirectories.clear()
             continue
         for name in names:

@@ -45,18 +45,19 @@ class GreenletPool(Pool):
         hub = gevent.get_hub()
 
         def on_switch(_event: str, greenlets: tuple[Any, Any]) -> None:
+            """Save the running loop of a greenlet that yields to the hub, and restore that of one that resumes."""
             origin, target = greenlets
             if target is hub:
                 origin.fastcore_running_loop = asyncio._get_running_loop()
                 asyncio._set_running_loop(None)
             elif origin is hub:
                 asyncio._set_running_loop(getattr(target, "fastcore_running_loop", None))
-            if previous is not None:
-                previous(_event, greenlets)
+            if previous_tracer is not None:
+                previous_tracer(_event, greenlets)
 
-        previous: Any = settrace(on_switch)
+        previous_tracer: Any = settrace(on_switch)
         yield
-        settrace(previous)
+        settrace(previous_tracer)
 
     @staticmethod
     def after_fork() -> None:

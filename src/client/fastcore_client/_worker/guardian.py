@@ -34,6 +34,8 @@ class Guardian:
                 os.close(fd)
         self._kill_pipes |= {entry: _create_kill_pipe(current[entry].pid) for entry in added}
         try:
+            # The guardian tells a removal from an addition by the missing pipe. The probe detects a dead guardian even
+            # if nothing has changed.
             self._send([*removed, *added, process_tree.PROBE])
         except (ConnectionError, TimeoutError):
             log.warning("the guardian process has exited or is not responding; starting another")
@@ -43,6 +45,7 @@ class Guardian:
                 self._send(self._kill_pipes)
 
     def _send(self, entries: Iterable[bytes]) -> None:
+        """Send each entry with its kill pipe, if any. If the guardian is stuck, kill it and raise TimeoutError."""
         try:
             for entry in entries:
                 socket.send_fds(self._socket, [entry], self._kill_pipes.get(entry, ()))
@@ -74,9 +77,10 @@ def _start() -> tuple[socket.socket, int]:
     """Start a guardian. Return the socket that is connected to its standard input, and its process group."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.settimeout(SEND_SECONDS)
+    # The flags keep the script's directory, the environment and site-packages out of the guardian's imports.
     command = [sys.executable, "-P", "-I", "-S", process_tree.__file__]
     with theirs:
         launcher = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, start_new_session=True)
-    if launcher.wait():
+    if launcher.wait():  # The launcher forks the guardian, and exits with 0 once that is running.
         raise subprocess.CalledProcessError(launcher.returncode, command)
     return ours, launcher.pid

@@ -57,16 +57,16 @@ class Health:
         """Return the metrics in Prometheus's text format."""
         supervisor = self._supervisor
         children = list(self._supervisor.children)
-        for number, total in enumerate(supervisor.counts):  # The sum dips while a child is being reaped.
-            current = total + sum(child.table.counts[number] for child in children)
-            self._jobs[number] = max(self._jobs[number], current)
+        for outcome_index, exited_total in enumerate(supervisor.counts):  # The sum dips while a child is being reaped.
+            current = exited_total + sum(child.table.counts[outcome_index] for child in children)
+            self._jobs[outcome_index] = max(self._jobs[outcome_index], current)
         jobs = {f'{{outcome="{name}"}}': count for name, count in zip(OUTCOMES, self._jobs, strict=True)}
         exits = {f'{{reason="{name}"}}': count for name, count in supervisor.exit_counts.copy().items()}
         running = sum(child.table.count(RUNNING) for child in children)
         memory = sum(crash_report.resident_bytes(child.pid) for child in children)
         dropped = sum(output.dropped for output in set(outputs()))
         lines = []
-        for name, text, samples in (
+        for name, description, samples in (
             ("worker_jobs_total", "Finished jobs, by outcome", jobs),
             ("worker_child_exits_total", "Child process exits, by reason", exits),
             ("worker_running_jobs", "Jobs currently running", {"": running}),
@@ -76,7 +76,7 @@ class Health:
             ("log_lines_dropped_total", "Log lines dropped because the output did not accept them", {"": dropped}),
         ):
             kind = "counter" if name.endswith("_total") else "gauge"
-            lines += [f"# HELP fastcore_{name} {text}\n", f"# TYPE fastcore_{name} {kind}\n"]
+            lines += [f"# HELP fastcore_{name} {description}\n", f"# TYPE fastcore_{name} {kind}\n"]
             lines += [f"fastcore_{name}{labels} {value:d}\n" for labels, value in samples.items()]
         return "".join(lines)
 
@@ -136,6 +136,7 @@ class _Server(socketserver.ThreadingTCPServer):
         super().__init__((host, port), _Handler)
 
     def _load_certificate(self) -> None:
+        """Load the PEM file with the certificate and its key, if it has changed since the last load."""
         if self._pem is None:
             return
         modified = Path(self._pem).stat().st_mtime_ns
@@ -154,9 +155,13 @@ class _Server(socketserver.ThreadingTCPServer):
 
     def service_actions(self) -> None:
         """End the connections that are too old or too many, and load a renewed certificate."""
-        self._deadlines = {one: deadline for one, deadline in self._deadlines.items() if one.fileno() >= 0}
-        for number, (connection, deadline) in enumerate(reversed(self._deadlines.items())):
-            if number >= CONNECTIONS_MAX or deadline < time.monotonic():
+        self._deadlines = {
+            connection_socket: deadline
+            for connection_socket, deadline in self._deadlines.items()
+            if connection_socket.fileno() >= 0
+        }
+        for newer_count, (connection, deadline) in enumerate(reversed(self._deadlines.items())):
+            if newer_count >= CONNECTIONS_MAX or deadline < time.monotonic():
                 with contextlib.suppress(OSError):  # SSLSocket's method is not safe while another thread reads.
                     socket.socket.shutdown(connection, socket.SHUT_RDWR)
         with contextlib.suppress(OSError):  # The file may be half written.

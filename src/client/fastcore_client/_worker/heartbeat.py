@@ -116,8 +116,9 @@ class Heartbeat(threading.Thread):
         self._outbox.put(LeaseExtension(jid, format_time(until)))
 
     def run(self) -> None:
+        """Send heartbeats, and the queued messages in order between them, until the last report has been sent."""
         next_beat = 0.0
-        message: Report | LeaseExtension | None = None
+        message: Report | LeaseExtension | None = None  # It is kept until it has been sent.
         while True:
             now = time.monotonic()
             if now >= next_beat:
@@ -160,6 +161,7 @@ class Heartbeat(threading.Thread):
             if isinstance(message, Report) and message.last:
                 self._client.bye()
             elif isinstance(message, Report) and message.holds is not None:
+                # A new connection's HELLO makes the broker requeue the jobs that `holds` does not list.
                 hello = {**self._hello, "holds": message.holds, "epoch": EPOCH_MAX}
                 with Client(self._client.addresses, wid=self._client.wid, hello=hello) as client:
                     client.beat()
@@ -167,7 +169,7 @@ class Heartbeat(threading.Thread):
             return False
         except RejectedError as error:
             log.error("the broker rejected a report of job results or a lease extension: %s", error)
-            return isinstance(message, LeaseExtension)
+            return isinstance(message, LeaseExtension)  # An extension is given up, but a report is retried.
         return True
 
     def _log_failure(self, failed: Failed) -> None:

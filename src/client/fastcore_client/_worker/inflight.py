@@ -67,14 +67,15 @@ class InFlightJobs:
         """Mark a job as running, set its deadline, and return it. `now` is monotonic time."""
         job = self.jobs[index]
         assert job is not None
-        seconds = job.reserve_for or RESERVE_SECONDS
-        if seconds >= LEASE_SECONDS_MIN - LEASE_MARGIN:
-            seconds -= LEASE_MARGIN
-        self.table.deadlines[index] = now + seconds
-        cleanup = job.custom.get("cleanup_for")
-        if type(cleanup) is not int or not 0 < cleanup <= YEAR:
-            cleanup = 0
-        self.table.cleanups[index] = cleanup
+        timeout_seconds = job.reserve_for or RESERVE_SECONDS
+        # The deadline must precede the end of the lease. For a short timeout, the minimum lease already ensures that.
+        if timeout_seconds >= LEASE_SECONDS_MIN - LEASE_MARGIN:
+            timeout_seconds -= LEASE_MARGIN
+        self.table.deadlines[index] = now + timeout_seconds
+        cleanup_seconds = job.custom.get("cleanup_for")
+        if type(cleanup_seconds) is not int or not 0 < cleanup_seconds <= YEAR:
+            cleanup_seconds = 0  # The worker's own cleanup timeout applies.
+        self.table.cleanups[index] = cleanup_seconds
         self.table.states[index] = RUNNING
         return job
 

@@ -38,11 +38,12 @@ class Suspects:
         return others
 
     def _isolate(self, job: ReceivedJob) -> None:
+        """Ask the supervisor to run `job` in a process of its own. If there is no capacity for that, requeue it."""
         inflight = self._inflight
         queued, running, _ = inflight.counts()
         index = inflight.hold(job)
         if queued + running >= inflight.slots or inflight.table.count(ISOLATED) >= PROCESSES_MAX:
-            self._reporter.put(index, Released(job.jid, job.token, REQUEUE_SECONDS), 0.0)
+            self._reporter.put(index, Released(job.jid, job.token, REQUEUE_SECONDS), seconds=0.0)
             return
         inflight.table.states[index] = ISOLATED
         with os.fdopen(create_memory_file(b"fastcore-job"), "wb") as file:

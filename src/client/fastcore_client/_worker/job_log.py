@@ -27,14 +27,15 @@ class JobLog:
         """Log jobs, given as table index, outcome and run time in seconds, which is 0 if the job has not run."""
         if not log.isEnabledFor(logging.INFO):
             return
+        # Each second has its own allowance of lines.
         if (second := int(time.monotonic())) != self._second:
             self.flush()
             self._second = second
             self._lines = 0
-        allowed = len(finished) if log.isEnabledFor(logging.DEBUG) else max(0, LINES_PER_SECOND - self._lines)
+        lines_allowed = len(finished) if log.isEnabledFor(logging.DEBUG) else max(0, LINES_PER_SECOND - self._lines)
         self._lines += len(finished)
-        self.omitted += len(finished[allowed:])
-        for index, outcome, seconds in finished[:allowed]:
+        self.omitted += len(finished[lines_allowed:])
+        for index, outcome, seconds in finished[:lines_allowed]:
             job = self._jobs[index]
             if seconds and isinstance(outcome, Done | Released) and job is not None:
                 if isinstance(outcome, Done):

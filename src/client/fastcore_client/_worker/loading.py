@@ -52,14 +52,17 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
         hook()
     if not app.tasks:
         log.warning("%s has no tasks, so it cannot run jobs; import the modules that define them", settings.app)
-    unknown = set(group.weights or ()) - set(app.queues)
-    if unknown and not group.queues:
-        log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
+    unknown_queues = set(group.weights or ()) - set(app.queues)
+    if unknown_queues and not group.queues:
+        log.error(
+            "--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown_queues)
+        )
         sys.exit(CONFIG)
     return app, broker, manifest
 
 
 def _prepare_django(app: App, group: GroupConfig) -> None:
+    """Add the middleware that resets Django's locale and database connections around each job."""
     from fastcore_client._worker.django_connections import ConnectionCleanup
     from fastcore_client._worker.django_locale import restore_locale
 

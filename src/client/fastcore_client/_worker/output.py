@@ -39,8 +39,8 @@ class Output:
         with self._changed:
             now = time.monotonic()
             writing_since = self._writing_since or now
-            patience = writing_since + BURST_SECONDS - now
-            if self._changed.wait_for(lambda: len(self._buffer) < BUFFER_BYTES, patience):
+            wait_seconds = writing_since + BURST_SECONDS - now
+            if self._changed.wait_for(lambda: len(self._buffer) < BUFFER_BYTES, wait_seconds):
                 self._buffer += data
                 self._changed.notify_all()
             else:
@@ -51,12 +51,14 @@ class Output:
             self._changed.wait_for(lambda: not self._buffer and self._writing_since is None, DRAIN_SECONDS)
 
     def _run(self) -> None:
-        reported = 0
+        """Write out the buffer for as long as the process runs, and log how many lines were dropped meanwhile."""
+        reported_drops = 0
         while True:
             with self._changed:
                 self._writing_since = None
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._buffer)
+                # Take the whole buffer, so that other threads can fill a new one during the write.
                 data = self._buffer
                 self._buffer = bytearray()
                 self._writing_since = time.monotonic()
@@ -64,14 +66,16 @@ class Output:
             if not self._write_all(data):
                 continue
             dropped = self.dropped
-            if dropped > reported:
-                log.warning("dropped %d log lines: the output did not accept them", dropped - reported)
-                reported = dropped
+            if dropped > reported_drops:
+                log.warning("dropped %d log lines: the output did not accept them", dropped - reported_drops)
+                reported_drops = dropped
 
     def _write_all(self, data: bytearray) -> bool:
+        """Write and consume `data`. If the output fails, count the remaining lines as dropped and return False."""
         while data:
             try:
-                del data[: os.write(self._fd, data)]
+                written = os.write(self._fd, data)
+                del data[:written]
             except BlockingIOError:  # Another process that shares the output has made it non-blocking.
                 select.select([], [self._fd], [])
             except OSError:
@@ -112,6 +116,7 @@ class Relay:
             data = os.read(self.fd, CHUNK)
         except BlockingIOError:
             return None
+        # If a new incomplete line begins with this data, its wait starts now.
         if not self._partial or b"\n" in data:
             self._flush_at = time.monotonic() + PARTIAL_LINE_SECONDS
         lines, newline, self._partial = (self._partial + data).rpartition(b"\n")

@@ -61,25 +61,25 @@ class _JobQueue(JobPipe):
 
 def serve(settings: Settings) -> int:
     """Run jobs in this process until SIGINT or SIGTERM, and return the exit status. All queues share the threads."""
-    main = settings.groups[0]
+    main_group = settings.groups[0]
     groups = settings.groups
-    threads = min(SLOTS_MAX, sum(group.slots * group.max_children for group in groups))
-    app, broker, manifest = load(settings, replace(main, pool="threads"))
+    thread_count = min(SLOTS_MAX, sum(group.slots * group.max_children for group in groups))
+    app, broker, manifest = load(settings, replace(main_group, pool="threads"))
     log.warning(
-        "this is not Linux, so jobs run in %d threads of one process; %s have no effect", threads, IGNORED_FLAGS
+        "this is not Linux, so jobs run in %d threads of one process; %s have no effect", thread_count, IGNORED_FLAGS
     )
     if not app.hooks.run_start():
         sentry.flush()
         return FAILED
-    queues = tuple(dict.fromkeys([*(main.queues or app.queues), *main.excluded_queues]))
+    queues = tuple(dict.fromkeys([*(main_group.queues or app.queues), *main_group.excluded_queues]))
     wid = app.hooks.worker_id(f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}")
     hello = {"beat_timeout": settings.heartbeat_timeout}
     table = JobTable()
-    runner = Runner(app, broker, replace(main, queues=queues, slots=threads), wid, hello, table, _JobQueue())
-    heartbeat = Heartbeat(broker.addresses, wid, os.getpid(), settings.heartbeat_timeout, lambda: 0)
+    runner = Runner(app, broker, replace(main_group, queues=queues, slots=thread_count), wid, hello, table, _JobQueue())
+    heartbeat = Heartbeat(broker.addresses, wid, os.getpid(), settings.heartbeat_timeout, rss_kb=lambda: 0)
     announcer = ScheduleAnnouncer(settings.app)
     announcer.update(broker.addresses, manifest, runner.queues)
-    slots = [ThreadSlot(app, runner.inflight, runner.report) for _ in range(threads)]
+    slots = [ThreadSlot(app, runner.inflight, runner.report) for _ in range(thread_count)]
     has_finished = _run(settings, runner, slots, heartbeat)
     announcer.stop()
     unfinished = [Released(job.jid, job.token, interrupted=True) for job in map(table.read, table.indexes(RUNNING))]
@@ -99,10 +99,10 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
     """Run the slots until a shutdown is over. Return whether all jobs have ended and been reported."""
     shutdown = Shutdown()
     table = runner.inflight.table
-    received = list[int]()
+    received_signals = list[int]()
     escalation = Escalation(table, settings.cleanup_timeout, shutdown)
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda number, _: received.append(number))
+        signal.signal(number, lambda number, _: received_signals.append(number))
     threads = [threading.Thread(target=slot.run, name="slot", daemon=True) for slot in slots]
 
     def finish() -> None:
@@ -126,8 +126,8 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
         if outage != logged_outage:
             logged_outage = outage
             log.warning("%s", outage or "the task queue is reachable again")
-        if received or (heartbeat.state == "terminate" and not shutdown.has_begun):
-            reason = signal.Signals(received.pop()).name if received else "terminated"
+        if received_signals or (heartbeat.state == "terminate" and not shutdown.has_begun):
+            reason = signal.Signals(received_signals.pop()).name if received_signals else "terminated"
             shutdown.request(now, settings.grace, reason)
             Context.stopping = True
             runner.stop()

@@ -52,32 +52,33 @@ class ProcessGroup:
 
     def needs_child(self, members: list[ChildHandle]) -> bool:
         """Return whether another child should start now. `members` has the group's children but the isolated ones."""
-        serving = sum(not child.retire_reason for child in members)
-        if serving >= self.size:
+        serving_count = sum(not child.retire_reason for child in members)
+        if serving_count >= self.size:
             return False
         max_children = self.group.max_children
         if any(child.retire_reason and not child.is_over_memory for child in members):
             max_children += 1  # A replacement may run its start hooks while its predecessor still exists.
-        forking = sum(not child.pid for child in members)
-        return len(members) < max_children and forking < FORKS_MAX and time.monotonic() >= self.fork_backoff.until
+        forking_count = sum(not child.pid for child in members)
+        return len(members) < max_children and forking_count < FORKS_MAX and time.monotonic() >= self.fork_backoff.until
 
     def retire(self, members: list[ChildHandle]) -> None:
         """Stop the children that are no longer needed, and keep the running jobs within the group's concurrency."""
         current = [child for child in members if not child.retire_reason]
         if len(current) > self.size:
+            # The children that hold the fewest jobs come last, and are retired first.
             current.sort(key=lambda child: child.table.count(FREE))
             while len(current) > self.size:
                 current.pop().retire_reason = "scaling down"
         self.working = sum(child.is_ready for child in current)
-        waiting = [child for child in members if child.retire_reason and not child.stop_requested]
+        retiring = [child for child in members if child.retire_reason and not child.stop_requested]
         # A child with several slots stops only when it has a replacement, or one long job would keep them all empty.
         may_all_stop = self.working and self.group.slots == 1
-        surplus = len(waiting) if may_all_stop else self.working + len(waiting) - self.size
-        for child in waiting[: max(0, surplus)]:
+        surplus = len(retiring) if may_all_stop else self.working + len(retiring) - self.size
+        for child in retiring[: max(0, surplus)]:
             child.stop()
         # While there is one process too many, the last child leaves as many slots empty as a predecessor still uses.
-        lent = 0
+        lent_slots = 0
         if len(members) > self.group.max_children:
-            lent = min(child.slots_in_use for child in members if child.retire_reason)
+            lent_slots = min(child.slots_in_use for child in members if child.retire_reason)
         for child in current:
-            child.table.lent[0] = lent if child is current[-1] else 0
+            child.table.lent[0] = lent_slots if child is current[-1] else 0

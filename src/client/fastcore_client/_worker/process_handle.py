@@ -77,6 +77,7 @@ class ProcessHandle:
         return data
 
     def kill(self, cause: ExitCause) -> None:
+        """Kill the process and its subprocesses, and record `cause` as the reason, unless it was killed earlier."""
         if self.killed is not None:
             return
         self.killed = cause
@@ -100,7 +101,10 @@ class ProcessHandle:
         if not self.pid:
             return 1, self.killed or ExitCause("NotStarted", "the process could not be started")
         process_tree.kill_tree([self.process], self.tag, self.process.started)
-        _, code, usage = os.wait4(self.pid, 0)
-        status = os.waitstatus_to_exitcode(code)
-        kills = crash_report.oom_kills() - self._oom_kills
-        return status, self.killed or ExitCause(*crash_report.describe_exit(status, usage.ru_maxrss, kills), crash=True)
+        _, wait_status, usage = os.wait4(self.pid, 0)
+        status = os.waitstatus_to_exitcode(wait_status)
+        oom_kills = crash_report.oom_kills() - self._oom_kills
+        if self.killed is not None:
+            return status, self.killed
+        errtype, reason = crash_report.describe_exit(status, usage.ru_maxrss, oom_kills)
+        return status, ExitCause(errtype, reason, crash=True)

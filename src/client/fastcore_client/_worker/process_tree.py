@@ -89,6 +89,7 @@ def children_of_thread(since: float) -> list[Process]:
     since_ticks = (since + suspended) * os.sysconf("SC_CLK_TCK") - 1
     for status in _started_since(since_ticks):
         with contextlib.suppress(OSError):  # The process is not a child of this thread.
+            # This call neither blocks nor reaps the process.
             exited = os.waitid(os.P_PID, status.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WNOTHREAD)
             if not exited:
                 found.append(status.process)
@@ -102,17 +103,18 @@ def _members(roots: Collection[Process], tag: str | None, since: int) -> Iterato
     # is gone is still that root's.
     sessions = {root.pid for root in roots if root.pid not in candidates or candidates[root.pid].process == root}
     marker = f"\0{TAG_VARIABLE}={tag}".encode()
-    children: dict[int, list[_Status]] = {}
+    others_by_parent: dict[int, list[_Status]] = {}
     found = []
     for pid, status in candidates.items():
         is_in_session = pid in sessions or status.session in sessions
         if is_in_session or (tag and marker in b"\0" + _read(pid, "environ")):
             found.append(status)
         else:
-            children.setdefault(status.parent, []).append(status)
+            others_by_parent.setdefault(status.parent, []).append(status)
+    # Add the descendants of the processes that matched directly.
     while found:
         status = found.pop()
-        found += children.pop(status.process.pid, ())
+        found += others_by_parent.pop(status.process.pid, ())
         if status.is_alive:
             yield status.process
 
@@ -134,6 +136,7 @@ def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: in
     deadline = time.monotonic() + KILL_SECONDS
     roots = set(roots)
     forbidden = set[Process]()
+    # Search again after each round, because a process may fork before it dies.
     while True:
         members = {process for process in _members(roots, tag, since) if process.pid != spare}
         members -= forbidden
@@ -153,32 +156,41 @@ def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: in
 
 
 def _guard() -> None:
-    """Track the supervisor's children, and kill those that are left when standard input ends, with their subprocesses.
+    """Run the guardian process, which kills the supervisor's children and their subprocesses if the supervisor dies.
 
-    The message `pid:start time:tag` adds a child if it comes with the child's kill pipe (see `guardian.py`), and
-    removes it otherwise. When the supervisor dies, the kernel only stops its children. Their connections stay open, so
-    the broker requeues their jobs only after the subprocesses are gone.
+    Standard input is a socket from the supervisor, so its end of file means that the supervisor is gone.
     """
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # systemd sends these to all processes.
         signal.signal(number, signal.SIG_IGN)
     if os.fork():  # The launcher's exit tells the supervisor that the guardian is running.
         os._exit(0)
     supervisor = socket.socket(fileno=0)
-    children: dict[bytes, list[int]] = {}
-    while True:
-        entry, pipe, _, _ = socket.recv_fds(supervisor, MESSAGE_MAX, 2)
-        if not entry:
-            break
-        for fd in children.pop(entry, ()):
-            os.close(fd)
-        if pipe:
-            children[entry] = pipe
+    children = _track_children(supervisor)
     for entry in children:
         pid, started, tag = entry.decode().split(":")
         child = Process(int(pid), int(started))
-        _signal(child, signal.SIGSTOP)  # The kernel closes the supervisor's files before it stops the children.
+        # The kernel also stops the child when the supervisor dies, but possibly later than this.
+        _signal(child, signal.SIGSTOP)
+        # The child dies last. That closes its connections, and the broker then requeues its jobs.
         kill_tree([child], tag, child.started, spare=child.pid)
         _signal(child, signal.SIGKILL)
+
+
+def _track_children(supervisor: socket.socket) -> dict[bytes, list[int]]:
+    """Read the supervisor's messages until end of file. Return the kill pipe of each child that is left, by its entry.
+
+    A message is an entry of the form `pid:start time:tag`. It adds that child if it carries the two descriptors of a
+    kill pipe (see `guardian.py`), and removes the child if it carries none.
+    """
+    children: dict[bytes, list[int]] = {}
+    while True:
+        entry, pipe_fds, _, _ = socket.recv_fds(supervisor, MESSAGE_MAX, maxfds=2)
+        if not entry:
+            return children
+        for fd in children.pop(entry, ()):
+            os.close(fd)
+        if pipe_fds:
+            children[entry] = pipe_fds
 
 
 def _signal(process: Process, number: int) -> None:

@@ -75,6 +75,7 @@ class Reporter:
         self._thread.join()
 
     def _run(self) -> None:
+        """Send the queued steps and outcomes, until `finish` has been called and nothing is left."""
         while True:
             is_last_round = self._stopping  # Nothing is queued after this is set.
             finished = [self._pending.popleft() for _ in range(len(self._pending))]
@@ -90,6 +91,7 @@ class Reporter:
                 self._wait()
 
     def _wait(self) -> None:
+        """Sleep until there is something to send. `put` wakes this thread only while `_waiting` is set."""
         self._waiting = True
         self._wake.clear()
         if not self._pending and not self._steps and not self._stopping:
@@ -106,11 +108,11 @@ class Reporter:
 
     def _send(self, finished: list[FinishedJob]) -> None:
         """Report outcomes, retrying indefinitely while the broker is unreachable."""
-        text = _encode_report(finished)
+        report = _encode_report(finished)
         reply = None  # Without a reply, the report is too large and is sent in two halves.
         try:
-            if len(text) <= FRAME_BYTES or len(finished) == 1:
-                reply = self._call_with_retry(text)
+            if len(report) <= FRAME_BYTES or len(finished) == 1:
+                reply = self._call_with_retry(report)
         except TooLargeError as error:
             if len(finished) == 1:
                 [(index, outcome, seconds)] = finished
@@ -128,6 +130,7 @@ class Reporter:
             self._send(finished[:half])
             self._send(finished[half:])
             return
+        # The reply gives the reason for each outcome that the broker has rejected, by job id.
         rejected = from_json(reply, type=dict[str, str])
         self._log.write(finished)
         for index, outcome, _ in finished:
@@ -135,13 +138,13 @@ class Reporter:
             self._states[index] = FREE
         self._on_reported()
 
-    def _call_with_retry(self, text: bytes) -> bytes:
-        """Send the report `text` until the broker accepts it, and return the reply. Raises TooLargeError."""
+    def _call_with_retry(self, report: bytes) -> bytes:
+        """Send the encoded `report` until the broker accepts it, and return the reply. Raises TooLargeError."""
         first_try = time.monotonic()
         while True:
             started = time.monotonic()
             try:
-                reply = self._client.call("REPORT", text)
+                reply = self._client.call("REPORT", report)
             except UnavailableError:
                 continue  # Retry without sleeping, because the failed call has already waited for its full timeout.
             except TooLargeError:
@@ -157,7 +160,9 @@ class Reporter:
             return reply or b"{}"
 
     def _count_and_log(self, index: int, outcome: Outcome, rejected: dict[str, str]) -> None:
-        self._inflight.table.counts[KINDS[type(outcome)][1]] += 1
+        """Count a reported outcome, and warn if its job id is among those that the broker has `rejected`."""
+        _, count_index = KINDS[type(outcome)]
+        self._inflight.table.counts[count_index] += 1
         if outcome.jid in rejected:
             job = self._inflight.jobs[index]
             assert job is not None
@@ -171,5 +176,6 @@ def _encode_report(finished: list[FinishedJob]) -> bytes:
     for _, outcome, seconds in finished:
         if not isinstance(outcome, Released):
             outcome.ran = round(seconds, 6)
-        by_kind.setdefault(KINDS[type(outcome)][0], []).append(outcome)
+        kind, _ = KINDS[type(outcome)]
+        by_kind.setdefault(kind, []).append(outcome)
     return to_json(by_kind)

@@ -40,6 +40,7 @@ class ScheduleAnnouncer:
         self._stopped.set()
 
     def _run(self) -> None:
+        """Announce the schedules periodically until stopped. A repeated rejection is logged only once."""
         client = self._client
         last_error = ""
         while client is not None and not self._stopped.is_set():
@@ -52,6 +53,6 @@ class ScheduleAnnouncer:
                     log.error("the broker rejected the application's schedules: %s", error)
                 last_error = str(error)
             self._stopped.wait(ANNOUNCE_SECONDS)
-            if client is not self._client:
+            if client is not self._client:  # `update` has replaced the client.
                 client.close()
                 client = self._client

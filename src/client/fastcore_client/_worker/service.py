@@ -28,18 +28,18 @@ def _fit_limits(settings: Settings) -> int:
         OSError: The configured children do not fit into the limit.
     """
     children = sum(group.max_children for group in settings.groups)
-    files, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = max(files, min(hard, FILES_MAX))
+    file_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = max(file_limit, min(hard_limit, FILES_MAX))
     with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard_limit))
+    file_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     reserved = SUPERVISOR_FILES + len(settings.groups) * FILES_PER_GROUP
     if settings.health:
         reserved += health.CONNECTIONS_MAX
-    fitting = max(0, files - reserved) // FILES_PER_CHILD
-    if fitting < children:
+    fitting_children = max(0, file_limit - reserved) // FILES_PER_CHILD
+    if fitting_children < children:
         raise OSError(
-            f"the limit of {files} open files allows only {fitting} worker processes, not {children}; "
+            f"the limit of {file_limit} open files allows only {fitting_children} worker processes, not {children}; "
             "raise it (ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile= in Docker) or run fewer processes"
         )
     log.info(
@@ -47,10 +47,11 @@ def _fit_limits(settings: Settings) -> int:
         available_cpus(),
         children,
         sum(group.max_children * group.slots for group in settings.groups),
-        files,
-        "the hard limit" if files == hard else f"capped; the hard limit is {hard}",
+        file_limit,
+        "the hard limit" if file_limit == hard_limit else f"capped; the hard limit is {hard_limit}",
     )
-    return fitting + len(settings.groups)
+    # The reserved files cover one further child per group, which exists during a reload.
+    return fitting_children + len(settings.groups)
 
 
 def _log_thread_failure(failure: "threading.ExceptHookArgs") -> None:
@@ -75,6 +76,7 @@ def serve(settings: Settings) -> int:
 
 
 def _supervise(settings: Settings) -> int:
+    """Start the health server and the autoscalers, run the supervisor, and return its exit status."""
     threading.excepthook = _log_thread_failure
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard the guardian's exit status.
     if not process_tree.has_own_proc():

@@ -71,6 +71,7 @@ def _unblock() -> None:
 
 
 def _reset() -> None:
+    """Undo the worker's signal handling in a process that a task has forked, and mark the process as a fork."""
     slots.is_fork = True
     context = running()
     if context is not None:

@@ -46,6 +46,7 @@ class Slot:
             self._on_outcome(index, outcome, started)
 
     def run_job(self, index: int, job: ReceivedJob) -> Outcome:
+        """Run a job and return its outcome. The job can be interrupted only while `_index` names its table entry."""
         try:
             try:
                 self._index = index

@@ -105,6 +105,7 @@ class Supervisor:
             self._reap_exited()
             self._handle_signals()
         self._guardian.close()
+        # Give the heartbeat threads a moment to send the final reports of the children.
         deadline = time.monotonic() + FINAL_REPORT_SECONDS
         for heartbeat in self._heartbeats:
             if heartbeat.must_flush or heartbeat.is_broker_reachable(time.monotonic()):
@@ -112,11 +113,12 @@ class Supervisor:
         return self._status
 
     def _install_signals(self) -> None:
+        """Make this process adopt orphans, and make signals wake the main loop, which then handles them."""
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)  # The templates leave their children to this process.
-        read, write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        signal.set_wakeup_fd(write, warn_on_full_buffer=False)
-        self._selector.register(read, selectors.EVENT_READ, lambda: os.read(read, 4096))
-        signal.signal(signal.SIGCHLD, lambda *_: None)
+        read_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
+        self._selector.register(read_fd, selectors.EVENT_READ, lambda: os.read(read_fd, 4096))
+        signal.signal(signal.SIGCHLD, lambda *_: None)  # Only a signal with a handler writes to the pipe.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda number, _: self._signals.append(number))
 
@@ -158,6 +160,7 @@ class Supervisor:
                 self.restart_children("SIGHUP")
 
     def _handle_events(self) -> None:
+        """Wait for at most one tick, and handle the control messages and the output that have arrived."""
         is_busy = self._shutdown.has_begun or any(child.is_busy or not child.is_ready for child in self.children)
         # `now` decides below whether to stop waiting for the rest of a child's incomplete log line. Take it before
         # reading the children's output. Otherwise, a stall after the read could split a line that arrived in time.
@@ -209,12 +212,13 @@ class Supervisor:
         process_group.fork_backoff = Backoff()
 
     def _handle_child_message(self, child: ChildHandle, message: messages.FromChild | None, fds: list[int]) -> None:
+        """Act on a child's control message. `message` is None at end of file, and `fds` came with the message."""
         if isinstance(message, Forked) and child.killed is None:
             child.adopt(message.pid)
             self._update_guardian()
             messages.send(child.control, Adopted())
         elif isinstance(message, Ready) and child.isolation is not None:
-            child.heartbeat = child.isolation.owner.heartbeat
+            child.heartbeat = child.isolation.owner.heartbeat  # Both are one worker to the broker.
         elif isinstance(message, Suspect):
             self._isolate(child, message, fds)
         elif isinstance(message, Ready):
@@ -241,7 +245,7 @@ class Supervisor:
             for group in self.process_groups:
                 queues += group.queues
             self._announcer.update(process_group.brokers, template.manifest, queues)
-            template.manifest = ""
+            template.manifest = ""  # Only the template's first child passes it on.
 
     def _isolate(self, owner: ChildHandle, suspect: Suspect, fds: list[int]) -> None:
         """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
@@ -261,10 +265,12 @@ class Supervisor:
     def _reap_exited(self) -> None:
         """Reap the processes that have exited or have failed to start, and the orphans that jobs have left."""
         for process in self._processes:
+            # A process without an id whose control socket has ended will never start.
             if not process.pid and process.control not in self._selector.get_map():
                 self._reap(process)
         while True:
             try:
+                # WNOWAIT leaves the process unreaped, so that its id stays reserved while its subprocesses are killed.
                 exited = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             except ChildProcessError:
                 return
@@ -291,6 +297,7 @@ class Supervisor:
         self._update_guardian()
 
     def _reap_template(self, template: TemplateHandle) -> None:
+        """Collect an exited template. If its group still needed it, have the App loaded again after a delay."""
         self._templates.remove(template)
         status, cause = template.wait()
         process_group = self._group_of(template)
@@ -302,6 +309,7 @@ class Supervisor:
         elif template is process_group.loading:
             process_group.loading = None
             self._handle_load_failure(process_group.load_backoff, cause)
+            # The brokers are known once any child has been ready, so without them the App has never worked.
             if status == CONFIG and not process_group.brokers and not self.settings.reload:
                 self._status = CONFIG
                 self._stop("the application has never loaded")
@@ -310,8 +318,8 @@ class Supervisor:
         """Collect an exited child, and count and log why it has exited."""
         self.children.remove(child)
         exit_info = child.reap()
-        self.counts = [sum(both) for both in zip(self.counts, exit_info.counts, strict=True)]
-        if child.heartbeat is None and child.killed is None:
+        self.counts = [total + count for total, count in zip(self.counts, exit_info.counts, strict=True)]
+        if child.heartbeat is None and child.killed is None:  # It has exited by itself before it was ready.
             self._handle_load_failure(self._group_of(child).fork_backoff, exit_info.cause)
         elif child.stop_requested and exit_info.status == 0:
             self.exit_counts["Requested"] += 1
@@ -348,6 +356,7 @@ class Supervisor:
     # --- starting processes ---
 
     def _resize(self, process_group: ProcessGroup, now: float) -> None:
+        """Start a new template if the group needs one, and then start or retire children to match the group's size."""
         if process_group.load_reason and process_group.loading is None and now >= process_group.load_backoff.until:
             process_group.loading = TemplateHandle(self.settings, process_group.group)
             self._templates.append(process_group.loading)
@@ -396,6 +405,7 @@ class Supervisor:
                 self._check_liveness(child, child.heartbeat, now)
 
     def _check_broker(self, now: float) -> None:
+        """Update `broker_unreachable` from the children's heartbeats, and log when an outage begins or ends."""
         heartbeats = [child.heartbeat for child in self.children if child.heartbeat is not None]
         is_reachable = any(heartbeat.is_broker_reachable(now) for heartbeat in heartbeats)
         self.broker_unreachable = bool(heartbeats) and not is_reachable

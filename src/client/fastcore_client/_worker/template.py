@@ -70,6 +70,7 @@ def main() -> None:
             if not packet:
                 return
             for stream in streams:
+                # The child would otherwise inherit the buffered output, and write it a second time.
                 stream.flush()
             request = cast(Fork, messages.to_child(packet))
             child.fork(control, config, request, fds, app, broker, pool_class)

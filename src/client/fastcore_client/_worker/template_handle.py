@@ -45,28 +45,31 @@ def _in_current_release(path: str) -> str:
 
 class TemplateHandle(ProcessHandle):
     def __init__(self, settings: Settings, group: GroupConfig):
+        """Start the template process. If that fails, log the error and leave `pid` at 0."""
         super().__init__(group)
         self.manifest = ""
         """The JSON that lists the App's declared schedules. It is cleared once they are being announced."""
         self._kill_at: float | None = None
         control, stdout, stderr = self._child_fds
-        public = replace(settings, broker=None, log_format=logformat.resolve_format(settings.log_format))
-        config = msgspec.json.encode(TemplateConfig(public, group, control, os.getpid())).decode()
+        # Broker URLs may contain passwords, so they are passed in the environment instead of on the command line.
+        public_settings = replace(settings, broker=None, log_format=logformat.resolve_format(settings.log_format))
+        config = msgspec.json.encode(TemplateConfig(public_settings, group, control, os.getpid())).decode()
         # gevent must patch the standard library before anything is imported.
-        patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
+        gevent_arguments = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
         environment = {**os.environ, process_tree.TAG_VARIABLE: self.tag}
         if settings.broker:
             environment[messages.BROKER_VARIABLE] = settings.broker
         if path := environment.get(PATH_VARIABLE):
             environment[PATH_VARIABLE] = json.dumps([_in_current_release(entry) for entry in json.loads(path)])
         try:
+            working_directory, _ = _start_directories()[0]  # Unresolved, so that it follows a changed symlink.
             self._popen = subprocess.Popen(
-                [_in_current_release(sys.executable), "-P", "-m", *patched, MODULE, config],
+                [_in_current_release(sys.executable), "-P", "-m", *gevent_arguments, MODULE, config],
                 stdout=stdout,
                 stderr=stderr,
                 pass_fds=[control],
                 start_new_session=True,
-                cwd=_start_directories()[0][0],
+                cwd=working_directory,
                 env=environment,
             )
             self.adopt(self._popen.pid)
