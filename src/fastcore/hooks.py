@@ -98,10 +98,11 @@ class Headers(MutableMapping[str, str]):
     def __setitem__(self, name: str, value: str) -> None:
         field = _validate_header(name, value)
         folded = self._fold(name)
-        indexes = [index for index, (key, _) in enumerate(self._fields) if self._fold(key) == folded]
-        if indexes:
-            self._fields[indexes[0]] = field
-            self._fields = [item for index, item in enumerate(self._fields) if index not in indexes[1:]]
+        matching_indexes = [index for index, (key, _) in enumerate(self._fields) if self._fold(key) == folded]
+        if matching_indexes:
+            # The new value takes the position of the first old one, and the others are removed.
+            self._fields[matching_indexes[0]] = field
+            self._fields = [item for index, item in enumerate(self._fields) if index not in matching_indexes[1:]]
         else:
             self._fields.append(field)
 
@@ -178,10 +179,11 @@ class _Message:
         return (self.headers.fields(), self._body) != self._original
 
     def _text(self, start: str) -> bytes:
+        """Serialize the head with the start line `start`. A buffered body gets a new Content-Length as its framing."""
         framing = self._framing
         if self._body is not None:
-            dropped = ("content-length", "transfer-encoding", "expect", "trailer")
-            framing = [field for field in framing if field[0].lower() not in dropped]
+            obsolete_framing = ("content-length", "transfer-encoding", "expect", "trailer")
+            framing = [field for field in framing if field[0].lower() not in obsolete_framing]
             if self._body or self._declares_body:
                 framing.append(("Content-Length", str(len(self._body))))
         lines = [start, *map(": ".join, self.headers.fields() + framing), "", ""]

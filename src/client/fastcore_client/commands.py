@@ -169,12 +169,12 @@ class Commands:
 
     def _push_frame_op(self, jobs: Sequence[Job], errors: dict[str, RejectedError]) -> Operation[None]:
         """Send `jobs` in one PUSHB, or in two halves if they are too large, and add the rejections to `errors`."""
-        text = to_json(jobs)
-        fits = len(text) <= FRAME_BYTES or len(jobs) == 1
+        frame = to_json(jobs)
+        fits = len(frame) <= FRAME_BYTES or len(jobs) == 1
         reply = None
         try:
             if fits:
-                reply = yield from self.call_op("PUSHB", text)
+                reply = yield from self.call_op("PUSHB", frame)
         except TooLargeError as error:
             if len(jobs) == 1:
                 [job] = jobs
@@ -182,7 +182,7 @@ class Commands:
                 if job.jobtype == WORKFLOW_JOBTYPE:
                     yield from self._push_large_workflow_op(job, errors)
                 return
-            fits = False
+            fits = False  # The broker's limit is lower than FRAME_BYTES.
         if not fits:
             half = len(jobs) // 2
             yield from self._push_frame_op(jobs[:half], errors)
@@ -191,8 +191,10 @@ class Commands:
             errors.update({jid: RejectedError.from_reply(reason) for jid, reason in _ERRORS.decode(reply).items()})
 
     def _push_large_workflow_op(self, workflow: Job, errors: dict[str, RejectedError]) -> Operation[None]:
+        """Send a workflow that was too large for PUSHB with its own command, and update its entry in `errors`."""
         try:
-            if (yield from self.push_op(workflow)):
+            is_created = yield from self.push_op(workflow)
+            if is_created:
                 del errors[workflow.jid]
             else:
                 errors[workflow.jid] = RejectedError.from_reply("DUPLICATE a workflow with this id exists")
@@ -272,7 +274,7 @@ class Commands:
 
         The call may return early, so check the status's `is_final` and call again if needed.
         """
-        if timeout < WAIT_SECONDS:
+        if timeout < WAIT_SECONDS:  # The broker could hold the request beyond the timeout, so poll instead.
             time.sleep(min(POLL_SECONDS, timeout))
             return self.track(jid)
         reply = self.call("TRACK", b"WAIT " + _sendable(jid).encode())
@@ -305,9 +307,9 @@ class Commands:
                 break
             page = _STEPS.decode(reply)
             steps += page.steps
-            if len(steps) >= page.size:
+            if len(steps) >= page.size:  # `size` counts the steps of all pages.
                 break
-        return [step for step in steps if step.id]
+        return [step for step in steps if step.id]  # The step that ends a group has no job, and so no id.
 
     def cancel_workflow_op(self, id: str) -> Operation[str]:
         """Cancel a workflow, and return the outcome as `cancel` does."""

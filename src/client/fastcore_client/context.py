@@ -177,7 +177,7 @@ class Context:
             return
         try:
             loop = asyncio.get_running_loop()
-        except RuntimeError:
+        except RuntimeError:  # There is no event loop, so the caller is synchronous and may block.
             run(self._progress_op(app, int(percent), desc))
         else:
             sending = loop.create_task(arun(self._progress_op(app, int(percent), desc)))

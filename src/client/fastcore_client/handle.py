@@ -138,7 +138,10 @@ class Handle(Generic[R]):
             raise TimeoutError(f"timed out waiting for the result of {self._subject}: no broker responded") from error
 
     def _get_op(self, deadline: float, status: JobStatus | None = None) -> Operation[R]:
-        """Wait for the result. `status` is from an earlier lookup, and only a success cannot have changed since."""
+        """Wait until `deadline`, a time on `App.timer`, for the job's result. Raises the errors of `get`.
+
+        `status` is from an earlier lookup, if there was one. It is used only if it is a success, which cannot change.
+        """
         self._require_committed("wait for")
         app = self._app
         if status is None or status.state != "success":
@@ -149,11 +152,13 @@ class Handle(Generic[R]):
             if remaining <= 0:
                 state = self._state_name(status)
                 raise TimeoutError(f"timed out waiting for the result: {self._subject} is still {state}")
-            waiting = self._wait_op(remaining)
+            wait_operation = self._wait_op(remaining)
             try:
-                status = yield from app.broker.within_op(remaining + LAST_STATUS_SECONDS, waiting)
+                status = yield from app.broker.within_op(remaining + LAST_STATUS_SECONDS, wait_operation)
             except TimeoutError:
-                if app.timer() < deadline:  # In eager mode, it may be the task's own.
+                # After the deadline, the next round raises a more informative error. Before it, the error is not this
+                # timeout: in eager mode, the task itself may have raised it.
+                if app.timer() < deadline:
                     raise
         if status.state == "success":
             result: R = self._decode(status.result)
@@ -201,13 +206,15 @@ class Handles(list[Handle[R]]):
         return await arun(self._get_op(timeout))
 
     def _get_op(self, timeout: Duration | None) -> Operation[list[R]]:
+        """Wait for each job in turn. The statuses are fetched in bulk, so that a finished job needs no request."""
         deadlines = [handle._deadline(timeout) for handle in self]
         results: list[R] = []
         statuses = deque[JobStatus | None]()
         for handle, deadline in zip(self, deadlines, strict=True):
             if not statuses:
                 statuses += yield from self._look_up_op(len(results), deadline)
-            results.append((yield from handle._get_op(deadline, statuses.popleft())))
+            result = yield from handle._get_op(deadline, statuses.popleft())
+            results.append(result)
         return results
 
     def _look_up_op(self, start: int, deadline: float) -> Operation[list[JobStatus | None]]:
@@ -218,13 +225,14 @@ class Handles(list[Handle[R]]):
         def is_job_of_same_app(handle: Any) -> bool:
             return type(handle) is Handle and handle._app is first._app
 
-        jobs = list(takewhile(is_job_of_same_app, following))
-        if len(jobs) > 1:
-            request = first._app.broker.track_many_op([job.id for job in jobs])
+        # One request can cover only consecutive plain jobs at the same broker.
+        job_handles = list(takewhile(is_job_of_same_app, following))
+        if len(job_handles) > 1:
+            request = first._app.broker.track_many_op([job.id for job in job_handles])
             with contextlib.suppress(TooLargeError):  # The ids exceed the broker's `limits.line_bytes`.
                 statuses = yield from first._first_request_op(deadline, request)
                 return list(statuses)
-        return [None] * max(len(jobs), 1)
+        return [None] * max(len(job_handles), 1)
 
 
 def _progress(status: JobStatus) -> Progress:

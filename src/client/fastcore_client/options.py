@@ -120,6 +120,7 @@ class Options(Struct, frozen=True, kw_only=True):
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be 'success', 'start' or 'end', not {self.unique_until!r}")
         if isinstance(cast(object, self.id), UUID):
+            # The class is frozen, so a plain assignment would fail.
             force_setattr(self, "id", str(self.id))
         if self.id == "":
             raise ValueError("the job id must not be empty")
@@ -161,7 +162,7 @@ class Options(Struct, frozen=True, kw_only=True):
             if value is not None and not is_switch:
                 force_setattr(self, name, to_seconds(value, name, *bounds))
         if isinstance(self.expires, datetime):
-            to_timestamp(self.expires, "expires")
+            to_timestamp(self.expires, "expires")  # This only checks the range.
         elif self.expires is not None:
             force_setattr(self, "expires", to_seconds(self.expires, "expires"))
 
@@ -246,7 +247,7 @@ def check_defaults(defaults: Mapping[str, Any]) -> Options:
     if "id" in defaults:
         raise ValueError("the option 'id' must not have a default, because all jobs would share it")
     options = Options(**defaults)
-    options.static_custom("")
+    options.static_custom("")  # This validates `rate`, `backoff` and `fairness_key`.
     return options
 
 

@@ -58,9 +58,10 @@ class Task(Generic[P, R]):
         self._set_options(job_options)
 
     def _set_options(self, job_options: Options) -> None:
+        """Adopt the options, and compute once the parts of a job that are the same for every call."""
         self.job_options = job_options
         if job_options.codec is not None:
-            self.app.codec(job_options.codec)
+            self.app.codec(job_options.codec)  # This raises ValueError for an unknown codec.
         self._custom = job_options.static_custom(self.name)
         if job_options.unique_for is not None and job_options.unique_key is None and self.signature.positional_names:
             # The broker then compares arguments by name: f(1) equals f(a=1), also after a deploy has moved `a`.
@@ -186,7 +187,8 @@ class Task(Generic[P, R]):
                 raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
             jobs.append(self.build_job(args, {}))
         created = yield from self.app.send_many_op(jobs, connection)
-        return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), created))
+        jids = map(attrgetter("jid"), jobs)
+        return Handles(map(Handle, repeat(self), jids, created))
 
     # --- drafts and handles ---
 
@@ -214,6 +216,7 @@ class Task(Generic[P, R]):
             injected: The number of leading arguments that the broker will add, such as a previous job's result.
         """
         custom = self._custom
+        # Most calls have only plain positional arguments, which need neither encoding nor metadata of their own.
         if kwargs or injected or self._varies or not self.signature.is_plain_call(args):
             args, custom = self._encode(args, kwargs, at, injected)
         job_options = self.job_options
@@ -245,11 +248,12 @@ class Task(Generic[P, R]):
             custom["expires_at"] = format_time(expires_at)
 
         def compute(option: str) -> Any:
+            """Call the key function of `option` with the call's arguments. It must not use an injected result."""
             if not injected:
                 return getattr(job_options, option)(*key_args, **key_kwargs)
-            previous = _PreviousResult(f"{self.name}: {option}")
-            key = getattr(job_options, option)(previous, *key_args, **key_kwargs)
-            return previous.refuse() if key is previous else key
+            previous_result = _PreviousResult(f"{self.name}: {option}")
+            key = getattr(job_options, option)(previous_result, *key_args, **key_kwargs)
+            return previous_result.refuse() if key is previous_result else key
 
         if callable(job_options.fairness_key):
             custom |= fairness_custom(compute("fairness_key"))

@@ -85,7 +85,7 @@ class _Enqueueable(Generic[H]):
         if in_ is not None and at is not None:
             raise ValueError("pass either `in_` (a delay) or `at` (a start time), not both")
         app = self._find_app()
-        if app is None:
+        if app is None:  # The workflow has only empty groups, so there is nothing to send.
             _, handle = self.build()
             return handle
         start = None
@@ -126,6 +126,9 @@ class Draft(_Enqueueable[Handle[R]], Generic[R]):
         return job, Handle(self.task, job.jid)
 
     def _compile(self, steps: list[dict[str, Any]], edges: Edges, at: float | None) -> int:
+        """Append this call to `steps`, linked to earlier ones by `edges`, and return its index there."""
+        # An error callback receives the failure, and a later step the previous result. An `on_end` callback gets
+        # nothing.
         has_input = "on_failure" in edges or ("after" in edges and "on_end" not in edges)
         takes_result = has_input and self.task.job_options.takes_result
         job = self.task.build_job(self.args, self.kwargs, at, injected=int(takes_result))
@@ -200,12 +203,13 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
             yield from part.calls()
 
     def build(self, at: float | None = None, app: "App | None" = None) -> tuple[Job, WorkflowHandle[R]]:
+        """Return the one job that carries all steps as its arguments, and the workflow's handle."""
         steps: list[dict[str, Any]] = []
-        result = self._compile(steps, {}, at)
+        result_step = self._compile(steps, {}, at)
         options = self.workflow_options or Options()
         own_app = self._find_app()
         app = app or own_app
-        custom = {"name": self._name or repr(self)[:200], "result": result, **options.static_custom("")}
+        custom = {"name": self._name or repr(self)[:200], "result": result_step, **options.static_custom("")}
         if app:
             # The token lets the broker recognize a resent request, which would otherwise start the workflow again.
             custom |= new_enqueue_token(app.timeout)
@@ -254,14 +258,15 @@ class _WithCallback(Workflow[Any]):
         return repr(self._parts[0])
 
     def _compile(self, steps: list[dict[str, Any]], edges: Edges, at: float | None) -> int:
+        """Append the steps of the body, and then those of the callback. Return the index of the body's result step."""
         body, callback = self._parts
-        result = body._compile(steps, edges, at)
+        result_step = body._compile(steps, edges, at)
         if edges.keys() - {"after"}:  # This is itself a callback. Add a step that succeeds only if it is started.
             steps.append({"join": [], **edges})
             edges = {"after": len(steps) - 1}
         # With `edges`, the callback does not run if the body could not start because an earlier step has failed.
-        callback._compile(steps, {**edges, self._trigger: result}, at)
-        return result
+        callback._compile(steps, {**edges, self._trigger: result_step}, at)
+        return result_step
 
 
 def _summarize(parts: Sequence[Part[Any]], separator: str) -> str:
@@ -272,6 +277,7 @@ def _summarize(parts: Sequence[Part[Any]], separator: str) -> str:
 
 
 def _check_limits(workflow: Job) -> None:
+    """Raise TooLargeError if the broker would reject the workflow for its size, or ValueError if an id repeats."""
     steps = len(workflow.args)
     if steps > WORKFLOW_STEPS_MAX:
         raise TooLargeError(f"a workflow must have at most {WORKFLOW_STEPS_MAX} jobs and groups, not {steps}")

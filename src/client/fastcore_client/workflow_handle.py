@@ -86,7 +86,8 @@ class WorkflowHandle(Handle[R]):
         # A workflow that was enqueued in a transaction is "pending" before the broker has read it.
         if status.workflow == self.id or status.state in ("pending", "unknown"):
             return status
-        if (yield from self._steps_op()):
+        steps = yield from self._steps_op()
+        if steps:  # The workflow exists as well as the job.
             raise IdInUseError(
                 f"a job was enqueued with the id of {self._subject}, and hides its state and result; use steps(), "
                 "and give jobs and workflows distinct ids"

@@ -81,12 +81,14 @@ class Pipelines:
         """
         connections = self._connections
         replies = {}
+        # After IDLE_SECONDS without use, return the connections to their pools, which replace closed ones.
         while connections and time.monotonic() > self._idle_at:
             pool, connection = connections.popitem()
             if connection._sock:
                 connection._sock.settimeout(connection.socket_timeout)
             pool.release(connection)
         try:
+            # Send all pipelines before reading any reply, so that the servers work in parallel.
             for pool, (data, _) in pipelines.items():
                 if pool not in connections:
                     connections[pool] = pool.get_connection()
@@ -100,7 +102,7 @@ class Pipelines:
                     if not (data := connections[pool]._sock.recv(65536)):
                         raise redis.ConnectionError("the server has closed the connection")
                     self._reader.feed(data)
-                    received += iter(self._reader.gets, ...)
+                    received += iter(self._reader.gets, ...)  # `gets` returns Ellipsis when it needs more data.
                 replies[pool] = received
         except BaseException:
             # A late or partial reply must not be taken for that of the next command.

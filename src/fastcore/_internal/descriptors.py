@@ -99,8 +99,8 @@ class RejectionReporter:
         for name, counter in self._counters.items():
             counter.inc(stats[name] - self._published[name])
         self._published = stats
-        rejected, errors, shortages = (stats[name] - self._logged[name] for name in self._counters)
-        if not (rejected or errors or shortages) or self._clock() < self._logged_at + LOG_INTERVAL:
+        rejected, accept_errors, shortages = (stats[name] - self._logged[name] for name in self._counters)
+        if not (rejected or accept_errors or shortages) or self._clock() < self._logged_at + LOG_INTERVAL:
             return
         self._logged = stats
         self._logged_at = self._clock()
@@ -118,6 +118,6 @@ class RejectionReporter:
                 resource.getrlimit(resource.RLIMIT_NOFILE)[0],
                 HOW_TO_RAISE,
             )
-        if errors:
+        if accept_errors:
             reason = os.strerror(stats["accept_errno"])
             self._log.error("cannot accept connections: %s; new clients are left waiting in the listen backlog", reason)

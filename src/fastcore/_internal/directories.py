@@ -68,9 +68,11 @@ def identify(path: AnyPath) -> Format | None:
     names = _list_names(directory)
 
     def has(pattern: str, content: bytes = b"") -> bool:
+        """Return whether an entry's name matches `pattern` and, if `content` is given, its first bytes match that."""
         matching = (directory / name for name in names if re.fullmatch(pattern, name))
         return any(not content or re.match(content, _read_head(file)) for file in matching)
 
+    # The first test that matches decides. Formats share some file names, so the more specific tests come first.
     if has(r"backup\.json") and has(r"\d+\.(copy|resp)"):
         return Format.KV_BACKUP
     if RESTORING in names and "CURRENT" not in names and _list_names(directory / RESTORING):

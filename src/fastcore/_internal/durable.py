@@ -62,7 +62,7 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
         if os.access(directory, os.W_OK, effective_ids=True):
             sync(directory)
         directory = directory / ".."
-        child = status
+        child_status = status
         try:
             status = directory.stat()
         except PermissionError:
@@ -70,7 +70,7 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
             # working directory.
             return
         # Stop at the root of the file system, whose parent is itself or on another device.
-        if status.st_dev != child.st_dev or status.st_ino == child.st_ino:
+        if status.st_dev != child_status.st_dev or status.st_ino == child_status.st_ino:
             return
 
 
@@ -130,6 +130,7 @@ def create(path: StrPath, data: bytes, mode: int = 0o600) -> None:
             file.flush()
             os.fsync(file.fileno())
             try:
+                # Unlike a rename, a link fails if the target exists.
                 os.link(temporary, target)
             except OSError:  # Another process created the file first, or the file system has no hard links.
                 if not target.exists():
@@ -229,6 +230,7 @@ def _copy_access_rights(source: Path, fd: int) -> None:
     # Copy the group and then the owner. Both may fail unless this process is root. Ignore a failure that takes access
     # away from no one: the old owner is root, or the old group has the same permissions as all other users.
     group_matters = (old.st_mode >> 3) & 0o7 != old.st_mode & 0o7
+    # `ids` has the user and the group for fchown, where -1 leaves one unchanged.
     for differs, ids, matters in (
         (old.st_gid != new.st_gid, (-1, old.st_gid), group_matters),
         (old.st_uid != new.st_uid, (old.st_uid, -1), old.st_uid != 0),

@@ -72,8 +72,8 @@ def ratelimit(results: Iterable[tuple[Policy | str, RateLimitResult]], *, partit
     items = []
     for policy, result in results:
         name = policy if isinstance(policy, str) else policy.name
-        until = result.reset_after if result.allowed else result.retry_after
-        window = f";t={_integer(_whole_seconds(until))}" if until < math.inf else ""
+        seconds_until_reset = result.reset_after if result.allowed else result.retry_after
+        window = f";t={_integer(_whole_seconds(seconds_until_reset))}" if seconds_until_reset < math.inf else ""
         items.append(f"{_string(name)};r={_integer(result.remaining)}{window}{_partition(partition_key)}")
     return _list(items)
 
@@ -106,6 +106,7 @@ def headers(
 
 
 def _window(quota: Quota) -> tuple[int, int]:
+    """Return the `q` and `w` of RateLimit-Policy: the units allowed in the period rounded up to whole seconds."""
     if quota.burst:
         units = Fraction(quota.rate)
         period = Fraction(quota.period)
@@ -113,8 +114,8 @@ def _window(quota: Quota) -> tuple[int, int]:
         limit, period_ns = quota.as_window()
         units = Fraction(limit)
         period = Fraction(period_ns, 1_000_000_000)
-    w = math.ceil(period)
-    return math.floor(units * w / period), w
+    window_seconds = math.ceil(period)
+    return math.floor(units * window_seconds / period), window_seconds
 
 
 def _whole_seconds(seconds: float) -> int:

@@ -85,7 +85,7 @@ class Quota:
         if 0 < self.rate < 1:
             units, ratio_ns = self.as_ratio()
             limit = 1
-            period_ns = -(-ratio_ns // units)
+            period_ns = (ratio_ns + units - 1) // units  # Rounded up.
         if period_ns == 0:
             raise ValueError(f"period must be at least one nanosecond, not {self.period} seconds")
         return min(limit, _WINDOW_LIMIT_MAX), min(period_ns, _WINDOW_NS_MAX)

@@ -144,11 +144,13 @@ def _read_metadata(path: Path, number: int) -> dict[str, Any]:
         checksum = None
         content = {}
     if checksum != _checksum(content):
-        text = f"the metadata of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
-        raise CorruptionError(errno.EBADMSG, text, str(file))
+        message = (
+            f"the metadata of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
+        )
+        raise CorruptionError(errno.EBADMSG, message, str(file))
     if content["format"] != FORMAT:
-        text = f"backup {number} was made by a later version of fastcore; use that version, or another backup"
-        raise StoreError(errno.ENOTSUP, text, str(file))
+        message = f"backup {number} was made by a later version of fastcore; use that version, or another backup"
+        raise StoreError(errno.ENOTSUP, message, str(file))
     return content
 
 
@@ -217,6 +219,7 @@ def backup_from(fetch: Callable[[Path], object], path: StrPath) -> Backup:
             if (damage := _find_damage(incoming)) is not None:
                 text = f"the store is damaged: {damage}; no backup was made. See `fastcore store repair --help`"
                 raise CorruptionError(errno.EBADMSG, text)
+            # Verification has created lock files, which do not belong in the backup.
             for lock in set(incoming.iterdir()) - files:
                 lock.unlink()
             return _copy_checkpoint(incoming, root, None)
@@ -239,33 +242,34 @@ def _is_table(name: str) -> bool:
 
 
 def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Backup:
-    shared = root / TABLES
-    shared.mkdir(0o700, exist_ok=True)
+    """Make the checkpoint in `source` a new backup under `root`. Only tables that `root` lacks are copied."""
+    tables_directory = root / TABLES
+    tables_directory.mkdir(0o700, exist_ok=True)
     tables = []
-    missing = []
+    tables_to_copy = []
     for table in sorted(entry for entry in source.iterdir() if _is_table(entry.name)):
         size = table.stat().st_size
-        target = shared / f"{table.stem}-{_digest(table)}.tbl"
+        target = tables_directory / f"{table.stem}-{_digest(table)}.tbl"
         tables.append({"name": table.name, "file": target.name, "bytes": size})
         if not target.exists() or target.stat().st_size != size:
-            missing.append((table, target, size))
-    total = sum(size for _, _, size in missing)
-    counter = _ProgressCounter(total, progress)
-    for table, target, _ in missing:
+            tables_to_copy.append((table, target, size))
+    bytes_to_copy = sum(size for _, _, size in tables_to_copy)
+    counter = _ProgressCounter(bytes_to_copy, progress)
+    for table, target, _ in tables_to_copy:
         _copy(table, target, counter)
     # Sync the directory even if nothing was copied: this backup may reuse table files that an interrupted backup copied
     # without syncing the directory.
-    durable.sync(shared)
+    durable.sync(tables_directory)
     number = max(_backup_numbers(root), default=0) + 1
-    content = {
+    metadata = {
         "format": FORMAT,
         "created": time.time(),
         "tables": tables,
-        "copied_tables": len(missing),
-        "copied_bytes": total,
+        "copied_tables": len(tables_to_copy),
+        "copied_bytes": bytes_to_copy,
     }
-    _publish_backup(root, number, source, content)
-    return _summarize(number, content)
+    _publish_backup(root, number, source, metadata)
+    return _summarize(number, metadata)
 
 
 def _publish_backup(root: Path, number: int, source: Path, content: dict[str, Any]) -> None:
@@ -351,8 +355,8 @@ def _reserve(target: Path) -> Iterator[None]:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            text = "another restore is writing to this directory; wait until it is done"
-            raise LockedError(errno.EBUSY, text, str(target)) from None
+            message = "another restore is writing to this directory; wait until it is done"
+            raise LockedError(errno.EBUSY, message, str(target)) from None
         if (target / directories.RESTORING / "CURRENT").exists() and not (target / "CURRENT").exists():
             for file in target.iterdir():  # A restore was interrupted while it moved these files up.
                 if STORE_FILE.fullmatch(file.name):
@@ -382,6 +386,7 @@ def _move_up(staging: Path) -> None:
 def _copy_backup_files(
     root: Path, number: int, content: dict[str, Any], staging: Path, progress: Progress | None
 ) -> None:
+    """Copy the tables and other files of backup `number`, as its metadata `content` lists them, into `staging`."""
     counter = _ProgressCounter(sum(table["bytes"] for table in content["tables"]), progress)
     try:
         for table in content["tables"]:
@@ -427,6 +432,7 @@ def purge(path: StrPath, *, keep: int) -> list[int]:
         removed = numbers[:-keep]
         # Read the metadata first, so that nothing is removed if a backup that should be kept is damaged.
         kept = [_read_metadata(root, number) for number in numbers[-keep:]]
+        # The rename removes each backup atomically, before its files are deleted.
         for number in removed:
             (root / str(number)).rename(root / f"{number}.gone")
         durable.sync(root)

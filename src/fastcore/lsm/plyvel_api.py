@@ -57,9 +57,9 @@ def format_property(stats: StoreStats, name: bytes) -> bytes | None:
     """Return the LevelDB property `name`, totaled over all keyspaces, or None if there is no such property."""
     keyspaces = stats.keyspaces.values()
     levels = []  # The number of tables and their size in bytes, for each level.
-    for same in zip(*(keyspace.levels for keyspace in keyspaces), strict=True):
-        tables = sum(level.tables for level in same)
-        size = sum(level.bytes for level in same)
+    for keyspace_levels in zip(*(keyspace.levels for keyspace in keyspaces), strict=True):
+        tables = sum(level.tables for level in keyspace_levels)
+        size = sum(level.bytes for level in keyspace_levels)
         levels.append((tables, size))
     match = re.fullmatch(rb"leveldb\.num-files-at-level(\d+)", name)
     if match and int(match[1]) < len(levels):

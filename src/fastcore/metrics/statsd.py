@@ -110,18 +110,19 @@ class Flusher:
         """
         lines: list[Line] = []
         with self._baseline.update() as totals:
-            removed = set(totals)
+            removed_keys = set(totals)
             for family in self._metrics.collect():
                 for sample, (name, tags) in zip(family.samples, self._names(family), strict=True):
                     if isinstance(sample.value, int) and family.type == "gauge":
                         lines.append(Line("g", name, sample.value, tags))
                         continue
+                    # A counter or histogram is sent as its change since the total that is stored under this key.
                     identity = repr((family.name, sample.labels)).encode()
                     key = blake2b(identity, digest_size=8).digest()
-                    removed.discard(key)
+                    removed_keys.discard(key)
                     for kind, suffix, value in self._advance(totals, key, sample.value):
                         lines.append(Line(kind, name + suffix, value, tags))
-            for key in removed:
+            for key in removed_keys:
                 del totals[key]
         return lines
 
@@ -152,10 +153,10 @@ class Flusher:
                 break
         name = _invalid_in_name.sub("_", name)
         names = [self._name(name, sample.labels, unique=False) for sample in family.samples]
-        uses = collections.Counter(names)
+        name_counts = collections.Counter(names)
         return [
-            found if uses[found] == 1 else self._name(name, sample.labels, unique=True)
-            for found, sample in zip(names, family.samples, strict=True)
+            name_and_tags if name_counts[name_and_tags] == 1 else self._name(name, sample.labels, unique=True)
+            for name_and_tags, sample in zip(names, family.samples, strict=True)
         ]
 
     def _name(self, name: str, labels: Mapping[str, str], unique: bool) -> tuple[str, str]:
@@ -170,26 +171,28 @@ class Flusher:
     ) -> Iterator[tuple[Literal["c", "g"], str, float]]:
         """Store the total of a counter or histogram, and yield the kind, name suffix and value of each change."""
         total = value if isinstance(value, int) else value.count
-        sent, sent_sum, sent_buckets = totals.get(key, (0, 0, ()))
-        if total < sent:  # The series was removed and has been created again.
+        sent_total, sent_sum, sent_buckets = totals.get(key, (0, 0, ()))
+        if total < sent_total:  # The series was removed and has been created again.
             del totals[key]
-            sent = 0
+            sent_total = 0
             sent_sum = 0
             sent_buckets = ()
-        if total == sent:
+        if total == sent_total:
             return
         if isinstance(value, int):
             totals[key] = (total, 0, ())
-            yield "c", "", total - sent
+            yield "c", "", total - sent_total
             return
         bounds, buckets = zip(*value.buckets(), strict=True)
         totals[key] = (total, value.sum, buckets)
-        yield "c", ".count", total - sent
+        yield "c", ".count", total - sent_total
         yield "c", ".sum", value.sum - sent_sum
         increases = [now - before for now, before in zip_longest(buckets, sent_buckets, fillvalue=0)]
-        ranks = list(accumulate(increases))
+        cumulative_counts = list(accumulate(increases))
         for quantile in self._quantiles:
-            index = next(i for i, rank in enumerate(ranks) if rank and rank >= quantile * ranks[-1])
+            # Find the first bucket that reaches this quantile of the observations since the last flush.
+            rank = quantile * cumulative_counts[-1]
+            index = next(i for i, count in enumerate(cumulative_counts) if count and count >= rank)
             # The last bucket has no upper bound, so its lower bound is reported.
             index = min(index, len(bounds) - 2)
             percentile = f"{quantile * 100:g}".replace(".", "_")

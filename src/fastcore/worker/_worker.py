@@ -170,6 +170,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self._stopping = gevent.event.Event()
         # One byte of shared memory that the worker sets once it accepts connections, and that the master can read.
         self._started = mmap.mmap(-1, 1)
+        # A shared integer through which the master can shorten the drain. -1 stands for the graceful timeout.
         self._drain_seconds = memoryview(mmap.mmap(-1, 4)).cast("i")
         self._drain_seconds[0] = -1
 
@@ -271,8 +272,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             # The C server needs more descriptors than the gevent worker for the same connections, and reserves some.
             raise_file_limit(FILES_PER_CONNECTION * self.cfg.worker_connections)
         grow_file_table()
-        if names := self._apply_settings():
-            self.log.info("Serving with gunicorn's slower HTTP code because of these settings: %s", ", ".join(names))
+        if fallback_names := self._apply_settings():
+            self.log.info(
+                "Serving with gunicorn's slower HTTP code because of these settings: %s", ", ".join(fallback_names)
+            )
             self._announce_start()
             super().run()
             return
@@ -321,21 +324,23 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
                 self.log.error("%s", problem)
                 sys.exit(Arbiter.WORKER_BOOT_ERROR)
             return []
-        names = fallback_settings(self.cfg)
-        if self.cfg.is_ssl and not names:
+        fallback_names = fallback_settings(self.cfg)
+        if self.cfg.is_ssl and not fallback_names:
             try:
                 self.tls = tls_context(self.cfg)
             except TlsError as error:
                 return [f"certfile ({error})"]
-        return names
+        return fallback_names
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
-        seconds = 2 if self.service is not None and self.timeout > 2 else 1
+        """Send gunicorn's heartbeat and publish statistics periodically, until the worker is told to stop."""
+        interval = 2 if self.service is not None and self.timeout > 2 else 1
         while self.alive:
             self.notify()
             rejections.report()
             logstream.publish_drops(self.metrics)
-            self._stopping.wait(seconds - time.time() % seconds)  # A service's periodic work shares this wake-up.
+            # Wake at a multiple of the interval, so that a service's periodic work shares the wake-up.
+            self._stopping.wait(interval - time.time() % interval)
 
     def _announce_start(self) -> None:
         self._started[0] = 1
@@ -363,12 +368,12 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         def time_left() -> float:
             nonlocal deadline
             seconds = self._drain_seconds[0]
-            if seconds < 0 or self.ppid != os.getppid():
+            if seconds < 0 or self.ppid != os.getppid():  # The master has set no limit, or has died.
                 seconds = self.cfg.graceful_timeout
             deadline = min(deadline, time.monotonic() + seconds)
             return deadline - time.monotonic()
 
-        time_left()
+        time_left()  # The first call sets the deadline.
         return time_left
 
     def _drain(self, time_left: Callable[[], float]) -> None:
@@ -383,14 +388,14 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             # connections that are never accepted.
             for listener in self.sockets:
                 listener.close()
-        while (left := time_left()) > 0:
+        while (seconds_left := time_left()) > 0:
             self.notify()
             if self._has_work():
                 gevent.sleep(SERVICE_POLL)
             elif self.server is None or idle.is_set():
                 return
             else:
-                idle.wait(min(left, 1.0))
+                idle.wait(min(seconds_left, 1.0))
         self.log.warning("Worker graceful timeout (pid:%s)", self.pid)
         if self.server is not None:
             _abort_requests(self.server)
@@ -440,7 +445,7 @@ def _isolate_from_forks(reactor: Reactor) -> None:
 def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
     """Change the mode of a Unix socket to 0600 if every user may connect to it, which is gunicorn's default."""
     name = listener.getsockname()
-    if not isinstance(name, str):
+    if not isinstance(name, str):  # It is a TCP socket or an abstract Unix socket, which has no file.
         return
     try:
         if not Path(name).stat().st_mode & stat.S_IWOTH:
@@ -493,11 +498,12 @@ def _let_booting_workers_stop() -> None:
 
 
 def _inherited_region() -> Region | None:
-    number = os.environ.pop(REGION_FD, None)
-    if number is None:
+    """Attach the shared memory that the old master has passed on in a binary upgrade. Return None if there is none."""
+    fd_text = os.environ.pop(REGION_FD, None)
+    if fd_text is None:
         return None
     try:
-        region = Region.attach(int(number))
+        region = Region.attach(int(fd_text))
         region.set_inheritable(False)
     except (RegionError, OSError, ValueError) as error:
         print(

@@ -75,7 +75,7 @@ class RequestObserver:
         inputs = request.environ_inputs()
         worker.cfg.pre_request(worker, request)
         sock = original["gunicorn.socket"]
-        if request.environ_inputs() != inputs:
+        if request.environ_inputs() != inputs:  # The hook has changed the request, so the environ is built again.
             peer = self._native.peer  # The address of a Unix socket's peer is empty.
             listener = (original["SERVER_NAME"], original["SERVER_PORT"]) if peer else sock.getsockname()
             _, self._environ = wsgi.create(request, sock, peer, listener, worker.cfg)
@@ -95,6 +95,7 @@ class RequestObserver:
         native = self._native
         response = self._update_response()
         if response is None or native.error_status or native.status is None:
+            # The application has not produced the response, so log the server's own error status.
             response = wsgi.Response(self._request, None, self._worker.cfg)
             status = HTTPStatus(native.error_status or 500)
             response.status = f"{status.value} {status.phrase}"
@@ -117,6 +118,7 @@ class RequestObserver:
             worker.wake()
 
     def _update_response(self) -> wsgi.Response | None:
+        """Copy the C server's response state to gunicorn's object, and return that. It is None before `begin`."""
         native = self._native
         response = self._response
         if response is not None and native.status is not None:

@@ -61,14 +61,15 @@ def _disable_malformed_exporters() -> None:
     """Keep malformed endpoints from the SDK, whose errors quote fragments that no filter can recognize."""
     for signal in ("TRACES", "METRICS", "LOGS"):
         variables = f"OTEL_EXPORTER_OTLP_{signal}_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"
-        variable = next(filter(os.environ.get, variables), None)
+        variable = next((name for name in variables if os.environ.get(name)), None)  # The first that is set applies.
         exporters = (os.environ.get(f"OTEL_{signal}_EXPORTER") or "otlp").split(",")
-        others = [name for name in exporters if not name.strip().startswith("otlp")]
-        if variable and others != exporters and not urls.is_well_formed_http(os.environ[variable].strip()):
+        other_exporters = [name for name in exporters if not name.strip().startswith("otlp")]
+        uses_otlp = other_exporters != exporters
+        if variable and uses_otlp and not urls.is_well_formed_http(os.environ[variable].strip()):
             log.warning(
                 "%s is not a valid URL, so %s are not exported; %s", variable, signal.lower(), urls.ENCODING_ADVICE
             )
-            os.environ[f"OTEL_{signal}_EXPORTER"] = ",".join(others) or "none"
+            os.environ[f"OTEL_{signal}_EXPORTER"] = ",".join(other_exporters) or "none"
 
 
 def hide_exporter_credentials() -> None:
@@ -84,11 +85,13 @@ def _hide_arguments(record: logging.LogRecord) -> bool:
 
 
 def _hide_credentials(record: logging.LogRecord) -> bool:
+    """Mask header values and URLs in a record's message and traceback. Return True, so that logging keeps it."""
     text = record.getMessage()
     if record.exc_info:
         text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
     text = _HEADER_OR_PASSWORD.sub(rf"\1{urls.MASK}", text)
     text = _URL.sub(lambda url: urls.mask_url(url.group()), text)
+    # The text is already formatted and includes the traceback, so the unmasked originals are removed.
     record.msg = text
     record.args = ()
     record.exc_info = None

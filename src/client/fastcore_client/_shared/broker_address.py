@@ -64,6 +64,7 @@ def describe(addresses: Sequence[Address]) -> str:
 
 
 def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
+    """Parse one broker URL. `tls` is the context to use, if one was given. Raises ValueError, without the password."""
     if not urls.is_well_formed(url):
         raise ValueError(f"the broker's URL {urls.mask_url(url)!r} is invalid; {urls.ENCODING_ADVICE}")
     parts = urlsplit(url)

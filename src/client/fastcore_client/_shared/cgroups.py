@@ -64,17 +64,18 @@ def _locate(root: Path, controller: str) -> Iterator[tuple[str, PurePosixPath]]:
     """Yield the mount points at which this process's cgroup may be, each with the cgroup's path below it."""
     yield DEFAULT_MOUNT, PurePosixPath(controller)  # Some sandboxes have cgroup files here that /proc does not list.
     mounts = MOUNT.findall(_read(root / "proc/self/mountinfo"))
-    for controllers, own in re.findall(r"^\d+:([^:\n]*):(/.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
+    # Each line is "ID:CONTROLLERS:PATH". The list of controllers is empty for cgroup v2.
+    for controllers, own_path in re.findall(r"^\d+:([^:\n]*):(/.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
         if controllers and controller not in controllers.split(","):
             continue
-        path = PurePosixPath(own)
+        path = PurePosixPath(own_path)
         usual_mount = f"{DEFAULT_MOUNT}/{controller}" if controllers else DEFAULT_MOUNT
         yield usual_mount, path.relative_to("/")
-        for mounted, mount, kind, options in mounts:
-            is_own_hierarchy = controller in options.split(",") if controllers else kind == "cgroup2"
+        for mounted_cgroup, mount_point, file_system, options in mounts:
+            is_own_hierarchy = controller in options.split(",") if controllers else file_system == "cgroup2"
             # A container without a cgroup namespace sees its path on the host, although only its own cgroup is mounted.
-            if is_own_hierarchy and path.is_relative_to(_unescape(mounted)):
-                yield _unescape(mount), path.relative_to(_unescape(mounted))
+            if is_own_hierarchy and path.is_relative_to(_unescape(mounted_cgroup)):
+                yield _unescape(mount_point), path.relative_to(_unescape(mounted_cgroup))
 
 
 def _unescape(path: str) -> str:

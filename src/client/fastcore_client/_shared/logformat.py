@@ -49,6 +49,7 @@ class LogFormatter(logging.Formatter):
         return self.mask(str(value))
 
     def format(self, record: logging.LogRecord) -> str:
+        """Return the record as one JSON object, or as a line of text with `name=value` fields and any tracebacks."""
         seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         timestamp = f"{seconds}.{int(record.msecs):03d}Z"
         extra = getattr(record, "fields", None)

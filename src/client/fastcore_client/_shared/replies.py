@@ -27,19 +27,20 @@ class ReplyReader:
         buffer = self._buffer
         if not buffer:
             return PENDING
-        kind = buffer[0]
+        type_byte = buffer[0]
         end = buffer.find(b"\r\n", 0, LINE_MAX)
-        if kind not in b"+-$" or (end < 0 and len(buffer) >= LINE_MAX):
+        if type_byte not in b"+-$" or (end < 0 and len(buffer) >= LINE_MAX):
             raise ProtocolError(f"a reply must be a line that starts with +, - or $, not {bytes(buffer[:40])!r}")
         if end < 0:
             return PENDING
         line = bytes(buffer[1:end])
         reply: Any = line
-        if kind in b"-":
+        if type_byte in b"-":
             reply = RejectedError.from_reply(line.decode("utf-8", "replace"))
-        elif kind in b"$" and line == b"-1":
+        elif type_byte in b"$" and line == b"-1":  # The null bulk string.
             reply = None
-        elif kind in b"$":
+        elif type_byte in b"$":
+            # The line has the length of a bulk string, which follows it. `end` moves to the end of that string.
             if not (line.isdigit() and len(line) <= 10 and int(line) <= BULK_MAX):
                 raise ProtocolError(f"the length of a bulk string must be from 0 to {BULK_MAX}, not {line[:40]!r}")
             start = end + 2

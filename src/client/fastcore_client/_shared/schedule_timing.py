@@ -33,7 +33,9 @@ def check_schedule(name: str, cron: str | None, every: int | None, tz: str, miss
     """Raise ValueError if one of these fields of a schedule is invalid."""
     if not is_valid_name(name):
         raise ValueError(f"the schedule's name must be printable text of 1 to {NAME_MAX} bytes in UTF-8")
-    if bool(cron) == (every is not None):
+    has_cron = bool(cron)
+    has_interval = every is not None
+    if has_cron == has_interval:
         raise ValueError("a schedule must set exactly one of the fields `cron` and `every`")
     if every is not None and not (type(every) is int and 1 <= every <= EVERY_MAX):
         raise ValueError(f"every must be a whole number of seconds from 1 to {EVERY_MAX}, not {every!r}")

@@ -18,12 +18,12 @@ def mask_url(url: str) -> str:
     rest = _SCHEME.sub("", url, count=1)
     scheme = url.removesuffix(rest)
     base, _, query = rest.partition("?")
-    credentials, at, location = base.rpartition("@")
+    credentials, at_sign, location = base.rpartition("@")
     if "@" in query and (_has_at_outside_values(query) or not _HOST.match(location)):
         return scheme + MASK  # The "?" may be part of a password, so no part is known to be safe.
     # An unencoded "/" makes a password look like a path, so only paths such as /@name are taken at face value.
     is_path = _HOST.match(base) and (credentials.endswith("/") or base.startswith("/"))
-    if at and not is_path:
+    if at_sign and not is_path:
         base = f"{MASK}@{location}"
     return f"{scheme}{base}?{MASK}" if query else scheme + base
 

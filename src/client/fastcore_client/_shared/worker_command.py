@@ -52,6 +52,7 @@ are also environment variables, as in {ENV_PREFIX}CONCURRENCY=4."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", summary: str) -> None:
+    """Add the `worker` subcommand and its flags. `summary` is its description in `--help`."""
     parser = subparsers.add_parser(
         "worker",
         help=summary,
@@ -197,6 +198,7 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Check the App or run a worker, and return the exit status. Without Linux's features, it is the portable one."""
     from fastcore_client._shared.broker_address import read_addresses
 
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
@@ -228,23 +230,23 @@ def settings(arguments: argparse.Namespace) -> "Settings":
         raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
     if arguments.reload_dir and not arguments.reload:
         raise CommandError("--reload-dir requires --reload", USAGE)
-    named: list[str] = []
-    groups = []
-    for text in arguments.queue or os.environ.get(f"{ENV_PREFIX}QUEUE", "").split():
-        names, is_dedicated, spec = text.partition("=")
+    main_queues: list[str] = []
+    dedicated_groups = []
+    for queue_argument in arguments.queue or os.environ.get(f"{ENV_PREFIX}QUEUE", "").split():
+        names, is_dedicated, spec = queue_argument.partition("=")
         if is_dedicated:
-            groups.append(_dedicated_group(names, spec))
+            dedicated_groups.append(_dedicated_group(names, spec))
         else:
-            named += names.split(",")
-    main = _group(named, arguments.pool, arguments.concurrency, arguments.workers, arguments.autoscale)
+            main_queues += names.split(",")
+    main_group = _group(main_queues, arguments.pool, arguments.concurrency, arguments.workers, arguments.autoscale)
     dedicated_queues: list[str] = []
-    for group in groups:
+    for group in dedicated_groups:
         dedicated_queues += group.queues
-    main = replace(main, excluded_queues=tuple(dedicated_queues))
+    main_group = replace(main_group, excluded_queues=tuple(dedicated_queues))
     other_fields = [name for name in Settings.__struct_fields__ if name not in ("app", "groups")]
     return Settings(
         app=arguments.app,
-        groups=_with_weights([main, *groups], arguments),
+        groups=_with_weights([main_group, *dedicated_groups], arguments),
         **{name: getattr(arguments, name) for name in other_fields},
     )
 
@@ -265,12 +267,13 @@ def _with_weights(groups: "list[GroupConfig]", arguments: argparse.Namespace) ->
         if not groups[0].queues:
             raise CommandError("--queue-order strict requires --queue, to list the queues in order", USAGE)
         return tuple(replace(group, weights=None) for group in groups)
-    unnamed = tuple(queue for queue in weights if not any(queue in group.queues for group in groups))
-    if unnamed and groups[0].queues:
-        raise CommandError(f"--weight names the queue {unnamed[0]!r}, which is not listed with --queue", USAGE)
+    unlisted_queues = tuple(queue for queue in weights if not any(queue in group.queues for group in groups))
+    if unlisted_queues and groups[0].queues:
+        raise CommandError(f"--weight names the queue {unlisted_queues[0]!r}, which is not listed with --queue", USAGE)
     weighted = []
     for group in groups:
-        queues = group.queues or unnamed
+        # A main group without --queue serves all of the App's queues, so the remaining weights are its own.
+        queues = group.queues or unlisted_queues
         weighted.append(replace(group, weights={queue: weights[queue] for queue in queues if queue in weights}))
     return tuple(weighted)
 

@@ -185,8 +185,8 @@ class ChildHandle(ProcessHandle):
         """
         if self.killed is not None or self.heartbeat is None:
             return
-        has_usable_slot = self.table.lent[0] < self.group.slots
-        if not self.is_active and self.is_ready and has_usable_slot:
+        # The child does not start while its predecessor still uses all of its slots.
+        if not self.is_active and self.is_ready and self.table.lent[0] < self.group.slots:
             self.is_active = True
             self.table.times[FETCHED] = now
             messages.send(self.control, Start())

@@ -155,6 +155,7 @@ class _Server(socketserver.ThreadingTCPServer):
 
     def service_actions(self) -> None:
         """End the connections that are too old or too many, and load a renewed certificate."""
+        # Forget the connections that their handlers have closed.
         self._deadlines = {
             connection_socket: deadline
             for connection_socket, deadline in self._deadlines.items()

@@ -136,7 +136,8 @@ class Signature(dict[str, Any]):
         message.result.parent = parent
         messages.append(message)
         # The delay of a later step starts when the previous one has ended.
-        delay = (parent and self.options.get("countdown")) or message.start
+        countdown = self.options.get("countdown") if parent else None
+        delay = countdown or message.start
         return message.publish(chord=is_awaited or None, delay=delay), message.result
 
     type = property(lambda self: self.app.find_task(self.task) or self.app.registry[self.task])
@@ -153,8 +154,10 @@ class _Composite(Signature):
         self["tasks"] = []
         for task in tasks:
             part = signature(task, app=app)
-            is_plain = part["subtask_type"] == kind and not (part.options or part.args or part.kwargs)
-            self["tasks"] += part["tasks"] if is_plain else [part]
+            # A chain in a chain, or a group in a group, is merged into it, unless it has arguments or options of its
+            # own.
+            can_flatten = part["subtask_type"] == kind and not (part.options or part.args or part.kwargs)
+            self["tasks"] += part["tasks"] if can_flatten else [part]
         self._app = app or next((part.app for part in self.tasks), None)
 
     tasks = _item("tasks")
@@ -169,7 +172,8 @@ class _Composite(Signature):
         if self.app.conf.task_always_eager:
             return self.apply(args, kwargs, **options)
         messages: list[Message] = []
-        part, result = self.clone(args, kwargs, **options).compile(messages, None, False)
+        call = self.clone(args, kwargs, **options)
+        part, result = call.compile(messages, None, is_awaited=False)
         if messages:
             enqueue_reusing_ids(self.app, messages, lambda: self._enqueue(part, result))
         for message in messages:
@@ -191,14 +195,19 @@ class chain(_Composite):
 
     def _steps(self) -> list[Signature]:
         """Return copies of the chain's tasks, without empty groups, that carry its arguments, options and callbacks."""
+        # If all steps are empty groups, the last one is kept, so that the chain has a result.
         steps: list[Signature] = [step for step in self.tasks if step.get("tasks") != []] or self.tasks[-1:]
         if not steps:
             return [group()]
-        start = {name: value for name, value in self.options.items() if name not in ("link", "link_error", "task_id")}
+        first_step_options = {
+            name: value for name, value in self.options.items() if name not in ("link", "link_error", "task_id")
+        }
         if isinstance(self, chord):  # Its body receives the empty list of results, and shares the header's options.
-            shared = {name: value for name, value in start.items() if name not in ("countdown", "eta")}
-            steps = [self.tasks[0], self.tasks[1].clone(**shared)]
-        steps[0] = steps[0].clone(self.args, self.kwargs, **start)
+            body_options = {
+                name: value for name, value in first_step_options.items() if name not in ("countdown", "eta")
+            }
+            steps = [self.tasks[0], self.tasks[1].clone(**body_options)]
+        steps[0] = steps[0].clone(self.args, self.kwargs, **first_step_options)
         steps[-1] = _with_links(steps[-1], self, "link").clone(task_id=self.id)
         for index, step in enumerate(steps):
             # The failure of a group is reported through the step that waits for it.
@@ -216,15 +225,19 @@ class chain(_Composite):
         return result
 
     def compile(self, messages: list[Message], parent: Any, is_awaited: bool) -> tuple[workflow.Part[Any], Any]:
+        """Compile the steps in order, as `Signature.compile` describes. The chain's result is that of the last step."""
         parts: list[workflow.Part[Any]] = []
         steps = self._steps()
         for index, step in enumerate(steps):
             is_header = isinstance(step, group) and step is not steps[-1]
-            first = len(messages)
+            previous_step = steps[index - 1] if index else None
+            first_message = len(messages)
             part, parent = step.compile(messages, parent, is_awaited or is_header)
-            if index and type(steps[index - 1]) is Signature:  # A task ends its chain by clearing `request.chain`.
-                messages[first - 1].request["chain"] = [message.id for message in messages[first:]]
-            if index and isinstance(steps[index - 1], group) and step.options.get("link_error"):
+            if type(previous_step) is Signature:
+                # The previous task gets this step's ids, because it may end the chain by clearing `request.chain`.
+                messages[first_message - 1].request["chain"] = [message.id for message in messages[first_message:]]
+            if isinstance(previous_step, group) and step.options.get("link_error"):
+                # If the group fails, this step never runs, so a separate job must call its error callbacks.
                 request = {"id": parent.id, "task": step.task, "errbacks": as_list(step.options["link_error"])}
                 report = self.app.sdk_task(CHORD_ERROR).options(queue=messages[-1].queue)
                 parts[-1] = parts[-1].on_error(report.job(serialization.encode(request, "an error callback")))
@@ -292,6 +305,7 @@ def signature(task: Any, *args: Any, app: Any = None, **kwargs: Any) -> Signatur
         return task.clone()
     if not isinstance(task, Mapping):
         return Signature(task, *args, app=app, **kwargs)  # type: ignore[misc]
+    # The mapping is a signature that has been serialized. Only a chain or a group has a subtask type.
     kind = task.get("subtask_type")
     if not kind:
         return Signature(**task, app=app)

@@ -84,23 +84,29 @@ def _python_files(path: Path) -> Iterator[Path]:
 
 def _check_import(node: ast.Import | ast.ImportFrom, names: dict[str, str]) -> Iterator[tuple[int, str]]:
     """Yield the findings of an import, and add the variables that refer to Celery or an application to `names`."""
-    module = ""
+    module_prefix = ""
     if isinstance(node, ast.ImportFrom):
-        module = "." * node.level + (node.module or "") + "."
+        module_prefix = "." * node.level + (node.module or "") + "."
     for alias in node.names:
-        path = (module + alias.name).replace(PACKAGE, "celery")
+        path = (module_prefix + alias.name).replace(PACKAGE, "celery")
         variable = alias.asname or alias.name.partition(".")[0]
         package, _, _ = path.partition(".")
         if package == "celery":
-            names[variable] = path if module or alias.asname else "celery"
+            # A plain `import celery.x` binds only the name `celery`.
+            names[variable] = path if module_prefix or alias.asname else "celery"
             yield from _check_name(node.lineno, path.removesuffix(".*"))
         elif re.search(r"celery\w*\.app$|\.celery_app$", path):
+            # The name suggests that this is the project's application, as in `from proj.celery import app`.
             names[variable] = "app"
         elif _OTHER_PACKAGES.match(path) and path not in ("kombu.Queue", "kombu.Exchange"):
             yield node.lineno, _describe(path)
 
 
 def _check_module(tree: ast.Module) -> Iterator[tuple[int, str]]:
+    """Yield the line and text of each finding in a module.
+
+    The first pass finds the variables that refer to Celery or to an application, and the second checks their uses.
+    """
     names: dict[str, str] = {}  # What each variable refers to, as a path that starts with "celery" or "app".
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
@@ -129,29 +135,31 @@ def _describe(path: str) -> str:
 
 
 def _check_name(line: int, path: str) -> Iterator[tuple[int, str]]:
-    """Look up a name of Celery, or an attribute of an application, in the adapter."""
+    """Yield a finding for `line` if the adapter lacks `path`, such as "celery.x.y" or an application's "app.x"."""
     parts = re.sub(r"^celery\.current_app\b", "app", path).split(".")
     root = parts[0]
     found: object = Celery(set_as_current=False)
+    # Of an application, only the first attribute is checked, except inside `control` and `backend`.
     if root == "app" and parts[1:2] not in (["control"], ["backend"]):
         parts = parts[:2]
-    for count in range(2, len(parts) + 1):
-        attribute = parts[count - 1]
+    # Resolve ever longer prefixes of the path. `break` means that the adapter lacks the prefix's last part.
+    for prefix_length in range(2, len(parts) + 1):
+        attribute = parts[prefix_length - 1]
         try:
             if root == "celery":
-                found = pkgutil.resolve_name(".".join([PACKAGE, *parts[1:count]]))
+                found = pkgutil.resolve_name(".".join([PACKAGE, *parts[1:prefix_length]]))
             elif not hasattr(type(found), attribute):
                 found = vars(found)[attribute]
         except (ImportError, AttributeError, KeyError):
             break
-        if attribute == "current_task":
+        if attribute == "current_task":  # Its attributes exist only while a task runs.
             return
         if any(found is signal for signal in signals.NEVER_SENT):
             break
     else:
         return  # The adapter has every part of the name.
     if root == "app" or parts[1] == "signals":
-        parts = parts[:count]
+        parts = parts[:prefix_length]
     yield line, _describe(".".join(parts))
 
 
@@ -163,6 +171,7 @@ def _check_options(node: ast.AST) -> Iterator[tuple[int, str]]:
 
 
 def _check_call(node: ast.Call) -> Iterator[tuple[int, str]]:
+    """Yield the findings for a call's unsupported keyword arguments, and for the methods `chunks` and `starmap`."""
     _, _, function = _dotted(node.func).rpartition(".")
     for keyword in node.keywords:
         functions_with_option = {"get"} if keyword.arg == "on_message" else _CALLS
@@ -190,18 +199,18 @@ def _check_bound_task(node: ast.FunctionDef) -> Iterator[tuple[int, str]]:
 
 def _check_settings(node: ast.AST) -> Iterator[tuple[int, str]]:
     """Yield the settings in `node` that have no effect or that select pickle."""
-    pairs: list[tuple[object, ast.expr]] = []
+    assignments: list[tuple[object, ast.expr]] = []
     if isinstance(node, ast.Assign):
-        pairs = [(_dotted(target).rpartition(".")[2], node.value) for target in node.targets]
+        assignments = [(_dotted(target).rpartition(".")[2], node.value) for target in node.targets]
     elif isinstance(node, ast.keyword):
-        pairs = [(node.arg, node.value)]
+        assignments = [(node.arg, node.value)]
     elif isinstance(node, ast.Dict):
-        pairs = [(getattr(key, "value", None), value) for key, value in zip(node.keys, node.values, strict=True)]
+        assignments = [(getattr(key, "value", None), value) for key, value in zip(node.keys, node.values, strict=True)]
     elif isinstance(node, ast.List | ast.Tuple):  # Such as INSTALLED_APPS.
         for item in node.elts:
             if isinstance(item, ast.Constant) and re.fullmatch(r"django_celery_\w+|djcelery\w*", str(item.value)):
                 yield item.lineno, _describe(str(item.value))
-    for name, value in pairs:
+    for name, value in assignments:
         setting = _SETTINGS.get(name)
         if setting in WITHOUT_EFFECT:
             yield value.lineno, f"the setting {name} has no effect: {WITHOUT_EFFECT[setting]}"

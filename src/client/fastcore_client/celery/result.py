@@ -32,28 +32,31 @@ class Backend:
         """Return a dict with the keys "task_id", "status", "result", "traceback" and "date_done"."""
         status = JobStatus("unknown") if self.app.conf.task_always_eager else self.app.sdk.broker.track(str(task_id))
         state, result = self._interpret(status, str(task_id))
-        lines = None
+        backtrace_lines = None
         if status.failure and state in (states.FAILURE, states.RETRY):
-            lines = status.failure.get("backtrace")
-        traceback = lines and "".join(f"{line}\n" for line in lines if not line.startswith(serialization.NOTE))
-        ended = status.updated_at if state in states.READY_STATES else None
+            backtrace_lines = status.failure.get("backtrace")
+        traceback = backtrace_lines and "".join(
+            f"{line}\n" for line in backtrace_lines if not line.startswith(serialization.NOTE)
+        )
+        ended_at = status.updated_at if state in states.READY_STATES else None
         return {
             "task_id": task_id,
             "status": state,
             "result": result,
             "traceback": traceback,
-            "date_done": ended and datetime.fromisoformat(ended),
+            "date_done": ended_at and datetime.fromisoformat(ended_at),
         }
 
     def _interpret(self, status: JobStatus, task_id: str) -> tuple[str, Any]:
         """Translate the broker's status to Celery's state and the result, exception or metadata that goes with it."""
         if status.state == "success":
-            encoded = self.app.sdk_task("result").signature.decode_result(status.result, False)
+            encoded = self.app.sdk_task("result").signature.decode_result(status.result, is_strict=False)
             value = serialization.decode(encoded)
             is_custom = type(value) is dict and value.keys() == {CUSTOM_STATE}
             return tuple(value[CUSTOM_STATE]) if is_custom else (states.SUCCESS, value)
         if status.state == "cancelled":
             return states.REVOKED, exceptions.TaskRevokedError("revoked")
+        # `update_state` stores [state, meta] as JSON in the description of the job's progress.
         if status.state == "working" and (status.desc or "").startswith('["'):
             return tuple(serialization.decode(from_json(status.desc or "")))
         if status.failure:
@@ -62,6 +65,7 @@ class Backend:
                 if isinstance(error, exceptions.Ignore):
                     return states.PENDING, None
                 return states.FAILURE, error
+            # These two are not retries that the task has requested, so the job counts as still pending.
             if not isinstance(error, exceptions.WorkerLostError | exceptions.NotRegistered):
                 return states.RETRY, error
         return states.PENDING, None

@@ -71,7 +71,9 @@ def _expand(field: Field, allowed: range, names: list[str]) -> set[int]:
     """Return the values of a crontab field such as "1-5,*/10". `names` spell the values from 0, as "sun" does."""
 
     def position(text: str) -> int:
-        return allowed.index(int(text) if text.isdecimal() else names.index(text[:3].lower()))
+        """Return the index in `allowed` of a number, or of a name such as "monday"."""
+        value = int(text) if text.isdecimal() else names.index(text[:3].lower())
+        return allowed.index(value)
 
     values: set[int] = set()
     try:

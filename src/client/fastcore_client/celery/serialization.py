@@ -55,10 +55,11 @@ def keeps_types(serializer: str | None) -> bool:
 
 
 def _reduce(value: Any) -> Any:
+    """Return a JSON value for an object that the json module cannot encode. Raises TypeError if there is none."""
     if hasattr(value, "__json__"):
         return value.__json__()
-    lazy = sys.modules.get("django.utils.functional")
-    if lazy and isinstance(value, lazy.Promise):
+    django_functional = sys.modules.get("django.utils.functional")
+    if django_functional and isinstance(value, django_functional.Promise):
         return str(value)
     for cls, (marker, encoder) in _encoders.items():
         if isinstance(value, cls):
@@ -105,11 +106,15 @@ def attach_arguments(error: BaseException, chord_member: str | None) -> None:
     """
     with contextlib.suppress(Exception):  # The exception's own methods may fail.
         notes = [note for note in getattr(error, "__notes__", ()) if not note.startswith(NOTE)]
+        # No note is needed if the message, as the broker stores it, is the exception's only argument.
         if chord_member or error.args != (str(error)[:LINE_MAX],):
             text = _to_text([[_encode_or_repr(item) for item in error.args], chord_member])
-            size = LINE_MAX - len(NOTE)
-            if len(text) <= size * NOTE_LINES_MAX:
-                notes += [NOTE + text[start : start + size] for start in range(0, len(text), size)]
+            characters_per_line = LINE_MAX - len(NOTE)
+            if len(text) <= characters_per_line * NOTE_LINES_MAX:
+                notes += [
+                    NOTE + text[start : start + characters_per_line]
+                    for start in range(0, len(text), characters_per_line)
+                ]
         error.__notes__ = notes
 
 
@@ -123,23 +128,25 @@ def _encode_or_repr(value: Any) -> Any:
 def restore_exception(failure: Mapping[str, Any], task_id: str) -> BaseException:
     """Return the exception for the failure that the broker reports for the job `task_id`."""
     args = [failure.get("message", "")]
-    member = None
+    chord_member = None
+    # If `attach_arguments` has left a note in the traceback, it has the real arguments.
     with contextlib.suppress(ValueError, TypeError):
         lines = failure.get("backtrace", [])
         note = "".join(line.removeprefix(NOTE) for line in lines if line.startswith(NOTE))
-        args, member = decode(json.loads(note))
+        args, chord_member = decode(json.loads(note))
     name = failure.get("errtype", "")
     cls = _WORKER_ERRORS.get(name) or _find_class(name)
     if cls is None and "." not in name:  # The other names without a module are the causes of crashes.
         cls = exceptions.WorkerLostError
     _, _, short_name = name.rpartition(".")
     try:
+        # A class that this process has not loaded is replaced by a new one of the same name.
         error_class = cls or type(short_name, (Exception,), {})
         error: BaseException = error_class(*args)
     except Exception:  # The constructor's parameters differ from the exception's `args`.
         error = Exception.__new__(cls or Exception, *args)
-    if member not in (None, task_id):
-        return exceptions.ChordError(f"Dependency {member} raised {error!r}")
+    if chord_member not in (None, task_id):  # The failure is that of a member of the group before this job.
+        return exceptions.ChordError(f"Dependency {chord_member} raised {error!r}")
     return error
 
 

@@ -30,8 +30,8 @@ class Signal:
     def send(self, sender: Any, **named: Any) -> list[tuple[Any, Any]]:
         """Call the receivers, and return each with its result or its exception."""
         responses = []
-        for _, wanted, receiver in self.receivers:
-            if wanted is None or wanted == sender:
+        for _, wanted_sender, receiver in self.receivers:
+            if wanted_sender is None or wanted_sender == sender:
                 try:
                     responses.append((receiver, receiver(signal=self, sender=sender, **named)))
                 except Exception as error:

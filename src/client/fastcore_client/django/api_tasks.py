@@ -118,6 +118,7 @@ class Record(Struct):
             record.started_at = job.failure.failed_at
             record.last_attempted_at = record.started_at
             if notes := _NOTE_PATTERN.findall("\n".join(job.failure.backtrace)):
+                # The worker has added these facts about the last failed attempt to its traceback.
                 record.last_attempted_at, record.worker_ids[-1], record.started_at = notes[-1]
         return record
 
@@ -170,6 +171,7 @@ def _task_error(api: Api, failure: Failure) -> Any:
         name = path if hasattr(module, path) else "JobFailedError"
         path = f"{module.__name__}.{name}"
     elif not _is_loaded(path):
+        # Django imports the class's module, which is safe only if one of the project's workers has named it.
         if _is_signed(failure) and "<locals>" not in path:
             return _importing_error(api.base.TaskError, path, traceback)
         path = "fastcore_client.JobFailedError"
@@ -272,6 +274,7 @@ class _Attempt:
     """One attempt of the running job."""
 
     def __init__(self) -> None:
+        """Build the job's record and its RUNNING TaskResult, and find the task's implementation of the API."""
         context = current()
         self._context = context
         self.record = Record.of_job(context.job)
@@ -303,14 +306,15 @@ class _Attempt:
             return False
         job = self._context.job
         record = self.record
-        recorded = error
+        recorded_error = error
         if isinstance(error, Retry):
-            recorded = error.__cause__ or error
-        module = type(recorded).__module__
+            recorded_error = error.__cause__ or error
+        # The broker keeps only the traceback, so notes carry the signed class path and the facts of the attempt.
+        module = type(recorded_error).__module__
         if module != "builtins":
-            path = f"{module}.{type(recorded).__qualname__}"
-            recorded.add_note(_CLASS_NOTE + signing.Signer(salt=_CLASS_SALT).sign(path))
-        recorded.add_note(_NOTE.format(record.last_attempted_at, record.worker_ids[-1], record.started_at))
+            path = f"{module}.{type(recorded_error).__qualname__}"
+            recorded_error.add_note(_CLASS_NOTE + signing.Signer(salt=_CLASS_SALT).sign(path))
+        recorded_error.add_note(_NOTE.format(record.last_attempted_at, record.worker_ids[-1], record.started_at))
         failed = outcome_from_error(job, error)
         assert isinstance(failed, Failed)
         retries = DEFAULT_RETRIES if job.retry is None else job.retry
@@ -326,13 +330,19 @@ class _Attempt:
 
 
 def _run(*args: Any, **kwargs: Any) -> Any:
+    """Run the current job's task of the API with its signals, and return the Record that becomes the job's result.
+
+    The arguments are unused, because `_Attempt` reads them from the job.
+    """
     attempt = _Attempt()
     signals = attempt.api.signals
     try:
         signals.task_started.send(attempt.sender, task_result=attempt.result)
-        attempt.succeed(attempt.call())
+        value = attempt.call()
+        attempt.succeed(value)
     except BaseException as error:
-        if attempt.fail(error):
+        is_final_failure = attempt.fail(error)
+        if is_final_failure:
             signals.task_finished.send_robust(attempt.sender, task_result=attempt.result)
         raise
     signals.task_finished.send_robust(attempt.sender, task_result=attempt.result)
@@ -340,13 +350,16 @@ def _run(*args: Any, **kwargs: Any) -> Any:
 
 
 async def _run_async(*args: Any, **kwargs: Any) -> Any:
+    """Run an `async def` task of the API like `_run`, and return the Record that becomes the job's result."""
     attempt = _Attempt()
     signals = attempt.api.signals
     try:
         await signals.task_started.asend(attempt.sender, task_result=attempt.result)
-        attempt.succeed(await attempt.call())
+        value = await attempt.call()
+        attempt.succeed(value)
     except BaseException as error:
-        if attempt.fail(error):
+        is_final_failure = attempt.fail(error)
+        if is_final_failure:
             await signals.task_finished.asend_robust(attempt.sender, task_result=attempt.result)
         raise
     await signals.task_finished.asend_robust(attempt.sender, task_result=attempt.result)

@@ -96,7 +96,8 @@ class DjangoApp(App):
                     task._set_options(_merge_options(settings, name, self._declared_options[name]))
                 except ValueError as error:
                     raise ImproperlyConfigured(f"{NAME} conflicts with the options of {name}: {error}") from None
-            other = self._other_broker
+            # Replace the configured broker. One that `using` has installed is set aside meanwhile, and then restored.
+            overriding_broker = self._other_broker
             self._other_broker = None
             self._resources.close()
             tls = None if settings.tls is None else settings.tls.context()
@@ -106,7 +107,7 @@ class DjangoApp(App):
             if settings.eager:
                 self._resources.enter_context(self.eager())
                 self._use_configured(self.broker)
-            self._other_broker = other
+            self._other_broker = overriding_broker
             return settings
 
     def _use_configured(self, broker: Commands) -> None:
@@ -167,7 +168,7 @@ class DjangoApp(App):
     ) -> Operation[list[bool]]:
         mode = mode_override.get() or self.settings.enqueue
         if connection is None and jobs and mode != "immediate":
-            delivery = self._deliver_op(jobs, delivery, mode == "transactional")
+            delivery = self._deliver_op(jobs, delivery, inserts=mode == "transactional")
         return super().submit_op(jobs, delivery, connection)
 
     def _deliver_op(self, jobs: Sequence[Job], delivery: Operation[list[bool]], inserts: bool) -> Operation[list[bool]]:
@@ -179,14 +180,19 @@ class DjangoApp(App):
     def _join_transactions(
         self, jobs: Sequence[Job], delivery: Operation[list[bool]], inserts: bool, caller: int
     ) -> list[bool] | None:
-        """Make the jobs depend on this thread's transactions. Return None if there are none."""
+        """Make the jobs depend on this thread's transactions, and return whether each job is or will be created.
+
+        Returns None if no transaction is open, so that the caller must run `delivery` itself. With `inserts`, the jobs
+        are inserted in the transaction if possible. Otherwise `delivery` runs after the commit. `caller` is the id of
+        the thread that has enqueued them.
+        """
         database = self.settings.database
         if not (transactions := open_transactions(database)):
             return None
-        own = [connection for connection in transactions if connection.alias == database]
-        if inserts and own and isinstance(self.broker, Client):
-            created = run(self._push_with_op(own[0], jobs))
-            uncommitted = Uncommitted(jobs, None, own, caller)
+        broker_database_transactions = [connection for connection in transactions if connection.alias == database]
+        if inserts and broker_database_transactions and isinstance(self.broker, Client):
+            created = run(self._push_with_op(broker_database_transactions[0], jobs))
+            uncommitted = Uncommitted(jobs, None, broker_database_transactions, caller)
         else:
             for job in jobs:
                 if isinstance(self.broker, Client):

@@ -67,6 +67,19 @@ def check_backend(alias: str, params: Mapping[str, Any]) -> list[checks.CheckMes
     return []
 
 
+def _calling_api() -> api_tasks.Api | None:
+    """Return the implementation of the Tasks API that is innermost on the call stack, or None.
+
+    Both implementations pass the same arguments to a backend, so only the stack shows which one is creating it.
+    """
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        module = frame.f_globals.get("__name__", "")
+        api = api_tasks.api_of(module)
+        if api is not None:
+            return api
+    return None
+
+
 class FastcoreBackend:
     """Runs the API's tasks on the broker of `fastcore_client.django.app`.
 
@@ -80,10 +93,11 @@ class FastcoreBackend:
     supports_priority = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]):
-        callers = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(inspect.currentframe()))
-        api = next(filter(None, map(api_tasks.api_of, callers)), None)
+        """Create the backend for the entry `alias` of the TASKS setting. Only the Tasks API may call this."""
+        api = _calling_api()
         if api is None:
             raise TypeError("FastcoreBackend must be created by the Tasks API; use task_backends[alias]")
+        # As a virtual subclass, this class passes `isinstance` checks for the base class of that implementation.
         api.base_backend.register(type(self))
         self._api = api
         self.task_class = api.base.Task
@@ -114,6 +128,7 @@ class FastcoreBackend:
         return result
 
     def _enqueue_op(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Operation[Any]:
+        """Check the call's arguments, send its job, and return its TaskResult, which is READY."""
         self.validate_task(task)
         path = task.module_path
         context_placeholder = [None] if task.takes_context else []
@@ -128,12 +143,13 @@ class FastcoreBackend:
         record = Record(path, call, self._api.to_plain(args), self._api.to_plain(kwargs), format_time(app.clock()))
         registered = app.tasks[path]
         route = app.settings.route(path) if task.queue_name == "default" else {}
-        job = registered.options(
+        task_with_options = registered.options(
             queue=route.get("queue", task.queue_name),
             priority=DEFAULT_PRIORITY + int(task.priority),
             custom={**registered.job_options.custom, TASK_MEMBER: msgspec.to_builtins(call)},
             **_read_options(self.alias, self._params).task_options(),
-        ).build_job(record.args, record.kwargs, run_after and run_after.timestamp())
+        )
+        job = task_with_options.build_job(record.args, record.kwargs, run_after and run_after.timestamp())
         yield from app.send_op(job)
         return record.to_result(job.jid, "READY", task)
 
@@ -151,6 +167,7 @@ class FastcoreBackend:
         return await arun(self._get_result_op(result_id))
 
     def _get_result_op(self, jid: str) -> Operation[Any]:
+        """Return the TaskResult of a job. Raises TaskResultDoesNotExist if the id is malformed or unknown."""
         found = None
         if isinstance(jid, str) and re.fullmatch(r"[!-~]{1,255}", jid):  # Ids often come from URLs.
             found = yield from _find_op(jid)
@@ -177,12 +194,12 @@ def _find_op(jid: str) -> Operation[tuple[Record, str] | None]:
         status = yield from app.broker.track_op(jid)
         if status.state == "success":
             try:
-                decoded = Decoder(app.types, app.codec).decode(status.result)
-                record = msgspec.convert(decoded[0], Record)
+                decoded, _ = Decoder(app.types, app.codec).decode(status.result)
+                record = msgspec.convert(decoded, Record)
             except (ValueError, TypeError):  # The result of another kind of job.
                 return None
             return (record, "SUCCESSFUL") if api_tasks.load(record.task_path, record.call) else None
-        if job is not None and job.attempt == _attempt(status):
+        if job is not None and job.attempt == _attempt(status):  # Both replies describe the same attempt.
             return _describe(job, status)
         if job is None and (status.is_final or status.waits_for):
             return None

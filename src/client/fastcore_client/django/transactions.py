@@ -122,14 +122,14 @@ class Uncommitted:
             run(self._delivery)
         except Exception as error:  # In eager mode, it may be the task's own.
             reasons = error.errors.values() if isinstance(error, BulkEnqueueError) else [error]
-            if all(isinstance(reason, NotUniqueError) for reason in reasons):
+            if all(isinstance(reason, NotUniqueError) for reason in reasons):  # An equivalent job exists already.
                 log.info("%s not enqueued after the commit: %s", self._describe(), error)
                 return
             if isinstance(error, RejectedError | UnavailableError):
                 self._report(failures[0] if failures else error, error)
             if failures is None:  # A test has called the callback itself.
                 raise
-            failures.append(error)
+            failures.append(error)  # The commit raises the first of these once all of its callbacks have run.
 
     def _report(self, raised: Exception, reason: Exception | str) -> None:
         """Log that the jobs were not enqueued, and name them in the exception that the commit will raise."""

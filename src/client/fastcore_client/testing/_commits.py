@@ -89,6 +89,7 @@ _observed: "weakref.WeakKeyDictionary[Any, _Savepoints]" = weakref.WeakKeyDictio
 
 
 def _sqlalchemy_after_commit(target: Any, delivery: Delivery) -> None:
+    """Run `delivery` when the transaction of a SQLAlchemy session or connection commits, or now under autocommit."""
     from sqlalchemy import Connection
 
     if callable(target):  # A scoped session is a factory.
@@ -105,16 +106,17 @@ def _sqlalchemy_after_commit(target: Any, delivery: Delivery) -> None:
 
 
 def _observe_connection(connection: Any) -> _Savepoints:
+    """Return a tracker that follows the commits, rollbacks and savepoints of a SQLAlchemy connection."""
     from sqlalchemy import event
 
     from fastcore_client._compat.sqlalchemy import after_commit
 
     savepoints = _Savepoints()
     after_commit(connection, savepoints.end_transaction)
-    event.listen(connection, "rollback", lambda *_: savepoints.end_transaction(False))
+    event.listen(connection, "rollback", lambda *_: savepoints.end_transaction(is_committed=False))
     event.listen(connection, "savepoint", lambda *_: savepoints.begin())
-    event.listen(connection, "release_savepoint", lambda *_: savepoints.end(True))
-    event.listen(connection, "rollback_savepoint", lambda *_: savepoints.end(False))
+    event.listen(connection, "release_savepoint", lambda *_: savepoints.end(is_released=True))
+    event.listen(connection, "rollback_savepoint", lambda *_: savepoints.end(is_released=False))
     return savepoints
 
 
@@ -130,6 +132,7 @@ def _observe_session(session: Any) -> _Savepoints:
         has_committed = True
 
     def on_end(_: Any, transaction: Any) -> None:
+        """End the savepoint or the transaction. It has committed if `on_commit` was called just before."""
         nonlocal has_committed
         is_committed = has_committed
         has_committed = False

@@ -38,11 +38,13 @@ def stop_observing(broker: object) -> None:
 
 @functools.cache
 def _install_observer() -> None:
+    """Make the SDK's own on-commit callbacks run when an outermost atomic block inside a test's block succeeds."""
     from fastcore_client._compat.django import observe_blocks_in_tests, take_commit_hooks
 
     def run_own_callbacks(connection: Any, is_committed: bool) -> None:
         callbacks = take_commit_hooks(connection, _is_own) if _open_brokers else []
         if is_committed:
+            # The stack calls the callbacks in their original order, and calls all of them even if one raises.
             with contextlib.ExitStack() as stack:
                 for callback in reversed(callbacks):
                     stack.callback(callback)

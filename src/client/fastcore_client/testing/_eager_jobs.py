@@ -35,6 +35,7 @@ class EagerWorkflow:
         self.whole = EagerJob(job, JobStatus("pending", workflow=job.jid), self)
         self._edges: list[dict[str, Any]] = job.args
         self.steps: list[EagerJob] = []
+        # A join has no job of its own, so the workflow's job stands in for it.
         for step in job.args:
             step_job = msgspec.convert(step["job"], ReceivedJob) if "job" in step else job
             self.steps.append(EagerJob(step_job, workflow=self))
@@ -48,12 +49,12 @@ class EagerWorkflow:
         """Update the statuses of the workflow and its waiting steps, and yield the jobs that must be enqueued."""
         is_settled: list[bool] = []  # Whether nothing that the step depends on can still run.
         for step, edges in zip(self.steps, self._edges, strict=True):
-            needs = list(edges.get("join", ()))
+            needed_indexes = list(edges.get("join", ()))
             if "after" in edges:
-                needs.append(edges["after"])
+                needed_indexes.append(edges["after"])
             trigger = edges.get("on_end", edges.get("on_failure"))
             if not step.is_started:
-                inputs = [self.steps[number] for number in needs]
+                inputs = [self.steps[number] for number in needed_indexes]
                 has_succeeded_inputs = all(needed.status.state == "success" for needed in inputs)
                 step.cause = None
                 step.status = JobStatus("pending", workflow=self.whole.job.jid)
@@ -75,7 +76,7 @@ class EagerWorkflow:
                         step.job.args.insert(0, self._input(edges))
                     yield step
             has_ended = step.status.state in ("success", *UNSUCCESSFUL)
-            is_settled.append(has_ended and all(is_settled[number] for number in needs))
+            is_settled.append(has_ended and all(is_settled[number] for number in needed_indexes))
         self._update_status()
 
     def _update_status(self) -> None:
@@ -87,6 +88,7 @@ class EagerWorkflow:
         self.whole.status = msgspec.structs.replace(result, state=state, percent=percent, desc=None)
 
     def _input(self, edges: dict[str, Any]) -> Any:
+        """Return a step's first argument: the previous step's result or, for an error callback, the failure."""
         if "on_failure" not in edges:
             return self.steps[edges["after"]].status.result
         failed = self.steps[edges["on_failure"]]

@@ -70,18 +70,18 @@ def _run_coroutine(coroutine: Coroutine[Any, Any, R], context: contextvars.Conte
     """Run a coroutine like `eventloop.run`. Under Django, execute its `sync_to_async` calls in this thread."""
 
     def run(coroutine: Coroutine[Any, Any, R]) -> R:
-        eventloop.delegate.set(None)
+        eventloop.delegate.set(None)  # Otherwise `eventloop.run` would call this function again.
         return eventloop.run(coroutine, context)
 
-    limited = until_deadline(coroutine)
+    time_limited = until_deadline(coroutine)
     if not _uses_django():
-        return contextvars.copy_context().run(run, limited)
+        return contextvars.copy_context().run(run, time_limited)
     from asgiref.sync import async_to_sync
 
     from fastcore_client._compat.asgiref import keeping_remembered_loop
 
     async def bridge() -> R:
-        return await _in_new_thread(functools.partial(run, _keep_sync_thread(limited)))
+        return await _in_new_thread(functools.partial(run, _keep_sync_thread(time_limited)))
 
     with keeping_remembered_loop():
         return async_to_sync(bridge, force_new_loop=True)()

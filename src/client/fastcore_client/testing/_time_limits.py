@@ -82,6 +82,7 @@ def _interrupt_after(seconds: float) -> Iterator[None]:
             stack.callback(signal.signal, signal.SIGVTALRM, old_handler)
         else:
             stack.callback(cancel_pending_exception)
+        # The stack unwinds in reverse: it cancels the timer, waits for it, and only then undoes the step above.
         timer.start()
         stack.callback(timer.join)
         stack.callback(timer.cancel)

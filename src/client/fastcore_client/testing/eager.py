@@ -81,9 +81,10 @@ class EagerMode(LocalBroker):
             return call_off_loop(functools.partial(self._call_in_run, command, argument))
         request = b"%b %b" % (command.encode(), argument)
         _check_size(request)
-        has_subcommand = argument[:1].isalpha()
+        has_subcommand = argument[:1].isalpha()  # JSON starts with a bracket instead.
+        words = request.decode().split(" ", 2 if has_subcommand else 1)
         with self._mutex:
-            reply = self._execute(request.decode().split(" ", 2 if has_subcommand else 1))
+            reply = self._execute(words)
         if reply is None or isinstance(reply, bytes):
             return reply
         return to_json(reply)
@@ -188,10 +189,10 @@ class EagerMode(LocalBroker):
                 self._by_id[eager_job.job.jid] = eager_job
             self._advance(workflow, start)
         else:
-            new = EagerJob(job)
-            self._lock(new)
-            self._by_id[job.jid] = new
-            self._start(new, start)
+            new_job = EagerJob(job)
+            self._lock(new_job)
+            self._by_id[job.jid] = new_job
+            self._start(new_job, start)
         return True
 
     def _lock(self, new: EagerJob) -> None:
@@ -199,14 +200,15 @@ class EagerMode(LocalBroker):
         if (unique_for := _read_options(new.job).unique_for) is None:
             return
         key = _unique_key(new.job)
-        holder, expires = self._unique.get(key, (new, 0.0))
-        until = _read_options(holder.job).unique_until
+        # A key that no job holds counts as a lock that has expired.
+        holder, lock_expires_at = self._unique.get(key, (new, 0.0))
+        unique_until = _read_options(holder.job).unique_until
         state = holder.status.state
-        if until == "start":
+        if unique_until == "start":
             is_released = state not in ("scheduled", "enqueued")
         else:
-            is_released = until == "success" and state in ("success", "cancelled")
-        if time.time() < expires and not is_released:
+            is_released = unique_until == "success" and state in ("success", "cancelled")
+        if time.time() < lock_expires_at and not is_released:
             raise RejectedError.from_reply(
                 f"NOTUNIQUE job is not unique: the unique key is held by job {holder.job.jid}"
             )
@@ -219,8 +221,9 @@ class EagerMode(LocalBroker):
         workflow = target.workflow
         outcome = "cancelled"
         steps = workflow.jobs if workflow and target is workflow.whole else []
-        ended = ("success", "cancelled") if steps else ("success", "cancelled", "dead")
-        if target.status.state in ended:
+        # A dead workflow can still be cancelled, because it may have steps that are waiting or running.
+        final_states = ("success", "cancelled") if steps else ("success", "cancelled", "dead")
+        if target.status.state in final_states:
             return "unknown"
         for eager_job in (target, *steps):
             eager_job.is_cancelled = True
@@ -228,12 +231,13 @@ class EagerMode(LocalBroker):
             if context is not None:
                 context.cancelled = True
                 outcome = "told"
-            elif eager_job.status.state not in ended:
+            elif eager_job.status.state not in final_states:
                 eager_job.status.state = "cancelled"
         self._advance(workflow)
         return outcome
 
     def _resume(self, id: str) -> int:
+        """Run the failed and cancelled steps of a workflow again, and return their number. Raises RejectedError."""
         workflow = self._workflow(id)
         if workflow is None or workflow.whole.is_cancelled:
             raise RejectedError(f"workflow {id} is unknown or was cancelled")
@@ -260,7 +264,7 @@ class EagerMode(LocalBroker):
         new.is_started = True
         new.job.created_at = format_time(time.time())
         self._enqueue(new, start if start > time.time() else 0.0)
-        text = to_json(new.job)
+        text = to_json(new.job)  # `jobs` gets a copy, which later attempts do not change.
         self.jobs.append(from_json(text, type=ReceivedJob))
         self._history.append((new, len(text)))
         self._history_bytes += len(text)
@@ -272,6 +276,7 @@ class EagerMode(LocalBroker):
         del self.jobs[: -len(self._history)]
 
     def _forget(self, old: EagerJob) -> None:
+        """Drop a finished job's id and uniqueness lock, and the id of its workflow if that has finished too."""
         forgotten = [old]
         if old.workflow and old.workflow.whole.status.is_final:
             forgotten.append(old.workflow.whole)
@@ -282,6 +287,11 @@ class EagerMode(LocalBroker):
             self._unique.pop(_unique_key(old.job), None)
 
     def _enqueue(self, waiting: EagerJob, start: float, state: str = "") -> None:
+        """Queue a job for its next attempt. `start` is its Unix start time, or 0 if it has no delay.
+
+        `state` replaces the usual state, "scheduled" or "enqueued".
+        """
+        # The counts grow along each line of descent, so that `_process` can end an endless one.
         parent = _parent.get() or waiting
         waiting.generations = parent.generations + 1
         waiting.delays = parent.delays + 1 if start else parent.delays
@@ -311,7 +321,7 @@ class EagerMode(LocalBroker):
 
     def _drain(self, start: Callable[[], None] = lambda: None) -> int:
         """Call `start`, run jobs until none is left, and then raise the first error. Return how many jobs ran."""
-        if (run := self._run()) is not None:
+        if (run := self._run()) is not None:  # The caller is a job of a run that is already in progress.
             return self._run_jobs(run)
         with self._mutex:
             run = self._held
@@ -340,9 +350,11 @@ class EagerMode(LocalBroker):
         return count
 
     def _take(self, run: _Run) -> EagerJob | None:
+        """Remove the next job from the run's queue and mark it as working. Return None if none is left."""
         with self._mutex:
             while run.queue:
-                if not (taken := heapq.heappop(run.queue)[-1]).status.is_final:
+                *_, taken = heapq.heappop(run.queue)
+                if not taken.status.is_final:  # The job may have been cancelled while it waited.
                     taken.status.state = "working"
                     return taken
         return None
@@ -397,14 +409,15 @@ class EagerMode(LocalBroker):
                 retries = DEFAULT_RETRIES if wants_retries else 0
             is_retried = not outcome.final and job.failures < retries
             is_timeout = outcome.errtype in TIMEOUT_ERRORS and outcome.retry_in is None
+            # A timeout uses up no retry if the attempt has finished a step.
             resumes = is_retried and is_timeout and ended.has_progressed
             failures = job.failures if resumes else job.failures + 1
             job.failure = Failure(
-                max(failures - 1, 0),
-                outcome.errtype,
-                outcome.message,
-                status.updated_at,
-                outcome.backtrace,
+                retry_count=max(failures - 1, 0),
+                errtype=outcome.errtype,
+                message=outcome.message,
+                failed_at=status.updated_at,
+                backtrace=outcome.backtrace,
                 uncounted=not failures,
             )
             status.state = "dead"
@@ -417,6 +430,10 @@ class EagerMode(LocalBroker):
             self._enqueue(ended, now + outcome.delay)
 
     def _wait(self, jid: str, timeout: float) -> JobStatus:
+        """Run the caller's queued jobs, wait up to `timeout` seconds for the job `jid` to end, and return its status.
+
+        Raises RuntimeError if there is no timeout and the job can never end.
+        """
         run = self._run()
         if run is not None:
             self._run_jobs(run)
@@ -440,7 +457,7 @@ class EagerMode(LocalBroker):
 
 def _check_size(request: bytes) -> None:
     if len(request) >= LINE_BYTES:
-        check_long_request(request, LINE_BYTES, 0)
+        check_long_request(request, LINE_BYTES, result_bytes=0)
 
 
 def _check_options(custom: dict[str, Any]) -> None:

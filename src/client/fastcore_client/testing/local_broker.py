@@ -73,20 +73,24 @@ class LocalBroker(Commands):
         """Enqueue jobs when the transaction of `connection` commits, and return whether each will be created."""
         created = []
         pending = []
-        for job, is_duplicate in [(job, self._is_duplicate(job)) for job in jobs]:
+        # All jobs are checked first, so that an invalid one raises before any id is reserved.
+        duplicates = [self._is_duplicate(job) for job in jobs]
+        for job, is_duplicate in zip(jobs, duplicates, strict=True):
             created.append(not is_duplicate and job.jid not in self._uncommitted)
             if not is_duplicate:
                 pending.append((to_json(job), self._uncommitted.setdefault(job.jid, _UncommittedId())))
 
         def delivery() -> Operation[None]:
-            first = []
-            for text, uncommitted in pending:
+            """Enqueue the pending jobs, except those whose id another commit has already delivered."""
+            undelivered_jobs = []
+            for job_json, uncommitted in pending:
                 if not uncommitted.is_delivered and not self._is_closed:
                     uncommitted.is_delivered = True
-                    first.append(from_json(text, type=Job))
-                    self._uncommitted.pop(first[-1].jid, None)
+                    undelivered_jobs.append(from_json(job_json, type=Job))
+                    self._uncommitted.pop(undelivered_jobs[-1].jid, None)
             # As with a real broker, the application has committed and cannot receive these errors.
-            for jid, error in (yield from self.push_many_op(first)).items():
+            errors = yield from self.push_many_op(undelivered_jobs)
+            for jid, error in errors.items():
                 log.warning("job %s was not enqueued after the commit: %s", jid, error)
 
         yield from after_commit_op(connection, delivery)

@@ -13,7 +13,7 @@ _MAPPED = 0xFFFF  # The upper 96 bits of an IPv4-mapped address.
 def address_range(text: str) -> range:
     """Return the table keys of a network, a single address or "unix". Raises ValueError if `text` is none of them."""
     if text == "unix":
-        return range(1)
+        return range(1)  # Key 0 stands for the clients of a Unix socket.
     try:
         network = ip_network("" if "%" in text else text)  # Client addresses have no IPv6 zone.
     except ValueError:
@@ -37,13 +37,14 @@ def compile_ip_filter(allow: Collection[str] = (), deny: Collection[str] = ()) -
     """
     allow_edges = _count_edges(allow)
     deny_edges = _count_edges(deny)
-    allowing = 0 if allow else 1
-    denying = 0
+    allowing_networks = 0 if allow else 1
+    denying_networks = 0
     boundaries: list[bytes] = []
+    # Sweep over the keys in order, and count the networks of each list that contain the current key.
     for key in sorted({0, *allow_edges, *deny_edges}):
-        allowing += allow_edges[key]
-        denying += deny_edges[key]
-        is_rejected = denying > 0 or allowing == 0
+        allowing_networks += allow_edges[key]
+        denying_networks += deny_edges[key]
+        is_rejected = denying_networks > 0 or allowing_networks == 0
         was_rejected = len(boundaries) % 2 == 1  # Each boundary switches between admitting and rejecting.
         if is_rejected != was_rejected:
             boundaries.append(key.to_bytes(_KEY_BYTES))

@@ -78,6 +78,7 @@ class TlsSocket:
         if name in CONNECTION_ATTRIBUTES:
             return getattr(self._tcp, name)
         attribute = getattr(self._application_end, name)
+        # The relays start when the application first uses an attribute that may transfer data.
         if name not in TIMEOUT_ATTRIBUTES and not self._relays and self._application_end.fileno() >= 0:
             self._connection.open_tunnel()
             self._relays = [gevent.spawn(self._relay_input), gevent.spawn(self._relay_output)]
@@ -103,8 +104,8 @@ class TlsSocket:
                 while data := os.read(self._relay_end.fileno(), RELAY_BYTES):
                     self._connection.send(data)
             except OSError as error:
-                return isinstance(error, BlockingIOError)
-        return False
+                return isinstance(error, BlockingIOError)  # That error only means that no data is waiting.
+        return False  # The application has closed its end.
 
     def close(self) -> None:
         """Send the remaining data, and close the connection."""

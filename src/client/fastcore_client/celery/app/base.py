@@ -30,13 +30,16 @@ class Declaration:
         self.options = options
 
     def create(self, app: "Celery") -> Task:
+        """Return the task of `app` for this function. On first use, create a subclass of Task for it."""
         function = self.function
         options = dict(self.options)
         name = options.pop("name", None) or app.gen_task_name(function.__name__, function.__module__)
         if name not in app.registry:
+            # With `bind=True`, the function is a method, and so receives the task as its first argument.
             run = function if options.pop("bind", False) else staticmethod(function)
             members = {"run": run, "__wrapped__": run, "__doc__": function.__doc__, "__module__": function.__module__}
-            cls = type(function.__name__, (options.pop("base", None) or app.Task,), members | options | {"name": name})
+            base = options.pop("base", None) or app.Task
+            cls = type(function.__name__, (base,), members | options | {"name": name})
             task = app.register_task(cls)
             vars(task).update(__name__=function.__name__, __qualname__=getattr(function, "__qualname__", name))
         return app.registry[name]
@@ -146,7 +149,7 @@ class Celery:
         urls = setting.split(";") if isinstance(setting, str) else list(setting)
         if urls[:1] == ["memory://"]:  # Test settings choose this so that tasks are sent but never run.
             sdk = worker.CeleryApp(self, None)
-            sdk.broker = TransportAdapter(EagerMode(sdk, False, False))
+            sdk.broker = TransportAdapter(EagerMode(sdk, run=False, raises=False))
             return sdk
         schemes = [url.partition(":")[0] for url in urls]
         if not all(scheme in SCHEMES for scheme in schemes):
@@ -155,7 +158,7 @@ class Celery:
                     f"broker_url must be that of a fastcore broker, such as tcp://127.0.0.1:7419, not "
                     f"{schemes[0]}://...; or set FASTCORE_TASKS_URL"
                 )
-            urls = []
+            urls = []  # The setting names another kind of broker, so FASTCORE_TASKS_URL applies instead.
         return worker.CeleryApp(self, urls or None)
 
     def connection(self, *_: Any, **__: Any) -> Connection:

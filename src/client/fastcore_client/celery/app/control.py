@@ -28,15 +28,16 @@ class Control:
         sdk = self.app.sdk
         task_ids = task_id if isinstance(task_id, list | tuple | set) else [task_id]
         for jid in map(str, task_ids):
+            # The signal needs the job, which must be read before the cancellation removes it.
             job = run(sdk.broker.job_op(jid)) if signals.task_revoked.receivers else None
             if not terminate and self._mark_if_running(jid):
                 continue
             outcome = sdk.broker.cancel(jid)[jid]
             if outcome != "unknown" and job is not None:
-                args, kwargs = self.app.sdk_task(job.jobtype).signature.decode(job, False)
+                args, kwargs = self.app.sdk_task(job.jobtype).signature.decode(job, is_strict=False)
                 request = read_request(job, args, kwargs)
-                facts = {"terminated": outcome == "told", "signum": None, "expired": False}
-                signals.task_revoked.send(self.app.find_task(job.jobtype), request=request, **facts)
+                signal_arguments = {"terminated": outcome == "told", "signum": None, "expired": False}
+                signals.task_revoked.send(self.app.find_task(job.jobtype), request=request, **signal_arguments)
 
     def _mark_if_running(self, jid: str) -> bool:
         """Make the next attempt of a job that a worker holds cancel itself. Return False if no worker holds it."""

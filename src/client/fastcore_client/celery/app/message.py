@@ -126,17 +126,25 @@ class Message:
 
     def publish(self, **attributes: Any) -> Draft[Any]:
         """Send the signal `before_task_publish`, whose receivers may add headers, and return the job's draft."""
-        own = self._headers
+        base_headers = self._headers
         (args, kwargs, _) = self._body
         eta = self.start and self.start.isoformat()
-        self._headers = {"lang": "py", "task": self._name, "id": self.id, "eta": eta, **own}
+        self._headers = {"lang": "py", "task": self._name, "id": self.id, "eta": eta, **base_headers}
         self._headers |= self.options.get("headers", {})
         if signals.before_task_publish.receivers:
             self._headers |= {"argsrepr": repr(tuple(args)), "kwargsrepr": repr(kwargs)}
         self._send(signals.before_task_publish, properties={"correlation_id": self.id}, declare=[], retry_policy=None)
-        headers = {name: value for name, value in self._headers.items() if name not in (*own, *_STANDARD_HEADERS)}
+        # The job carries only the headers that the caller or a receiver has added.
+        custom_headers = {
+            name: value for name, value in self._headers.items() if name not in (*base_headers, *_STANDARD_HEADERS)
+        }
         expires = to_datetime(self.options["expires"]) if "expires" in self.options else None
-        request = {**own, "eta": eta, "expires": expires and expires.isoformat(), "headers": headers or None}
+        request = {
+            **base_headers,
+            "eta": eta,
+            "expires": expires and expires.isoformat(),
+            "headers": custom_headers or None,
+        }
         return self.draft(request | attributes, id=self.id, expires=expires)
 
     def announce(self) -> None:
@@ -155,10 +163,10 @@ class Message:
             args, kwargs = encode_call(self._task, self._name, args, kwargs)
         elif self._task:
             register_annotations(self._task)
-        hard = options.get("time_limit")
-        soft = options.get("soft_time_limit")
+        hard_limit = options.get("time_limit")
+        soft_limit = options.get("soft_time_limit")
         request = {
-            "timelimit": [hard, soft],
+            "timelimit": [hard_limit, soft_limit],
             "callbacks": as_list(options.get("link")) or None,
             "errbacks": as_list(options.get("link_error")) or None,
             "priority": options.get("priority"),
@@ -166,13 +174,14 @@ class Message:
         }
         self.request = serialization.encode(present(request), f"{self._name}: a header or a callback")
         custom = {MEMBER: self.request}
-        if hard:
-            cleanup_seconds = hard - soft if soft else 0
+        if hard_limit:
+            # The job times out at the soft limit, and has the time until the hard limit to clean up.
+            cleanup_seconds = hard_limit - soft_limit if soft_limit else 0
             custom["cleanup_for"] = max(1, math.ceil(cleanup_seconds))
         task = self._app.sdk_task(self._name).options(
             queue=self.queue,
             priority=self._priority(),
-            timeout=min(soft or YEAR, hard or YEAR, YEAR),
+            timeout=min(soft_limit or YEAR, hard_limit or YEAR, YEAR),
             rate=_per_second(getattr(self._task, "rate_limit", None)),
             track=self._retention(),
             takes_result=not options.get("immutable"),
@@ -183,6 +192,7 @@ class Message:
 
     def _priority(self) -> int | None:
         """Convert the priority. Higher numbers run first only on RabbitMQ, whose queues must declare a maximum."""
+        # Celery's priority becomes an offset from the broker's default, 128, in its range of 0 to 255.
         priority = min(int(self.options.get("priority", 0)), 127)
         if not priority:
             return None
@@ -196,8 +206,8 @@ class Message:
         """Return the seconds for which the broker keeps the result, or False if it must not keep one."""
         if self.options.get("ignore_result") or not self._app.conf.result_backend:
             return False
-        expires = self._app.conf.result_expires or YEAR
-        seconds = expires.total_seconds() if isinstance(expires, timedelta) else float(expires)
+        result_expires = self._app.conf.result_expires or YEAR
+        seconds = result_expires.total_seconds() if isinstance(result_expires, timedelta) else float(result_expires)
         return min(seconds, YEAR)
 
 

@@ -67,10 +67,13 @@ class Settings:
         vars(self).update(_source=source, _namespace=namespace or self._namespace)
 
     def __getitem__(self, name: str) -> Any:
+        """Return a setting from the environment, the changes, the source or the defaults, or raise KeyError."""
         if isinstance(self._source, str):
+            # Plain assignment would create a setting, because `__setattr__` is overridden.
             vars(self)["_source"] = pkgutil.resolve_name(self._source)
         while self._pending:
-            self._pending.pop()()
+            on_first_read = self._pending.pop()  # It is removed first, because it may read settings itself.
+            on_first_read()
         if name in ("broker_url", "result_backend"):
             value = os.environ.get(f"CELERY_{name.upper()}")
             if value:
@@ -78,7 +81,7 @@ class Settings:
         source = self._source
         keys = list(spellings(name, self._namespace))
         if name == "timezone":
-            keys.append("TIME_ZONE")
+            keys.append("TIME_ZONE")  # Django's setting is the fallback.
         for key in keys:
             if key in self.changes:
                 return self.changes[key]
@@ -119,6 +122,8 @@ def find_route(routes: Any, name: str, args: Any, kwargs: Any, options: dict[str
     """Return the options from the first router in `routes`, the setting `task_routes`, that has any for this call."""
     routers = routes if isinstance(routes, list | tuple) else [routes or {}]
     for router in routers:
+        # A router is a mapping, a list of pairs, a function, or an object or class with `route_for_task`, or the import
+        # path of one.
         if isinstance(router, str):
             router = pkgutil.resolve_name(router)
         if isinstance(router, type):

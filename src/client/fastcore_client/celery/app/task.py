@@ -79,11 +79,12 @@ class Task:
         for attribute, setting in _SETTINGS.items():
             if getattr(self, attribute) is None:
                 setattr(self, attribute, app.conf[setting])
-        for table in as_list(app.conf.task_annotations):
-            vars(self).update({**table.get(self.name, {}), **table.get("*", {})})
+        for annotations_by_task in as_list(app.conf.task_annotations):
+            vars(self).update({**annotations_by_task.get(self.name, {}), **annotations_by_task.get("*", {})})
         # A decorator may supply some of the arguments, so only its own parameters restrict a call.
         self._parameters = signature_of(self.run, follow_wrapped=False)
         parameters = signature_of(self.run).parameters.values()
+        # The kinds that sort before VAR_POSITIONAL are those of the positional parameters.
         self.parameter_names = [each.name for each in parameters if each.kind < each.VAR_POSITIONAL]
         if self.autoretry_for:
             vars(self)["run"] = functools.wraps(self.run)(functools.partial(self._run_with_autoretry, self.run))
@@ -94,7 +95,9 @@ class Task:
         raise NotImplementedError("a task class must define the method run")
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        if self.request.attempt.pop("is_starting", False):  # The attempt must see the changes to its request.
+        # The call that starts an attempt uses the attempt's own request, so that changes to it are seen afterwards.
+        # A direct call gets a request of its own.
+        if self.request.attempt.pop("is_starting", False):
             return self.run(*args, **kwargs)
         self.push_request(args=args, kwargs=kwargs)
         try:
@@ -119,6 +122,7 @@ class Task:
         calls.set(calls.get()[:-1])
 
     def _run_with_autoretry(self, run: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Call `run`, and turn the exceptions that `autoretry_for` lists into retries."""
         try:
             return run(*args, **kwargs)
         except (exceptions.TaskPredicate, *self.dont_autoretry_for):
@@ -161,28 +165,28 @@ class Task:
         retry = exceptions.Retry(exc=exc, when=eta or countdown)
         changes = present({"args": args, "kwargs": kwargs, "headers": headers})
         next_request = Context(vars(request) | changes, retries=request.retries + 1)
-        call = trace.describe_call(self, next_request)
-        if "retry" in request.attempt:
-            if (request.chain or request.chord) and call != request.attempt["next_call"]:
+        next_call = trace.describe_call(self, next_request)
+        if "retry" in request.attempt:  # This attempt has already asked for a retry.
+            if (request.chain or request.chord) and next_call != request.attempt["next_call"]:
                 request.attempt["is_split"] = True  # An exception raised here could be swallowed by the task.
             else:
                 self._send_earlier_retry(request)
-        request.attempt.update(retry=retry, next_call=call)
+        request.attempt.update(retry=retry, next_call=next_call)
         if throw:
             raise retry
         return retry
 
     def _send_earlier_retry(self, request: Any) -> None:
         """Send the retry that this attempt has already asked for as a new task."""
-        hard, soft = request.timelimit or (None, None)
+        hard_limit, soft_limit = request.timelimit or (None, None)
         send = self.apply if request.is_eager else self.apply_async
         delivery_info = request.get("delivery_info") or {}
         send(
             **serialization.decode(request.attempt["next_call"]),
             eta=request.attempt["retry"].when,
             queue=delivery_info.get("routing_key"),
-            time_limit=hard,
-            soft_time_limit=soft,
+            time_limit=hard_limit,
+            soft_time_limit=soft_limit,
             link=request.callbacks,
             link_error=request.errbacks,
         )
@@ -197,11 +201,12 @@ class Task:
             request.attempt["state"] = encoded
         task_id = task_id or request.id
         if task_id and not request.is_eager and self.app.conf.result_backend:
-            text = to_json(encoded).decode()
-            if len(text) > STATE_CHARACTERS_MAX:
+            state_json = to_json(encoded).decode()
+            if len(state_json) > STATE_CHARACTERS_MAX:
                 log.warning("%s %s: the state's meta is too large, and is left out", self.name, task_id)
-                text = to_json([state, None]).decode()
-            self.app.sdk.broker.progress(str(task_id), 0, text)
+                state_json = to_json([state, None]).decode()
+            # The broker has no custom states, so the state is stored as the description of the job's progress.
+            self.app.sdk.broker.progress(str(task_id), 0, state_json)
 
     def before_start(self, task_id: str, args: Any, kwargs: Any) -> None:
         """Override this to act before each attempt. An exception fails the task."""

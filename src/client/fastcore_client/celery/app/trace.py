@@ -116,9 +116,11 @@ def describe_call(task: "Task", request: Any) -> dict[str, Any]:
 
 def _load_request(app: fastcore_client.App, job: fastcore_client.ReceivedJob) -> Any:
     """Return a new request for this attempt of a job, with the changes of its last retry."""
-    request = read_request(job, *app.tasks[job.jobtype].signature.decode(job, False))
+    args, kwargs = app.tasks[job.jobtype].signature.decode(job, is_strict=False)
+    request = read_request(job, args, kwargs)
     if any(checkpoint.name == NEXT_CALL for checkpoint in job.checkpoints):
         call = serialization.decode(Steps(app, job).result(NEXT_CALL))
+        # The stored count of retries excludes the job's failures, which the broker counts.
         request.update((call["headers"] or {}) | call, retries=call["retries"] + job.failures)
     return request
 
@@ -129,6 +131,7 @@ def _save_next_call(task: "Task", job: fastcore_client.ReceivedJob, call: dict[s
     current_call = describe_call(task, _load_request(sdk, job))
     if call | {"retries": call["retries"] - 1} != current_call:
         steps = Steps(sdk, job)
+        # `_load_request` adds the job's failures again, which will then include this attempt.
         steps.finish(NEXT_CALL, call | {"retries": call["retries"] - job.failures - 1})
         try:
             run(steps.store_op(NEXT_CALL))
@@ -151,19 +154,20 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     delay = serialization.decode(job.custom.get(MEMBER, {}).get("delay"))
     if delay and not job.failures:
         request.eta = context.step("eta", lambda: to_datetime(delay).isoformat())
-        wait = _seconds_until(request.eta)
-        if wait > 0:
-            raise fastcore_client.Snooze(wait)
+        wait_seconds = _seconds_until(request.eta)
+        if wait_seconds > 0:
+            raise fastcore_client.Snooze(wait_seconds)
     try:
         task.check_arguments(request.args, request.kwargs)
     except TypeError as error:
+        # The arguments do not fit the parameters, perhaps because another release has sent them.
         request.attempt["is_misfit"] = True
-        if type(task).__call__.__module__.startswith("fastcore_client."):  # Another may change the arguments.
+        if type(task).__call__.__module__.startswith("fastcore_client."):  # A custom __call__ may adapt them.
             deploys.postpone(task.app.sdk, job, error)
     # The broker retries a job whose process was killed at its time limit, so that its failure is handled here.
     was_killed = job.failure is not None and job.failure.errtype in serialization.TIME_LIMITS
     later_steps = list(request.chain or ())
-    state, value, _einfo = trace(task, request, False, was_killed)
+    state, value, _einfo = trace(task, request, propagates=False, was_killed=was_killed)
     retry = request.attempt.get("retry")
     if request.attempt.get("is_split"):
         state = states.FAILURE
@@ -173,7 +177,7 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
         cause = retry.exc or retry
         serialization.attach_arguments(cause, None)
         raise fastcore_client.Retry(in_=_seconds_until(retry.when)) from cause
-    if later_steps and not request.chain:
+    if later_steps and not request.chain:  # The task has ended its chain by clearing `request.chain`.
         task.app.sdk.broker.cancel(*later_steps)
     if state == states.SUCCESS:
         return request.attempt["result"]
@@ -183,6 +187,7 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     if state in (states.FAILURE, states.REJECTED) or job.custom.get("workflow_id"):
         serialization.attach_arguments(value, job.jid if request.chord else None)
         raise value
+    # The task has raised Ignore, so its result keeps the state that `update_state` has set.
     return {CUSTOM_STATE: request.attempt.get("state", [states.PENDING, None])}
 
 
@@ -205,16 +210,17 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
         propagates: Raise the task's exception at once, without calling the hooks for it.
         was_killed: Fail with TimeLimitExceeded instead of calling the task.
     """
-    call = {"task_id": request.id, "task": task, "args": request.args, "kwargs": request.kwargs}
+    signal_arguments = {"task_id": request.id, "task": task, "args": request.args, "kwargs": request.kwargs}
     state = None
     value = None
     einfo = None
     calls.set((*calls.get(), (task, request)))
     try:
-        signals.task_prerun.send(task, **call)
+        signals.task_prerun.send(task, **signal_arguments)
         try:
             if was_killed:
-                raise exceptions.TimeLimitExceeded(*(request.timelimit or ())[:1])
+                hard_limit_if_any = (request.timelimit or ())[:1]
+                raise exceptions.TimeLimitExceeded(*hard_limit_if_any)
             value = _call(task, request)
         except exceptions.Ignore as error:
             state = states.IGNORED
@@ -237,7 +243,7 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
             _call_hook(task.after_return, request, state, value, request.id, request.args, request.kwargs, None)
         return state, value, einfo
     finally:
-        signals.task_postrun.send(task, **call, retval=value, state=state)
+        signals.task_postrun.send(task, **signal_arguments, retval=value, state=state)
         task.pop_request()
 
 
@@ -245,22 +251,24 @@ def _call(task: "Task", request: Any) -> Any:
     """Call the task, serialize its result, and send its callbacks."""
     if task.track_started:
         task.update_state(state=states.STARTED, meta={"hostname": request.hostname})
-    hard, soft = request.timelimit or (None, None)
+    hard_limit, soft_limit = request.timelimit or (None, None)
     started = time.monotonic()
     try:
         task.before_start(request.id, request.args, request.kwargs)
         request.attempt["is_starting"] = True
         value = task(*request.args, **request.kwargs)
     except exceptions.SoftTimeLimitExceeded as error:
-        if hard and not soft:
-            raise exceptions.TimeLimitExceeded(hard) from error
+        if hard_limit and not soft_limit:  # The job's timeout was the hard limit.
+            raise exceptions.TimeLimitExceeded(hard_limit) from error
         raise
     except TypeError as error:
-        if request.attempt.get("is_misfit"):
+        if request.attempt.get("is_misfit"):  # `run_job` has found that the arguments do not fit the parameters.
             deploys.postpone(task.app.sdk, fastcore_client.current().job, error)
         raise
-    if hard and not soft and time.monotonic() - started >= hard:  # The task has caught what Celery makes a kill.
-        raise exceptions.TimeLimitExceeded(hard)
+    if (
+        hard_limit and not soft_limit and time.monotonic() - started >= hard_limit
+    ):  # The task has caught what Celery makes a kill.
+        raise exceptions.TimeLimitExceeded(hard_limit)
     if not request.is_eager:
         request.attempt["result"] = _encode_result(task, value)
     for callback in request.callbacks or ():
@@ -269,6 +277,7 @@ def _call(task: "Task", request: Any) -> Any:
 
 
 def _encode_result(task: "Task", value: Any) -> Any:
+    """Return the task's result in the form that the broker stores, or None if nothing will read it."""
     custom = fastcore_client.current().job.custom
     if "track" not in custom and "workflow_id" not in custom:
         return None
@@ -282,6 +291,7 @@ def _encode_result(task: "Task", value: Any) -> Any:
 
 
 def _report_error(task: "Task", request: Any, error: Exception, einfo: ExceptionInfo) -> None:
+    """Call the hooks, signals and error callbacks for an attempt that has asked for a retry or has failed."""
     if isinstance(error, exceptions.Retry):
         _call_hook(task.on_retry, request, error.exc, request.id, request.args, request.kwargs, einfo)
         signals.task_retry.send(task, request=request, reason=error, einfo=einfo)
@@ -309,6 +319,7 @@ def call_errbacks(app: Any, request: Any, error: BaseException, traceback_text: 
 
 
 def _call_hook(hook: Callable[..., object], request: Any, *args: Any) -> None:
+    """Call `hook(*args)`. Its exception propagates from an eager call, and is only logged in a worker."""
     try:
         hook(*args)
     except Exception:

@@ -87,9 +87,11 @@ def _report_chord_error(app: "Celery", failure: Mapping[str, str], request: Mapp
 
 
 def _declare_schedule(app: "Celery", name: str, entry: Mapping[str, Any]) -> None:
+    """Declare an entry of `beat_schedule` as a schedule of the SDK. Raises ImproperlyConfigured."""
     when = entry["schedule"]
     request = {}
     timing: dict[str, Any]
+    # A subclass with its own `is_due` has logic that the broker cannot run.
     if isinstance(when, schedules.crontab) and not hasattr(when, "is_due"):
         cron, weekdays = when.to_cron()
         zone = app.timezone.key
@@ -119,6 +121,7 @@ def _announce_worker(app: "Celery") -> None:
     signals.celeryd_init.send(worker.hostname, instance=worker, conf=app.conf, options={})
     signals.worker_init.send(worker)
     details = {"loglevel": logging.root.level, "logfile": None, "format": logging.BASIC_FORMAT, "colorize": False}
+    # As in Celery, a receiver of `setup_logging` takes over, and the two later signals are then not sent.
     if not signals.setup_logging.send(None, **details):
         signals.after_setup_logger.send(None, logger=logging.root, **details)
         signals.after_setup_task_logger.send(None, logger=task_logger, **details)

@@ -24,6 +24,7 @@ class Command(BaseCommand):
     help = "Run the project's background tasks. All options of `fastcore worker` are accepted."
 
     def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
+        """Return a parser that keeps unknown options for the worker, and whose help includes the worker's."""
         parser = super().create_parser(prog_name, subcommand, allow_abbrev=False, **kwargs)
 
         def parse_args(args: Any = None) -> argparse.Namespace:
@@ -71,11 +72,12 @@ class Command(BaseCommand):
 def _project_directories() -> list[Path]:
     """Return the entries of `sys.path` that hold the settings or an application, except installed packages."""
     modules = [os.environ["DJANGO_SETTINGS_MODULE"], *(config.name for config in apps.get_app_configs())]
-    found = set()
+    directories = set()
     for name in modules:
         package = sys.modules[name.partition(".")[0]]
         for location in getattr(package, "__path__", None) or [package.__file__]:
             directory = Path(str(location)).resolve().parent
             if package.__name__ != "fastcore_client" and directory.name not in ("site-packages", "dist-packages"):
-                found.add(directory)
-    return sorted(directory for directory in found if found.isdisjoint(directory.parents))
+                directories.add(directory)
+    # A directory inside another one is watched through that one.
+    return sorted(directory for directory in directories if directories.isdisjoint(directory.parents))
