@@ -108,15 +108,16 @@ cdef class Disk:
             fc_disk_close_descriptors(self.d)
 
     cdef File file(self, bytes name, int mode):
+        """Open the file `name` in an FC_FILE_* mode, or lock it if `mode` is negative. The File pins this disk."""
         cdef fc_disk *disk = self.handle()
-        cdef const char *text = name
+        cdef const char *c_name = name
         cdef File file = File.__new__(File)
         cdef int error
         file.disk = self
         file.name = os.fsdecode(name)
         self.pin()
         with nogil:
-            error = fc_disk_file(disk, text, mode, &file.f) if mode >= 0 else fc_disk_lock(disk, text, &file.f)
+            error = fc_disk_file(disk, c_name, mode, &file.f) if mode >= 0 else fc_disk_lock(disk, c_name, &file.f)
         if error < 0:
             self.unpin()
         check(error, file.name)
@@ -143,11 +144,11 @@ cdef class Disk:
     def read(self, name):
         """Return the entire contents of a file."""
         cdef File file = self.file(encode_name(name), FC_FILE_READ)
-        cdef size_t n = check(fc_file_size(file.f), name)
-        cdef bytes data = PyBytes_FromStringAndSize(NULL, n)
-        cdef char *p = data
+        cdef size_t size = check(fc_file_size(file.f), name)
+        cdef bytes data = PyBytes_FromStringAndSize(NULL, size)
+        cdef char *buffer = data
         with nogil:
-            error = fc_file_read(file.f, p, n, 0)
+            error = fc_file_read(file.f, buffer, size, 0)
         file.close()
         check(error, name)
         return data
@@ -155,15 +156,17 @@ cdef class Disk:
     def write(self, name, data, *, bint sync=False):
         """Create or overwrite a file with `data`. With `sync`, flush it to disk; a new file also needs `sync_dir`."""
         cdef bytes content = bytes(memoryview(data))
-        cdef const char *p = content
-        cdef size_t n = len(content)
+        cdef const char *buffer = content
+        cdef size_t size = len(content)
         cdef File file
         try:
             file = self.file(encode_name(name), FC_FILE_CREATE)
         except FileExistsError:
             file = self.file(encode_name(name), FC_FILE_WRITE)
         with nogil:
-            error = fc_file_truncate(file.f, 0) or fc_file_write(file.f, p, n, 0)
+            error = fc_file_truncate(file.f, 0)
+            if not error:
+                error = fc_file_write(file.f, buffer, size, 0)
             if sync and not error:
                 error = fc_file_sync(file.f)
         file.close()
@@ -173,17 +176,17 @@ cdef class Disk:
         """Return the sorted names in a directory, by default the root."""
         cdef fc_disk *disk = self.handle()
         cdef bytes name = encode_name(directory, True)
-        cdef const char *text = name
-        cdef list found = []
-        cdef void *ctx = <void *>found
+        cdef const char *c_name = name
+        cdef list names = []
+        cdef void *ctx = <void *>names
         cdef int error
         self.pin()
         with nogil:
-            error = fc_disk_list(disk, text, collect, ctx)
+            error = fc_disk_list(disk, c_name, collect, ctx)
         self.unpin()
         check(error, directory)
-        found.sort()
-        return found
+        names.sort()
+        return names
 
     cdef int name_call(self, NameCall call, bytes name) except -1:
         cdef fc_disk *disk = self.handle()
@@ -206,6 +209,7 @@ cdef class Disk:
         """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""
         if self.d != NULL and not self.close_requested:
             self.close_requested = True
+            # `unpin` closes the descriptors if nothing else uses the disk.
             self.pin()
             self.unpin()
 
@@ -230,7 +234,8 @@ cdef uint32_t probability_to_ppm(object value, str name) except? 0:
 
 cdef int sim_options(fc_disk_sim_options *options, seed, capacity, crash_at, write_fail, sync_fail,
                      sync_stall) except -1:
-    memset(options, 0, sizeof(options[0]))  # C tests have further faults.
+    """Validate the arguments of SimDisk and store them in `options`, where 0 disables a fault."""
+    memset(options, 0, sizeof(options[0]))  # This disables the faults that only the C tests use.
     options.seed = checked_uint(seed, "seed")
     options.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")
     options.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")

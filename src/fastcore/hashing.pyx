@@ -88,48 +88,49 @@ cdef class Rendezvous:
         cdef uint32_t n = <uint32_t>len(nodes)
         cdef double weight
         cdef double total = 0
-        cdef bint equal = True
+        cdef bint equal_weights = True
         cdef bytes name
         if len(nodes) > NODES_MAX:
             raise ValueError(f"the number of nodes must be at most {NODES_MAX}, not {len(nodes)}")
         cdef double *weights = <double *>malloc((n + 1) * sizeof(double))
         cdef uint64_t *ids = <uint64_t *>malloc((n + 1) * sizeof(uint64_t))
-        cdef fc_rendezvous_nodes unused = fc_rendezvous_nodes(ids, weights, n, True)
+        # The `finally` block frees the new arrays after an error, and the previous ones after success.
+        cdef fc_rendezvous_nodes to_free = fc_rendezvous_nodes(ids, weights, n, True)
         try:
             if weights == NULL or ids == NULL:
                 raise MemoryError
             checked = {}
-            for name, (given, number) in nodes.items():
-                weight = number
+            for name, (node, given_weight) in nodes.items():
+                weight = given_weight
                 if not (isfinite(weight) and weight > 0):
-                    raise ValueError(f"the weight of {given!r} must be positive and finite, not {number}")
-                checked[name] = (given, weight)
+                    raise ValueError(f"the weight of {node!r} must be positive and finite, not {given_weight}")
+                checked[name] = (node, weight)
                 weights[i] = weight
                 ids[i] = fc_hash(&self.key, PyBytes_AS_STRING(name), len(name))
-                equal = equal and weight == weights[0]
+                equal_weights = equal_weights and weight == weights[0]
                 total += weight
                 i += 1
             if not isfinite(total):
                 raise ValueError("the sum of the weights is too large for a float")
-            names = [given for given, number in nodes.values()]
+            names = [node for node, given_weight in nodes.values()]
             # Freeing the previous names can run any code, so they are kept until the table agrees with the new ones.
             previous = self.names, self.by_encoded_name
             self.names = names
             self.by_encoded_name = checked
-            unused = self.table
-            self.table = fc_rendezvous_nodes(ids, weights, n, equal)
+            to_free = self.table
+            self.table = fc_rendezvous_nodes(ids, weights, n, equal_weights)
             del previous
         finally:
-            free(<void *>unused.id)
-            free(<void *>unused.weight)
+            free(<void *>to_free.id)
+            free(<void *>to_free.weight)
         return 0
 
     cdef uint64_t hash_of(self, object key) except? 0:
-        cdef Py_ssize_t n
-        cdef const char *p
+        cdef Py_ssize_t size
+        cdef const char *utf8
         if isinstance(key, str):
-            p = PyUnicode_AsUTF8AndSize(key, &n)
-            return fc_hash(&self.key, p, n)
+            utf8 = PyUnicode_AsUTF8AndSize(key, &size)
+            return fc_hash(&self.key, utf8, size)
         if isinstance(key, bytes):
             return fc_hash(&self.key, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         return self.hash_of(bytes(memoryview(key)))

@@ -6,6 +6,7 @@ cdef Py_ssize_t NOGIL_MIN_BYTES = 1 << 20
 
 
 cdef fc_hash_key key_of(bytes key) except *:
+    """Convert a 16-byte hash key to the two little-endian words that SipHash takes."""
     cdef fc_hash_key words = fc_hash_key(0, 0)
     cdef unsigned i
     if key is None or len(key) != 16:
@@ -40,9 +41,9 @@ def siphash13(data, bytes key not None=bytes(16)):
     cdef fc_hash_key words = key_of(key)
     cdef Py_buffer view
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-    cdef uint64_t found = fc_hash(&words, view.buf, view.len)
+    cdef uint64_t digest = fc_hash(&words, view.buf, view.len)
     PyBuffer_Release(&view)
-    return found
+    return digest
 
 
 # An alias for callers that need a keyed 64-bit hash but no specific algorithm.
@@ -89,11 +90,11 @@ def crc16_slot(key):
 
     If the key has a non-empty hash tag (the bytes between the first '{' and the next '}'), only the tag is hashed.
     """
-    cdef Py_ssize_t n
-    cdef const char *p
+    cdef Py_ssize_t size
+    cdef const char *utf8
     if isinstance(key, bytes):
         return fc_crc16_slot(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
     if isinstance(key, str):
-        p = PyUnicode_AsUTF8AndSize(key, &n)
-        return fc_crc16_slot(p, n)
+        utf8 = PyUnicode_AsUTF8AndSize(key, &size)
+        return fc_crc16_slot(utf8, size)
     return crc16_slot(bytes(memoryview(key)))

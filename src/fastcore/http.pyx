@@ -90,22 +90,22 @@ def chunk(data):
     """Encode non-empty `data` as one chunk of the chunked transfer coding. End the body with b"0\\r\\n\\r\\n"."""
     cdef char head[FC_CHUNK_HEAD_MAX]
     cdef Py_buffer view
-    cdef bytes out
-    cdef char *p
-    cdef size_t n
+    cdef bytes encoded
+    cdef char *target
+    cdef size_t head_size
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
     try:
         if view.len == 0:
             raise ValueError("data must not be empty, because an empty chunk would end the body")
-        n = fc_chunk_head(head, view.len)
-        out = PyBytes_FromStringAndSize(NULL, n + view.len + 2)
-        p = PyBytes_AS_STRING(out)
-        memcpy(p, head, n)
-        memcpy(p + n, view.buf, view.len)
-        memcpy(p + n + view.len, b"\r\n", 2)
+        head_size = fc_chunk_head(head, view.len)
+        encoded = PyBytes_FromStringAndSize(NULL, head_size + view.len + 2)
+        target = PyBytes_AS_STRING(encoded)
+        memcpy(target, head, head_size)
+        memcpy(target + head_size, view.buf, view.len)
+        memcpy(target + head_size + view.len, b"\r\n", 2)
     finally:
         PyBuffer_Release(&view)
-    return out
+    return encoded
 
 
 cdef enum State:
@@ -144,6 +144,7 @@ cdef class Parser:
 
     cdef int configure(self, list flags, max_head_bytes, max_target_bytes, max_fields, max_chunk_ext_bytes,
                        max_trailer_bytes) except -1:
+        """Validate and store the limits. `flags` lists a pair (enabled, FC_HTTP1_LENIENT_* bit) for each leniency."""
         for name, value, minimum, maximum in (
             ("max_head_bytes", max_head_bytes, 1, 2**30),
             ("max_target_bytes", max_target_bytes, 1, 2**30),
@@ -248,12 +249,13 @@ cdef class Parser:
         end = self.parse_section(PyByteArray_AS_STRING(self.pending), total, seen)
         if end == FC_HTTP1_PARTIAL:
             return n
-        text = self.pending
+        section = self.pending
         self.pending = bytearray()
-        self.complete(PyByteArray_AS_STRING(text), end, events)
+        self.complete(PyByteArray_AS_STRING(section), end, events)
         return end - seen
 
     cdef int complete(self, const char *p, Py_ssize_t n, list events) except -1:
+        """Append the event for the head or trailer section that was just parsed from the `n` bytes at `p`."""
         cdef EndOfMessage done
         if self.state == TRAILERS:
             done = EndOfMessage.__new__(EndOfMessage)
@@ -265,6 +267,7 @@ cdef class Parser:
 
     # --- bodies -----------------------------------------------------------------------------------------------------
     cdef int begin_body(self, list events) except -1:
+        """Enter the state that reads the body of the head just parsed. A message without a body ends here."""
         if self.head.framing == FC_BODY_NONE:
             self.finish(END, events)
         elif self.head.framing == FC_BODY_LENGTH:
@@ -283,6 +286,7 @@ cdef class Parser:
         return 0
 
     cdef Py_ssize_t feed_length(self, const char *p, Py_ssize_t n, list events) except -1:
+        """Consume up to `n` bytes of a Content-Length body, and return the number consumed."""
         if <uint64_t>n > self.remaining:
             n = self.remaining
         events.append(Data(p[:n]))
@@ -325,11 +329,12 @@ cdef class Parser:
             elif self.state == PAUSED:
                 self.rest = p[at:n]
                 return 0
-            else:
+            else:  # The parser is CLOSED or FAILED, and ignores further input.
                 return 0
         return 0
 
     cdef list run_events(self, const char *p, Py_ssize_t n):
+        """Parse `n` bytes at `p` and return the events. A protocol error carries the events that preceded it."""
         cdef list events = []
         try:
             self.run(p, n, events)
@@ -463,6 +468,7 @@ cdef class RequestParser(Parser):
         cdef int end
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         if self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
+            # Unfolding overwrites line breaks in the input, so the parser needs a private copy.
             text = PyBytes_FromStringAndSize(PyBytes_AS_STRING(text), len(text))
         end = self.parse(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), 0)
         if end > 0:
@@ -522,12 +528,13 @@ cdef class ResponseParser(Parser):
         return bool(self.methods)
 
     cdef int begin(self, const char *p, Py_ssize_t n, list events) except -1:
-        cdef bint connected = self.method == FC_METHOD_CONNECT and 200 <= self.head.status < 300
+        cdef bint tunnel_opened = self.method == FC_METHOD_CONNECT and 200 <= self.head.status < 300
         events.append(self.fill(Response.__new__(Response), p, n))
+        # An interim response has no body, and its request still awaits the final response.
         if self.head.status < 200 and self.head.status != 101:
             return 0
         self.methods.popleft()
-        if self.head.status == 101 or connected:
+        if self.head.status == 101 or tunnel_opened:
             self.next_state = PAUSED
         else:
             self.next_state = HEAD if self.head.keep_alive else CLOSED
@@ -543,6 +550,7 @@ cdef class ResponseParser(Parser):
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         cdef bytes name = request_method.encode()
         if self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
+            # Unfolding overwrites line breaks in the input, so the parser needs a private copy.
             text = PyBytes_FromStringAndSize(PyBytes_AS_STRING(text), len(text))
         end = fc_http1_parse_response(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), 0, &self.limits,
                                       fc_http_method_id(name, len(name)), &self.head)

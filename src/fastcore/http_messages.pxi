@@ -82,6 +82,7 @@ cdef class Headers:
             field = &self.fields[i]
             if field.id != wanted_id or <Py_ssize_t>field.name.len != n:
                 continue
+            # The ID identifies a well-known header. All other headers share one ID, so their names are compared.
             if wanted_id != FC_FIELD_OTHER or same_name(self.text + field.name.off, wanted, n):
                 return i
         return -1
@@ -124,6 +125,7 @@ cdef inline bytes name_bytes(const char *text, fc_span span):
     cdef bytes name
     if n > NAME_BYTES_MAX:
         return span_bytes(text, span)
+    # The hash samples only the length and three bytes, because a collision merely replaces a cached name.
     slot = (n * 7 + <unsigned char>p[0] * 33 + <unsigned char>p[n // 2] * 5 + <unsigned char>p[n - 1] * 39) % NAME_SLOTS
     if names[slot] != NULL:
         name = <bytes>names[slot]
@@ -314,6 +316,7 @@ cdef int check_span(fc_span span, bytes buffer) except -1:
 
 
 def _restore_headers(bytes buffer not None, list fields not None):
+    """Rebuild pickled Headers. The spans are checked, because a corrupt one would read outside `buffer`."""
     cdef Headers headers = Headers.__new__(Headers)
     headers.buffer = buffer
     headers.text = PyBytes_AS_STRING(buffer)
@@ -329,6 +332,7 @@ def _restore_headers(bytes buffer not None, list fields not None):
 
 
 def _restore_message(cls, Headers headers not None, tuple spans, numbers, flags):
+    """Rebuild a message from the result of `Message.__reduce__`, checking each value that is used as an index."""
     cdef Message message = cls.__new__(cls)
     cdef fc_http1_head *h = &message.head
     h.method, h.target, h.path, h.query, h.authority, h.reason = spans

@@ -46,6 +46,7 @@ cdef enum:
     UUID_CHARS = 36
 cdef const char *DIGITS = b"0123456789abcdef"
 cdef uint8_t[UUID_BYTES] UUID_OFFSETS = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34]
+# The value of each lowercase hexadecimal digit, and 255 for every other byte.
 cdef uint8_t[256] digit_values = [DIGITS[:16].find(code) & 255 for code in range(256)]
 
 
@@ -76,6 +77,7 @@ cdef uint64_t time_of(object now) except? 0xFFFFFFFFFFFFFFFF:
 
 
 cdef int read_id(object id, fc_job_id *out) except -1:
+    """Convert a job ID to `out`, which borrows the bytes of `id`. For an int ID, `out.p` is NULL."""
     cdef Py_ssize_t n = 0
     out.p = NULL
     out.number = 0
@@ -99,18 +101,21 @@ cdef int read_id(object id, fc_job_id *out) except -1:
 cdef fc_job_id compact(fc_job_id id, char *packed) noexcept:
     """Return `id`, or its 16 bytes in the buffer `packed` if it is the canonical text of a UUID."""
     cdef int i, high, low
-    cdef int invalid = 0
+    cdef int digit_bits = 0
     if id.tag != TEXT or id.n != UUID_CHARS or not id.p[8] == id.p[13] == id.p[18] == id.p[23] == c"-":
         return id
     for i in range(UUID_BYTES):
         high = digit_values[<uint8_t>id.p[UUID_OFFSETS[i]]]
         low = digit_values[<uint8_t>id.p[UUID_OFFSETS[i] + 1]]
-        invalid |= high | low
+        digit_bits |= high | low
         packed[i] = <char>(high << 4 | low)
-    return id if invalid > 15 else fc_job_id(packed, UUID_BYTES, UUID, 0)
+    if digit_bits > 15:  # A byte was not a lowercase hexadecimal digit.
+        return id
+    return fc_job_id(packed, UUID_BYTES, UUID, 0)
 
 
 cdef object uuid_text(const char *packed):
+    """Return the canonical text of the 16-byte UUID at `packed`. This reverses `compact`."""
     cdef char[UUID_CHARS] text
     cdef int i
     text[8] = c"-"
@@ -248,6 +253,7 @@ cdef class JobIndex:
     # Conversions between C and Python
 
     cdef int fail(self, int64_t error, object what) except -1:
+        """Raise the exception for a C error code. `what` is the job ID or queue name of the failed call."""
         if error == FC_JOBINDEX_EEXIST:
             raise DuplicateJobError(f"job {what!r} is already in the index")
         if error == FC_JOBINDEX_EJOBS:
@@ -352,14 +358,14 @@ cdef class JobIndex:
         cdef uint64_t c_run_at = bounded_int(run_at, FC_JOB_RUN_AT_MAX, "run_at")
         # Consume the iterable before adding any job, because a generator could modify this index while it runs.
         cdef list all_ids = list(ids)
-        cdef uint32_t number = self.ensure_queue(queue)
+        cdef uint32_t queue_id = self.ensure_queue(queue)
         cdef Py_ssize_t added = 0
         cdef Py_ssize_t i
         cdef int error
         try:
             for i in range(len(all_ids)):
                 read_id(all_ids[i], &c_id)
-                error = self.add_job(c_id, number, c_priority, c_run_at)
+                error = self.add_job(c_id, queue_id, c_priority, c_run_at)
                 if error < 0:
                     self.fail(error, all_ids[i])
                 added += 1
@@ -407,23 +413,23 @@ cdef class JobIndex:
         """
         cdef fc_job job
         cdef uint32_t c_priority = 0
-        cdef uint32_t number
+        cdef uint32_t queue_id
         cdef uint64_t c_run_at = 0
         if priority is not None:
             c_priority = <uint32_t>bounded_int(priority, FC_JOB_PRIORITY_MAX, "priority")
         if run_at is not None:
             c_run_at = bounded_int(run_at, FC_JOB_RUN_AT_MAX, "run_at")
         self.find(id, &job)
-        number = job.queue
+        queue_id = job.queue
         if queue is not None:
-            number = self.ensure_queue(queue)
-            self.find(id, &job)
+            queue_id = self.ensure_queue(queue)
+            self.find(id, &job)  # Creating a queue changes the index, which invalidates `job`.
         self.changes += 1
         if priority is None:
             c_priority = job.priority
         if run_at is None:
             c_run_at = job.run_at
-        cdef int error = fc_jobindex_move(self.index, &job, number, c_priority, c_run_at)
+        cdef int error = fc_jobindex_move(self.index, &job, queue_id, c_priority, c_run_at)
         if error < 0:
             self.fail(error, id)
 
@@ -442,26 +448,27 @@ cdef class JobIndex:
                 has a due job.
         """
         cdef uint64_t c_now = time_of(now)
-        cdef uint64_t before
+        cdef uint64_t changes_before
         cdef Py_ssize_t maximum = <Py_ssize_t>bounded_int(n, 1 << 32, "n")
         cdef fc_job_order c_order = order_of(order)
         cdef object names = as_sequence(queues)
-        cdef QueueNumbers found = numbers_of(self, names)
+        cdef QueueNumbers queue_ids = numbers_of(self, names)
         cdef list claimed = []
         cdef fc_job job
-        while len(claimed) < maximum and self.next_job(found.numbers, found.n, c_order, c_now, &job):
-            before = self.changes
+        while len(claimed) < maximum and self.next_job(queue_ids.numbers, queue_ids.n, c_order, c_now, &job):
+            changes_before = self.changes
             try:
                 claimed.append(self.to_python(&job))
             except MemoryError:
+                # The jobs claimed so far have left the index, so raising would lose them.
                 if not claimed:
                     raise
                 break
             # Allocating the Job can trigger garbage collection, which can run a __del__ method that modifies the index.
             # In that case `job` may be invalid, so discard the result and select the next job again.
-            if self.changes != before:
+            if self.changes != changes_before:
                 claimed.pop()
-                found = numbers_of(self, names)
+                queue_ids = numbers_of(self, names)
                 continue
             self.take_job(&job)
         return claimed
@@ -526,12 +533,12 @@ cdef class JobIndex:
             ValueError: The cursor is invalid, or both `due` and `not_due` are given.
         """
         cdef Py_ssize_t maximum = <Py_ssize_t>bounded_int(limit, 1 << 32, "limit")
-        cdef int64_t number = self.find_queue(queue)
+        cdef int64_t queue_id = self.find_queue(queue)
         cdef list jobs = []
         cdef char[FC_JOB_KEY_MAX] key
         cdef fc_slice cursor
         cdef fc_job job
-        cdef bint more
+        cdef bint has_next
         cdef bint unfiltered = due is None and not_due is None
         cdef bint wants_due = due is not None
         cdef uint64_t now = 0
@@ -544,24 +551,25 @@ cdef class JobIndex:
             if not isinstance(after, bytes):
                 raise TypeError(f"`after` must be a bytes cursor, not {type(after).__name__}")
             cursor.n = <size_t>PyBytes_GET_SIZE(after)
+            # A cursor is an index key: a 10-byte prefix of queue, priority and due time, and then a tiebreaker.
             if not 10 < cursor.n <= FC_JOB_KEY_MAX:
                 raise ValueError("`after` must be a cursor returned by page()")
             memcpy(key, PyBytes_AS_STRING(after), cursor.n)
-        if number < 0 or maximum == 0:
+        if queue_id < 0 or maximum == 0:
             return jobs, after
         if after is None:
-            more = fc_jobindex_first(self.index, <uint32_t>number, &job)
+            has_next = fc_jobindex_first(self.index, <uint32_t>queue_id, &job)
         else:
-            more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
-        if more and not unfiltered:
-            more = fc_jobindex_seek_due(self.index, wants_due, now, &job)
-        while more and len(jobs) < maximum:
+            has_next = fc_jobindex_after(self.index, <uint32_t>queue_id, cursor, &job)
+        if has_next and not unfiltered:
+            has_next = fc_jobindex_seek_due(self.index, wants_due, now, &job)
+        while has_next and len(jobs) < maximum:
             cursor.n = fc_jobindex_cursor(self.index, &job, key)
             jobs.append(self.to_python(&job))
-            more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
-            if more and not unfiltered:
-                more = fc_jobindex_seek_due(self.index, wants_due, now, &job)
-        if not more:
+            has_next = fc_jobindex_after(self.index, <uint32_t>queue_id, cursor, &job)
+            if has_next and not unfiltered:
+                has_next = fc_jobindex_seek_due(self.index, wants_due, now, &job)
+        if not has_next:
             return jobs, None
         return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>cursor.n)
 

@@ -91,19 +91,19 @@ cdef class Reactor:
         if loop is not None:
             loop.add_reader(self.fileno(), self.run_once)
             self.host = loop
-            self.watcher = loop
+            self.watcher = loop  # asyncio has no watcher object, so `watcher is host` identifies it.
         else:
             import gevent
 
             self.host = gevent.get_hub()
-            self.watcher = self.host.loop.io(self.fileno(), 1)
+            self.watcher = self.host.loop.io(self.fileno(), 1)  # 1 is gevent's READ event.
             self.watcher.start(self.run_once)
 
     def stop(self):
         """Detach from the gevent or asyncio loop. Connections stay open, but their events are no longer processed."""
         if self.watcher is None:
             return
-        if self.watcher is self.host:
+        if self.watcher is self.host:  # The host is an asyncio loop.
             self.host.remove_reader(self.fileno())
         else:
             self.watcher.stop()
@@ -121,7 +121,7 @@ cdef class Reactor:
         timer.args = args
         timer.box.timer.fn = on_timer
         timer.box.owner = <void *>timer
-        Py_INCREF(timer)
+        Py_INCREF(timer)  # The C event loop owns this reference until the timer fires or is cancelled.
         fc_loop_timer(self.loop, &timer.box.timer, self.ms_from_now(seconds))
         return timer
 
@@ -159,7 +159,7 @@ cdef class Reactor:
         try:
             if self.host is None:
                 sys.excepthook(*exc)
-            elif self.watcher is self.host:
+            elif self.watcher is self.host:  # The host is an asyncio loop.
                 self.host.call_exception_handler({"message": f"error in a callback of {context!r}",
                                                   "exception": exc[1]})
             else:
@@ -188,17 +188,17 @@ cdef class Timer:
 
 
 cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
-    cdef Timer t = <Timer>(<OwnedTimer *>timer).owner
-    function = t.function
-    args = t.args
-    t.function = None
-    t.args = None
-    Py_DECREF(t)
+    cdef Timer fired = <Timer>(<OwnedTimer *>timer).owner
+    function = fired.function
+    args = fired.args
+    fired.function = None
+    fired.args = None
+    Py_DECREF(fired)  # Release the reference that `call_later` took for the event loop.
     try:
         function(*args)
     except BaseException:
-        t.reactor.report(function)
-    t.reactor.sync_clock()
+        fired.reactor.report(function)
+    fired.reactor.sync_clock()
 
 
 cdef class Transport:
@@ -343,19 +343,21 @@ cdef class Connection:
             self.fail()
 
 
-cdef int open_connection(Connection c, Reactor reactor, int fd, protocol, uint32_t high, uint32_t low,
+cdef int open_connection(Connection connection, Reactor reactor, int fd, protocol, uint32_t high, uint32_t low,
                          peername) except -1:
+    """Initialize `connection` and register `fd` with the event loop. `high` and `low` are output watermarks."""
     cdef int rc
-    c.box.owner = <void *>c
-    c.reactor = reactor
-    c.protocol = protocol
-    c.peername = peername
-    c.box.conn.out_high = high
-    c.box.conn.out_low = low
-    rc = fc_conn_open(&c.box.conn, reactor.loop, fd, &OPS)
+    connection.box.owner = <void *>connection
+    connection.reactor = reactor
+    connection.protocol = protocol
+    connection.peername = peername
+    connection.box.conn.out_high = high
+    connection.box.conn.out_low = low
+    rc = fc_conn_open(&connection.box.conn, reactor.loop, fd, &OPS)
     if rc < 0:
         raise OSError(-rc, os.strerror(-rc))
-    Py_INCREF(c)   # Keep the connection alive while the C event loop points to it. on_closed releases the reference.
+    # Keep the connection alive while the C event loop points to it. on_closed releases the reference.
+    Py_INCREF(connection)
     return 0
 
 
@@ -371,6 +373,7 @@ cdef enum:
 
 
 cdef void on_read(fc_conn *conn) noexcept with gil:
+    """Pass received bytes, or the end of input, to the protocol."""
     cdef Connection connection = connection_of(conn)
     cdef char buffer[READ_BYTES]
     cdef ssize_t n
@@ -392,6 +395,7 @@ cdef void on_read(fc_conn *conn) noexcept with gil:
             else:
                 on_broken(conn, <int>n)
                 return
+        # More input may be waiting. It is read after the other connections have had their turn.
         fc_conn_schedule_read(conn)
     except BaseException:
         connection.fail()
@@ -430,8 +434,9 @@ cdef void on_broken(fc_conn *conn, int err) noexcept with gil:
 
 
 cdef void on_closed(fc_conn *conn) noexcept with gil:
+    """Tell the protocol and the server that the connection has closed."""
     cdef Connection connection = connection_of(conn)
-    Py_DECREF(connection)
+    Py_DECREF(connection)  # Release the reference that `open_connection` took for the event loop.
     connection.closing = True
     try:
         connection.protocol.connection_lost(connection.lost)
@@ -570,7 +575,7 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
     cdef Connection connection
     cdef int fd, i, error
     cdef fc_addr peer
-    cdef char text[64]
+    cdef char address_text[64]
     cdef const char *rejection = NULL
     if server.rejection is not None and server.tls is None:
         rejection = server.rejection
@@ -592,7 +597,10 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
         if full:
             fc_reject(loop, fd, rejection)
             continue
-        peername = (text[:fc_addr_text(&peer, text)].decode("ascii"), <int>peer.port) if peer.port else ""
+        if peer.port:
+            peername = (address_text[:fc_addr_text(&peer, address_text)].decode("ascii"), <int>peer.port)
+        else:  # The peer of a Unix socket has no address.
+            peername = ""
         connection = Connection.__new__(Connection)
         try:
             open_connection(connection, server.reactor, fd, server.factory(), server.high, server.low, peername)
@@ -628,6 +636,7 @@ def descriptor_share():
 
 
 def _running_asyncio_loop():
+    """Return the running asyncio loop, or None. A program that does not use asyncio is spared its import."""
     if "asyncio" not in sys.modules:
         return None
     import asyncio

@@ -136,6 +136,7 @@ cdef uint64_t deadline_after(uint64_t now, object seconds, str name) except? 0:
     span = seconds
     if not span > 0:
         raise ValueError(f"{name} must be positive, not {seconds}")
+    # A span of 9e9 seconds (285 years) or more could overflow in nanoseconds, so it counts as forever.
     return now + <uint64_t>(span * 1e9) if span < 9e9 else FC_CACHE_NEVER
 
 
@@ -167,6 +168,7 @@ cdef object seconds_until(uint64_t deadline_ns, uint64_t now_ns):
 
 cdef fc_cache_options options_of(object capacity, object item_max, object shards, object block,
                                  object tag_slots) except *:
+    """Validate the size options, replace None with the defaults, and add a random hash key."""
     cdef fc_cache_options options
     capacity = CAPACITY if capacity is None else capacity
     shards = SHARDS if shards is None else shards
@@ -255,33 +257,34 @@ cdef class SharedCache:
     ):
         if self.pinned:
             raise RuntimeError("this SharedCache is already initialised")
-        cdef double seconds = wait
-        if not 0 <= seconds <= 60:
+        cdef double wait_seconds = wait
+        if not 0 <= wait_seconds <= 60:
             raise ValueError(f"`wait`, the lock timeout for cache writes, must be between 0 and 60 seconds, not {wait}")
         cdef fc_cache_options options = options_of(capacity, item_max, shards, block, tag_slots)
         cdef uint64_t size = fc_cache_size(&options)
         if size == 0:
             fail(FC_CACHE_ESIZE, f"section {section!r}")
         self.region = Region(size=size + 2 * FC_CACHE_ALIGN) if region is None else region
+        # An existing section keeps its size.
         size = self.region.find(section) or size
         cdef char *base = self.region.address(section, size, FC_CACHE_ALIGN)
         self.pinned = True
         cdef int error = fc_cache_open(&self.c, base, size, &options)
         if error:
             fail(error, f"section {section!r}")
-        for name, requested, found in (
+        for name, requested, actual in (
             ("capacity", capacity, self.c.options.capacity),
             ("item_max", item_max, self.c.options.item_max),
             ("shards", shards, self.c.options.shards),
             ("block", block, self.c.options.block),
             ("tag_slots", tag_slots, self.c.options.tag_slots),
         ):
-            if requested is not None and requested != found:
+            if requested is not None and requested != actual:
                 raise ValueError(
-                    f"shared memory section {section!r} already exists with {name}={found}, but {name}={requested} "
+                    f"shared memory section {section!r} already exists with {name}={actual}, but {name}={requested} "
                     "was requested; the values must match"
                 )
-        self.c.wait_ns = <uint64_t>(seconds * 1e9)
+        self.c.wait_ns = <uint64_t>(wait_seconds * 1e9)
 
     def __dealloc__(self):
         if self.pinned:
@@ -309,31 +312,37 @@ cdef class SharedCache:
         fc_cache_count(&self.c, False)
         return None
 
-    cdef int store(self, const fc_cache_new *n, bint absent_only, uint64_t now) except -1:
+    cdef int store(self, const fc_cache_new *entry, bint absent_only, uint64_t now) except -1:
+        """Store an entry and return whether that succeeded. Only an entry that can never fit raises an exception."""
         cdef int result
-        if n.value.n <= FC_CACHE_COPY_MAX:
-            result = fc_cache_set(&self.c, n, absent_only, now)
+        if entry.value.n <= FC_CACHE_COPY_MAX:
+            result = fc_cache_set(&self.c, entry, absent_only, now)
         else:
             with nogil:
-                result = fc_cache_set(&self.c, n, absent_only, now)
+                result = fc_cache_set(&self.c, entry, absent_only, now)
         if result == FC_CACHE_EBIG or result == FC_CACHE_ETAGS:
-            fail(result, "value of %d bytes" % n.value.n)
+            fail(result, "value of %d bytes" % entry.value.n)
         return result > 0
 
     cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *stamp_buffer) except? NULL:
-        cdef fc_slice s
+        """Fill `stamp_buffer` from a saved `stamp`, or from the current state of `tags`, and return it.
+
+        The result is NULL if there is no stamp and `tags` is the default empty tuple.
+        """
+        cdef fc_slice data
         if stamp is not None:
             if tags:
                 raise ValueError(
                     "tags and stamp are mutually exclusive; a stamp already includes its tags, so pass the "
                     "tags only to SharedCache.stamp()"
                 )
-            _held = hold(stamp, &s)
-            if s.n < 8 or s.n % 8 != 0 or s.n > 8 * (1 + FC_CACHE_TAGS_MAX):
+            _held = hold(stamp, &data)
+            # A stamp consists of 8 bytes for the cache's epoch and 8 bytes for each tag.
+            if data.n < 8 or data.n % 8 != 0 or data.n > 8 * (1 + FC_CACHE_TAGS_MAX):
                 raise ValueError("stamp must be a value returned by SharedCache.stamp()")
-            memcpy(&stamp_buffer.epoch, s.p, 8)
-            memcpy(stamp_buffer.tags, s.p + 8, s.n - 8)
-            stamp_buffer.len = s.n // 8 - 1
+            memcpy(&stamp_buffer.epoch, data.p, 8)
+            memcpy(stamp_buffer.tags, data.p + 8, data.n - 8)
+            stamp_buffer.len = data.n // 8 - 1
             return stamp_buffer
         if type(tags) is tuple and not <tuple>tags:
             return NULL
@@ -343,8 +352,8 @@ cdef class SharedCache:
             )
         fc_cache_stamp_now(&self.c, stamp_buffer)
         for tag in tags:
-            _held = hold_tag(tag, &s)
-            if fc_cache_stamp_tag(&self.c, stamp_buffer, s) != 0:
+            _held = hold_tag(tag, &data)
+            if fc_cache_stamp_tag(&self.c, stamp_buffer, data) != 0:
                 fail(FC_CACHE_ETAGS, "tags")
         return stamp_buffer
 
@@ -387,26 +396,26 @@ cdef class SharedCache:
 
         The keys must be hashable, so use bytes rather than bytearray.
         """
-        cdef fc_slice s
-        cdef uint64_t ns = clock(now)
+        cdef fc_slice c_key
+        cdef uint64_t now_ns = clock(now)
         cdef dict found = {}
         cdef bytes value
         for key in keys:
-            _held = hold(key, &s)
-            value = self.fetch(s, ns)
+            _held = hold(key, &c_key)
+            value = self.fetch(c_key, now_ns)
             if value is not None:
                 found[key] = value
         return found
 
     def find(self, key, *, now=None):
         """Return the Entry for `key` with its metadata and age, even if it is stale. Return None if it is missing."""
-        cdef fc_slice s
+        cdef fc_slice c_key
         cdef fc_cache_item item
         cdef bytes value, meta
-        cdef uint64_t ns = clock(now)
-        _held = hold(key, &s)
+        cdef uint64_t now_ns = clock(now)
+        _held = hold(key, &c_key)
         for _ in range(READ_RETRIES):
-            fc_cache_find(&self.c, s, ns, &item)
+            fc_cache_find(&self.c, c_key, now_ns, &item)
             if item.state != FC_CACHE_FRESH and item.state != FC_CACHE_STALE:
                 break
             meta = PyBytes_FromStringAndSize(NULL, item.meta_len)
@@ -417,27 +426,29 @@ cdef class SharedCache:
             if not fc_cache_read(&self.c, &item, 0, PyBytes_AS_STRING(value), item.value_len):
                 continue
             fc_cache_count(&self.c, True)
-            age = (<double>ns - <double>item.stored) / 1e9
-            ttl = seconds_until(item.fresh_until, ns)
-            keep = seconds_until(item.keep_until, ns)
+            age = (<double>now_ns - <double>item.stored) / 1e9
+            ttl = seconds_until(item.fresh_until, now_ns)
+            keep = seconds_until(item.keep_until, now_ns)
             return Entry(value, meta, item.flags, item.state == FC_CACHE_FRESH, age, ttl, keep)
         fc_cache_count(&self.c, False)
         return None
 
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
                  object stamp, object now, bint absent_only) except -1:
-        cdef fc_cache_new n
+        """Implement `set`, or `add` if `absent_only` is true. Return whether the value was stored."""
+        cdef fc_cache_new entry
         cdef fc_cache_stamp stamp_buffer
-        cdef uint64_t ns = clock(now)
-        _key = hold(key, &n.key)
-        _value = hold(value, &n.value)
-        _meta = hold(meta, &n.meta)
-        n.flags = flags
-        n.tenant = 0
-        n.fresh_until = deadline_after(ns, ttl, "ttl")
-        n.keep_until = stale_deadline(n.fresh_until, stale)
-        n.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
-        return self.store(&n, absent_only, ns)
+        cdef uint64_t now_ns = clock(now)
+        # The slices in `entry` are valid while these three locals are alive.
+        _key = hold(key, &entry.key)
+        _value = hold(value, &entry.value)
+        _meta = hold(meta, &entry.meta)
+        entry.flags = flags
+        entry.tenant = 0
+        entry.fresh_until = deadline_after(now_ns, ttl, "ttl")
+        entry.keep_until = stale_deadline(entry.fresh_until, stale)
+        entry.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
+        return self.store(&entry, absent_only, now_ns)
 
     def set(self, key, value, ttl=None, tags=(), *, stale=0, flags=0, meta=b"", stamp=None, now=None) -> bool:
         """Store `value` under `key`, replacing any existing value.
@@ -488,13 +499,13 @@ cdef class SharedCache:
         Returns:
             False if the entry is missing or the shard's lock timed out.
         """
-        cdef fc_slice s
+        cdef fc_slice c_key
         cdef fc_cache_stamp stamp_buffer
-        cdef uint64_t ns = clock(now)
-        cdef uint64_t until = deadline_after(ns, ttl, "ttl")
-        _held = hold(key, &s)
-        cdef fc_cache_stamp *with_tags = self.stamp_of((), stamp, &stamp_buffer)
-        return fc_cache_touch(&self.c, s, until, stale_deadline(until, stale), with_tags, ns) > 0
+        cdef uint64_t now_ns = clock(now)
+        cdef uint64_t fresh_until = deadline_after(now_ns, ttl, "ttl")
+        _held = hold(key, &c_key)
+        cdef fc_cache_stamp *c_stamp = self.stamp_of((), stamp, &stamp_buffer)
+        return fc_cache_touch(&self.c, c_key, fresh_until, stale_deadline(fresh_until, stale), c_stamp, now_ns) > 0
 
     def claim(self, key, lease, *, now=None) -> bool:
         """Try to become the only caller that recomputes a missing or stale `key`, to prevent a cache stampede.
@@ -504,12 +515,12 @@ cdef class SharedCache:
             caller holds the lease. The result is also True if the cache's lock timed out, since computing the value
             twice is better than not computing it.
         """
-        cdef fc_slice s
-        cdef uint64_t ns = clock(now)
+        cdef fc_slice c_key
+        cdef uint64_t now_ns = clock(now)
         if lease is None:
             raise ValueError("lease must be a number of seconds, not None")
-        _held = hold(key, &s)
-        cdef int result = fc_cache_claim(&self.c, s, deadline_after(ns, lease, "lease"), ns)
+        _held = hold(key, &c_key)
+        cdef int result = fc_cache_claim(&self.c, c_key, deadline_after(now_ns, lease, "lease"), now_ns)
         if result == FC_CACHE_EBIG:
             fail(result, "claim")
         return result != 0
@@ -521,20 +532,20 @@ cdef class SharedCache:
         estimate of its length in bytes. See `set` for the other arguments.
         """
         cdef Writer writer = Writer.__new__(Writer)
-        cdef fc_cache_new n
+        cdef fc_cache_new entry
         cdef fc_cache_stamp stamp_buffer
-        cdef uint64_t ns = clock(now)
+        cdef uint64_t now_ns = clock(now)
         writer.key = bytes(memoryview(key))
         writer.cache = self
-        _meta = hold(meta, &n.meta)
-        n.key = fc_slice(<const char *>writer.key, len(writer.key))
-        n.value = fc_slice(NULL, size)
-        n.flags = flags
-        n.tenant = 0
-        n.fresh_until = deadline_after(ns, ttl, "ttl")
-        n.keep_until = stale_deadline(n.fresh_until, stale)
-        n.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
-        cdef int error = fc_cache_put_begin(&self.c, &writer.put, &n, ns)
+        _meta = hold(meta, &entry.meta)
+        entry.key = fc_slice(<const char *>writer.key, len(writer.key))
+        entry.value = fc_slice(NULL, size)
+        entry.flags = flags
+        entry.tenant = 0
+        entry.fresh_until = deadline_after(now_ns, ttl, "ttl")
+        entry.keep_until = stale_deadline(entry.fresh_until, stale)
+        entry.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
+        cdef int error = fc_cache_put_begin(&self.c, &writer.put, &entry, now_ns)
         if error == FC_CACHE_EBIG or error == FC_CACHE_ETAGS:
             fail(error, "value of %d bytes" % size)
         writer.state = OPEN if error == 0 else REFUSED
@@ -549,9 +560,9 @@ cdef class SharedCache:
         cdef fc_cache_stamp stamp_buffer
         fc_cache_stamp_now(&self.c, &stamp_buffer)
         self.stamp_of(tags, None, &stamp_buffer)
-        return PyBytes_FromStringAndSize(<const char *>&stamp_buffer.epoch, 8) + PyBytes_FromStringAndSize(
-            <const char *>stamp_buffer.tags, 8 * stamp_buffer.len
-        )
+        epoch_bytes = PyBytes_FromStringAndSize(<const char *>&stamp_buffer.epoch, 8)
+        tag_bytes = PyBytes_FromStringAndSize(<const char *>stamp_buffer.tags, 8 * stamp_buffer.len)
+        return epoch_bytes + tag_bytes
 
     def invalidate_tag(self, tag, *, soft=False) -> None:
         """Invalidate all entries with `tag`, or mark them as stale if `soft` is true. O(1) and non-blocking.
@@ -633,13 +644,13 @@ cdef class Writer:
         False means that the whole value was discarded: the cache had no space, the value exceeded `item_max`, or a lock
         timed out.
         """
-        cdef fc_slice s
+        cdef fc_slice chunk
         cdef int error
         if self.state == CLOSED:
             raise ValueError("the cache writer is closed: commit() or abort() has already been called")
-        _held = hold(data, &s)
+        _held = hold(data, &chunk)
         if self.state == OPEN:
-            error = fc_cache_put_write(&self.cache.c, &self.put, s.p, s.n, fc_monotonic_ns())
+            error = fc_cache_put_write(&self.cache.c, &self.put, chunk.p, chunk.n, fc_monotonic_ns())
             if error:
                 fc_cache_put_abort(&self.cache.c, &self.put)
                 self.state = REFUSED

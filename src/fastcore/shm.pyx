@@ -21,9 +21,10 @@ class RegionError(RuntimeError):
 
 
 cdef int fail(int64_t error, str subject) except -1:
-    cdef int number = errno
+    """Raise the exception for an FC_REGION_* error code. `subject` starts its message."""
+    cdef int saved_errno = errno
     if error == FC_REGION_ESYS:
-        raise OSError(number, f"{subject}: {os.strerror(number)}")
+        raise OSError(saved_errno, f"{subject}: {os.strerror(saved_errno)}")
     message = f"{subject}: {fc_region_strerror(error).decode()}"
     if error == FC_REGION_EBUSY:
         raise TimeoutError(message)
@@ -128,11 +129,12 @@ cdef class Region:
         self.pins -= 1
 
     cdef char *address(self, str name, uint64_t size, uint64_t align) except NULL:
+        """Return the address of a section, creating it if necessary. The caller must call `unpin` when done with it."""
         self.check_open()
-        cdef bytes text = name.encode()
-        if 0 in text:
+        cdef bytes c_name = name.encode()
+        if 0 in c_name:
             fail(FC_REGION_ENAME, f"section {name!r}")
-        cdef int64_t offset = fc_region_section(&self.r, text, size, align)
+        cdef int64_t offset = fc_region_section(&self.r, c_name, size, align)
         if offset < 0:
             fail(offset, f"section {name!r} of {size} bytes")
         self.pin()
@@ -190,7 +192,7 @@ cdef class Region:
                 "must be from 1 to 2**63 - 1 bytes"
             )
         view.start = self.address(name, size, align)
-        self.unpin()
+        self.unpin()  # `address` pinned the region, but the view takes its own pin when it exports its buffer.
         view.region = self
         view.size = size
         return memoryview(view)

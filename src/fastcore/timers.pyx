@@ -122,7 +122,7 @@ cdef class TimerWheel:
         if isinstance(when, float):
             in_ticks = when
         elif self.int_tick and isinstance(when, int):
-            count = -(-when // self.tick) if up else when // self.tick
+            count = -(-when // self.tick) if up else when // self.tick  # Integer division keeps the result exact.
             if not -(1 << 63) < count < (1 << 63) - 1:
                 raise ValueError(
                     f"{what} is out of range: {when!r} divided by the timer wheel's tick length must fit in a signed "
@@ -163,28 +163,29 @@ cdef class TimerWheel:
         if not fc_timer_armed(&timer.box.timer):
             if <Py_ssize_t>self.wheel.count >= self.max_timers:
                 raise TimerWheelFullError(f"the timer wheel is full: max_timers is {self.max_timers}")
-            Py_INCREF(timer)
+            Py_INCREF(timer)  # The wheel owns one reference to each armed timer.
         fc_wheel_add(self.wheel, &timer.box.timer, ZERO + <uint64_t>ticks)
         return 0
 
     cdef list advance_ticks(self, int64_t now, Py_ssize_t limit):
         """Collect due items like `advance`, with `now` in ticks. A negative `limit` means unlimited."""
         cdef list due = []
-        cdef fc_timer *t
+        cdef fc_timer *entry
         cdef Timer timer
         while limit != 0:
-            t = fc_wheel_pop(self.wheel, ZERO + <uint64_t>now)
-            if t == NULL:
+            entry = fc_wheel_pop(self.wheel, ZERO + <uint64_t>now)
+            if entry == NULL:
                 break
-            timer = <Timer>(<BoxedTimer *>t).owner
+            timer = <Timer>(<BoxedTimer *>entry).owner
             try:
                 due.append(timer.item)
             except MemoryError:
-                fc_wheel_add(self.wheel, t, t.at)
+                # Put the timer back, and return the items already removed so that none is lost.
+                fc_wheel_add(self.wheel, entry, entry.at)
                 if not due:
                     raise
                 break
-            Py_DECREF(timer)
+            Py_DECREF(timer)  # Release the wheel's reference.
             limit -= 1
         return due
 
@@ -259,15 +260,15 @@ cdef void drop_timers(TimerWheel self) noexcept:
 
     Releasing a timer may run its item's __del__ method, which may use the wheel, so each timer is unlinked first.
     """
-    cdef fc_timer *t
+    cdef fc_timer *entry
     cdef Timer timer
     # Iterate a fixed number of times, because an item's __del__ method could keep adding new timers.
     for _ in range(self.wheel.count):
-        t = fc_wheel_any(self.wheel)
-        if t == NULL:
+        entry = fc_wheel_any(self.wheel)
+        if entry == NULL:
             break
-        fc_wheel_cancel(self.wheel, t)
-        timer = <Timer>(<BoxedTimer *>t).owner
+        fc_wheel_cancel(self.wheel, entry)
+        timer = <Timer>(<BoxedTimer *>entry).owner
         Py_DECREF(timer)
         timer = None
 

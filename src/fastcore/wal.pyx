@@ -152,15 +152,16 @@ cdef class Core:
         return self.w
 
     cdef object exception(self, int error):
+        """Return the LogError for a C error code. For corruption, it also says where the damage is."""
         cdef fc_wal_report report
-        kind, number = ERROR_TYPES.get(error, (LogError, -error))
+        error_class, error_number = ERROR_TYPES.get(error, (LogError, -error))
         if error != FC_WAL_ECORRUPT:
-            return kind(number, fc_wal_strerror(error).decode(), self.display_path)
+            return error_class(error_number, fc_wal_strerror(error).decode(), self.display_path)
         fc_wal_get_report(self.w, &report)
         file = (<bytes>report.corrupt_name).decode()
         reason = report.corrupt_what if report.corrupt_what != NULL else fc_wal_strerror(error)
         position = f"{file}, offset {report.corrupt_offset}" if report.corrupt_offset else file
-        exc = kind(number, f"{reason.decode()} ({position}); put the original file back, or open the log with "
+        exc = error_class(error_number, f"{reason.decode()} ({position}); put the original file back, or open the log with "
                    "salvage=True and copy the readable records to a new one", self.display_path)
         exc.file = file
         exc.offset = report.corrupt_offset
@@ -170,6 +171,7 @@ cdef class Core:
         raise self.exception(error)
 
     cdef int open(self, fc_disk *d, fc_wal_options *options):
+        """Open the C log and return its error code. The disk stays pinned if a log exists, even a damaged one."""
         cdef fc_wal *wal = NULL
         cdef int error
         self.disk.pin()
@@ -205,6 +207,7 @@ cdef object current_hub():
 
 
 cdef object run_blocking(bint threaded, object function):
+    """Return `function()`. Under gevent, a threaded log runs it in the thread pool so that other greenlets continue."""
     hub = current_hub() if threaded else None
     if hub is None:
         return function()
@@ -312,6 +315,7 @@ cdef class Log:
         self.record_bytes_max = options.record_bytes_max
 
     cdef int wait_for(self, fc_wal_pos pos, object timeout) except -1:
+        """Block until the log is durable up to `pos`. Raises as `Log.wait` does."""
         cdef fc_wal *wal = self.core.use()
         cdef int error = 0
         cdef uint64_t slice_ns
@@ -329,6 +333,7 @@ cdef class Log:
                 )
             error = self.notifier_for(hub).wait(hub, pos, timeout)
         else:
+            # Wait in short slices, because Python can handle signals only between them.
             remaining_ns = None if timeout is None else <int64_t>min(timeout * 1e9, 9e18)
             while True:
                 slice_ns = SIGNAL_CHECK_NS if remaining_ns is None else min(remaining_ns, SIGNAL_CHECK_NS)
@@ -342,7 +347,7 @@ cdef class Log:
                     if remaining_ns <= 0:
                         error = -EAGAIN
                         break
-        if error == -EAGAIN:
+        if error == -EAGAIN:  # Both kinds of waiting report the caller's timeout with this code.
             raise TimeoutError(
                 f"timed out waiting for the log to be flushed: position {pos} is not durable after {timeout} "
                 "seconds"
@@ -354,6 +359,10 @@ cdef class Log:
         return 0
 
     cdef HubNotifier notifier_for(self, object hub):
+        """Return the notifier of the gevent hub `hub`, creating it if necessary.
+
+        `self.notifier` caches the last one.
+        """
         cdef HubNotifier notifier = self.notifier
         if notifier is None or notifier.hub() is not hub:
             if self.notifiers is None:
@@ -366,6 +375,7 @@ cdef class Log:
         return notifier
 
     cdef int put(self, fc_slice data, uint8_t type, bint urgent, fc_wal_pos *pos) except -1:
+        """Append a record and store its position in `pos`. Blocks while the write buffer is full."""
         cdef fc_wal *wal
         cdef fc_wal_pos durable
         cdef int error
@@ -504,14 +514,14 @@ cdef class Log:
         This is only for logs opened with `threaded=False`, which have no background thread to do their I/O.
         """
         cdef fc_wal *wal = self.core.use()
-        cdef int error
+        cdef int outcome
         if self.core.threaded:
             raise RuntimeError("step() requires a log opened with threaded=False")
         with nogil:
-            error = fc_wal_step(wal)
-        if error < 0:
-            self.core.fail(error)
-        return error > 0
+            outcome = fc_wal_step(wal)
+        if outcome < 0:
+            self.core.fail(outcome)
+        return outcome > 0
 
     @property
     def durable(self):
@@ -579,22 +589,23 @@ cdef class Log:
 
 
 cdef object report_of(fc_wal *w):
-    cdef fc_wal_report r
+    """Return the LogReport of the log `w`."""
+    cdef fc_wal_report report
     cdef fc_wal_pos end = fc_wal_end(w)
     cdef int i
-    fc_wal_get_report(w, &r)
-    times = []  # The upper bound in seconds and the count of each histogram bucket that is not empty.
+    fc_wal_get_report(w, &report)
+    sync_times = []  # The upper bound in seconds and the count of each histogram bucket that is not empty.
     for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST):
-        count = r.sync_us[FC_HIST_FIRST + i]
+        count = report.sync_us[FC_HIST_FIRST + i]
         if count > 0:
-            times.append((fc_hist_floor(FC_WAL_SYNC_US, i + 1) / 1e6, count))
+            sync_times.append((fc_hist_floor(FC_WAL_SYNC_US, i + 1) / 1e6, count))
     torn_file = None
     torn_offset = None
-    if r.torn_bytes:
-        torn_file = (<bytes>r.torn_name).decode()
-        torn_offset = r.torn_offset
-    return LogReport(r.first, r.end, end, r.records, r.torn_bytes, r.appends, r.bytes, r.batches, r.syncs,
-                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times), torn_file, torn_offset, bool(r.full))
+    if report.torn_bytes:
+        torn_file = (<bytes>report.torn_name).decode()
+        torn_offset = report.torn_offset
+    return LogReport(report.first, report.end, end, report.records, report.torn_bytes, report.appends, report.bytes, report.batches, report.syncs,
+                     report.sync_ns_total / 1e9, report.sync_ns_max / 1e9, tuple(sync_times), torn_file, torn_offset, bool(report.full))
 
 
 cdef object warn_if_torn_tail(fc_wal *w, str display_path):

@@ -82,6 +82,7 @@ cdef class HubNotifier:
         while self.head is not None:
             waiter = self.head
             if waiter.pos > reached:
+                # Request a wakeup for the first waiter that is not ready. That fails if its wait has just ended.
                 if fc_wal_watch_for(self.core.w, &self.watch, waiter.pos):
                     break
                 reached = fc_wal_durable(self.core.w)
@@ -100,7 +101,7 @@ cdef class HubNotifier:
         cdef Waiter waiter = Waiter.__new__(Waiter)
         waiter.pos = pos
         waiter.greenlet = Switch(hub)
-        if not fc_wal_watch_for(self.core.w, &self.watch, pos):
+        if not fc_wal_watch_for(self.core.w, &self.watch, pos):  # The outcome is already known.
             return fc_wal_state(self.core.w, pos)
         self.insert(waiter)
         if not self.watching:
@@ -117,7 +118,7 @@ cdef class HubNotifier:
             if waiter.queued:
                 self.remove(waiter)
         if self.core.generation != generation:
-            self.core.use()
+            self.core.use()  # The process has forked meanwhile, so this raises ForkedError.
         return fc_wal_state(self.core.w, pos)
 
 

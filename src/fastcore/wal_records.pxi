@@ -50,30 +50,30 @@ cdef class Records:
 
         Sets `self.finished` at the end of the log or on failure. A failure is stored in `self.error`, not raised.
         """
-        cdef RecordSpan found[BATCH_RECORDS]
+        cdef RecordSpan spans[BATCH_RECORDS]
         cdef fc_wal_record record
         cdef fc_wal_reader *reader = self.reader
         cdef fc_grow payloads
-        cdef size_t n = 0
+        cdef size_t count = 0
         cdef size_t i
         cdef RecordSpan *span
-        cdef int result = 1
+        cdef int result = 1  # Positive after a record, 0 at the end of the log, and negative after a failure.
         fc_grow_init(&payloads, <size_t>-1)
         with nogil:
-            while n < BATCH_RECORDS and payloads.len < BATCH_BYTES:
+            while count < BATCH_RECORDS and payloads.len < BATCH_BYTES:
                 result = fc_wal_reader_next(reader, &record)
                 if result <= 0:
                     break
-                found[n] = RecordSpan(record.pos, payloads.len, record.payload.n, record.type)
+                spans[count] = RecordSpan(record.pos, payloads.len, record.payload.n, record.type)
                 if not fc_grow_add(&payloads, record.payload.p, record.payload.n):
                     result = -ENOMEM
                     break
-                n += 1
+                count += 1
         try:
             self.finished = result <= 0
             self.error = self.log.core.exception(result) if result < 0 else None
-            for i in range(n, 0, -1):  # The batch is consumed from its end.
-                span = &found[i - 1]
+            for i in range(count, 0, -1):  # The batch is consumed from its end.
+                span = &spans[i - 1]
                 payload = PyBytes_FromStringAndSize(payloads.p + span.at, span.n)
                 self.batch.append(Record(span.pos, span.type, payload))
         finally:
@@ -94,6 +94,7 @@ cdef class Records:
                 self.busy = False
         if self.batch:
             return self.batch.pop()
+        # A failure is raised only after the records that preceded it have been returned.
         if self.error is not None:
             error = self.error
             self.error = None

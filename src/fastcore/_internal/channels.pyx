@@ -42,6 +42,7 @@ class ChannelsError(Exception):
 
 
 cdef int fail(int error, str subject) except -1:
+    """Raise the exception for an FC_CHANNELS_* error code. `subject` starts its message."""
     if error == FC_CHANNELS_ESYS:
         raise OSError(errno, f"{subject}: {os.strerror(errno)}")
     message = f"{subject}: {fc_channels_strerror(error).decode()}"
@@ -72,31 +73,31 @@ cdef inline uint64_t now_ms() noexcept:
 
 cdef fc_publication describe(bytes before, bytes after, uint32_t tail, double ttl, bytes publisher) except *:
     """Return a publication that borrows the bytes. See `Channels.append`."""
-    cdef fc_publication p
+    cdef fc_publication publication
     if tail > len(after):
         raise ValueError(f"tail must be at most the {len(after)} bytes of `after`, not {tail}")
     if not 0 <= ttl < 1e9:
         raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")
-    memset(&p, 0, sizeof(p))
-    p.before = slice_of(before)
-    p.after = slice_of(after)
-    p.tail = tail
-    p.byte0 = 0x81
-    p.history_ms = <uint64_t>(ttl * 1000)
-    p.publisher = slice_of(publisher)
-    return p
+    memset(&publication, 0, sizeof(publication))
+    publication.before = slice_of(before)
+    publication.after = slice_of(after)
+    publication.tail = tail
+    publication.byte0 = 0x81  # The first byte of a final WebSocket text frame.
+    publication.history_ms = <uint64_t>(ttl * 1000)
+    publication.publisher = slice_of(publisher)
+    return publication
 
 
 cdef fc_channels_options options_of(object ring, object channels) except *:
-    cdef fc_channels_options o
-    o.ring = RING if ring is None else ring
-    o.channels = CHANNELS if channels is None else channels
-    if fc_channels_size(&o) == 0:
+    cdef fc_channels_options options
+    options.ring = RING if ring is None else ring
+    options.channels = CHANNELS if channels is None else channels
+    if fc_channels_size(&options) == 0:
         raise ValueError(
-            f"the ring buffer size ({o.ring}) must be a power of two from 64 KiB to 64 GiB, and the number of channels "
-            f"({o.channels}) must be a power of two from 64 to 2**26"
+            f"the ring buffer size ({options.ring}) must be a power of two from 64 KiB to 64 GiB, and the number of channels "
+            f"({options.channels}) must be a power of two from 64 to 2**26"
         )
-    return o
+    return options
 
 
 def section_size(*, ring=None, channels=None) -> int:
@@ -184,14 +185,14 @@ cdef class Channels:
             ValueError: The message is too large for the ring buffer.
             TimeoutError: Another process has stalled while holding the channels' lock.
         """
-        cdef fc_publication p = describe(message, b"", 0, 0, b"")
+        cdef fc_publication publication = describe(message, b"", 0, 0, b"")
         cdef fc_channels_position position
         cdef bytes name = encode_name(channel)
-        p.delay_ms = delay
-        p.offset = offset
-        p.epoch = epoch
-        p.byte0 = 0x82 if binary else 0x81
-        check(fc_channels_publish(&self.c, slice_of(name), &p, now_ms(), &position), channel)
+        publication.delay_ms = delay
+        publication.offset = offset
+        publication.epoch = epoch
+        publication.byte0 = 0x82 if binary else 0x81  # The first byte of a final WebSocket binary or text frame.
+        check(fc_channels_publish(&self.c, slice_of(name), &publication, now_ms(), &position), channel)
 
     def append(self, list channels not None, bytes before not None, bytes after not None=b"", *, list heads=None,
                uint32_t tail=0, uint32_t history=0, double ttl=0, uint32_t delay=0, uint64_t version=0,
@@ -218,22 +219,22 @@ cdef class Channels:
         cdef fc_channels_position position
         cdef bytes name, head
         cdef bytes publisher_name = encode_name(publisher)
-        cdef fc_publication p = describe(before, after, tail, ttl, publisher_name)
+        cdef fc_publication publication = describe(before, after, tail, ttl, publisher_name)
         cdef uint64_t now = now_ms()
-        p.history = history
-        p.delay_ms = delay
-        p.is_anonymous = anonymous
-        p.shared = shared
-        p.version = version
-        p.version_epoch = zlib.crc32(version_epoch.encode()) if version else 0
+        publication.history = history
+        publication.delay_ms = delay
+        publication.is_anonymous = anonymous
+        publication.shared = shared
+        publication.version = version
+        publication.version_epoch = zlib.crc32(version_epoch.encode()) if version else 0
         outcomes = []
         for index, channel in enumerate(channels):
             name = encode_name(channel)
             if heads is not None:
                 head = heads[index]
-                p.head = slice_of(head)
+                publication.head = slice_of(head)
             try:
-                check(fc_channels_publish(&self.c, slice_of(name), &p, now, &position), channel)
+                check(fc_channels_publish(&self.c, slice_of(name), &publication, now, &position), channel)
                 if history:
                     outcomes.append((position.offset, position.epoch))
                 else:

@@ -430,6 +430,7 @@ cdef class Client:
         custom.d.encoding = encoding.e if encoding is not None else NULL
         if self.custom is None:
             self.custom = {}
+        # The C client keeps a pointer into `custom`, so this reference keeps it alive.
         self.custom[slot] = custom
         if not fc_client_customize(&self.box.client, slot, &custom.d):
             del self.custom[slot]
@@ -602,6 +603,7 @@ cdef void on_overrun(fc_client *c) noexcept with gil:
 
 
 cdef void on_gap(void *owner, uint32_t slot) noexcept with gil:
+    """Tell the application that messages are missing from the channel in `slot`."""
     cdef Fanout fanout = <Fanout>owner
     if fanout.on_gap is None:
         return
@@ -615,6 +617,7 @@ cdef void on_gap(void *owner, uint32_t slot) noexcept with gil:
 
 
 cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n) noexcept with gil:
+    """Pass a published message to the callback that `Fanout.listen` registered for the channel in `slot`."""
     cdef Fanout fanout = <Fanout>owner
     fanout.callback_depth += 1
     try:
@@ -626,6 +629,7 @@ cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n
 
 
 cdef void on_closed(fc_client *c, uint16_t code) noexcept with gil:
+    """Mark the client as closed, release the event loop's reference to it, and notify its session."""
     cdef Client client = client_of(c)
     session = client.session
     client.session = None
@@ -648,6 +652,10 @@ cdef inline bint append(fc_grow *out, bytes data) except -1:
 
 cdef cbool on_encode(void *arg, fc_slice message, fc_slice previous, cbool is_shared,
                      fc_grow *out) noexcept with gil:
+    """Append the encoded `message` to `out`, and return whether that succeeded.
+
+    `is_shared` is false if the only recipient is a client that has fallen behind.
+    """
     cdef Encoding encoding = <Encoding>arg
     encoding.fanout.is_converting = True
     try:
@@ -668,6 +676,7 @@ cdef cbool on_accepts(void *owner, void *filter, uint64_t position, fc_slice mes
     try:
         if fanout.filter_input is None:
             return <bint>(<object>filter)(bytes_of(message))
+        # The ring position identifies the message, so its input is extracted once for all filters.
         if position not in fanout.filter_inputs:
             if len(fanout.filter_inputs) >= FILTER_INPUTS_MAX:
                 fanout.filter_inputs.clear()

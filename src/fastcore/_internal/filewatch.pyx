@@ -51,9 +51,9 @@ cdef class DirectoryWatch:
         cdef unsigned int entry_events = IN_CLOSE_WRITE | IN_MOVED_TO | IN_MOVED_FROM | IN_CREATE | IN_DELETE
         cdef unsigned int own_events = IN_DELETE_SELF | IN_MOVE_SELF
         if inotify_add_watch(self.fd, path, entry_events | own_events | IN_ONLYDIR) < 0:
-            failed = errno
+            saved_errno = errno
             self.close()
-            raise OSError(failed, os.strerror(failed), directory)
+            raise OSError(saved_errno, os.strerror(saved_errno), directory)
 
     def __dealloc__(self):
         self.close()
@@ -74,21 +74,21 @@ cdef class DirectoryWatch:
         """
         cdef char buffer[8192]
         cdef inotify_event *event
-        cdef ssize_t n, at
+        cdef ssize_t size, offset
         cdef bint rescan = False
         names = set()
         while True:
-            n = unistd.read(self.fd, buffer, sizeof(buffer))
-            if n < 0 and errno == EINTR:
+            size = unistd.read(self.fd, buffer, sizeof(buffer))
+            if size < 0 and errno == EINTR:
                 continue
-            if n < 0 and errno != EAGAIN:
+            if size < 0 and errno != EAGAIN:
                 raise OSError(errno, os.strerror(errno))
-            if n <= 0:
+            if size <= 0:
                 return None if rescan else names
-            at = 0
-            while at < n:
-                event = <inotify_event *>(buffer + at)
-                at += <ssize_t>(sizeof(inotify_event) + event.len)
+            offset = 0
+            while offset < size:
+                event = <inotify_event *>(buffer + offset)
+                offset += <ssize_t>(sizeof(inotify_event) + event.len)
                 if event.mask & (IN_DELETE_SELF | IN_MOVE_SELF | IN_Q_OVERFLOW | IN_IGNORED):
                     rescan = True
                 elif event.len:

@@ -97,6 +97,7 @@ cdef object _scan = json.JSONDecoder(object_pairs_hook=_unique_members, parse_co
 cpdef dict json_object(bytes data):
     """Parse a UTF-8 JSON object. Raises CredentialError for invalid JSON, duplicate members, NaN or Infinity."""
     # The depth at which Python's parser gives up depends on its version. This check allows 1,000 levels.
+    # Each level takes two bytes, so shorter input cannot exceed that.
     if len(data) > 2000 and not fc_json_parses_in_javascript(slice_of(data)):
         raise CredentialError("malformed", "JSON")
     try:
@@ -213,15 +214,16 @@ cdef class KeySet:
         """
         cdef Key key
         cdef list matching = []
-        cdef bint is_named
-        cdef bint is_known = False
+        cdef bint kid_matches
+        cdef bint any_kid_matches = False
         for key in self.keys:
-            is_named = token.kid is None or key.kid == token.kid
-            is_known |= is_named
-            if key.alg == token.alg and (is_named or key.kid is None):
+            kid_matches = token.kid is None or key.kid == token.kid
+            any_kid_matches |= kid_matches
+            # A key without an ID is a candidate for every token of its algorithm.
+            if key.alg == token.alg and (kid_matches or key.kid is None):
                 matching.append(key)
         if not matching:
-            raise CredentialError("algorithm" if is_known else "unknown_key")
+            raise CredentialError("algorithm" if any_kid_matches else "unknown_key")
         if len(matching) > KEYS_TRIED_MAX:
             raise CredentialError("unknown_key", "too many keys match a token without a kid")
         return matching
@@ -340,6 +342,7 @@ cdef str _kind_of_header(str typ):
     name = typ.lower().removeprefix("application/")
     if name.endswith("-at+jwt"):  # A vendor's access token, such as Okta's okta-internal-at+jwt.
         return ACCESS
+    # An unknown explicit type, such as dpop+jwt, is a kind of its own.
     return KINDS.get(name, name if name.endswith("+jwt") else None)
 
 
@@ -376,7 +379,7 @@ cpdef check_kind(str typ, dict claims, dict required, bint is_typ_required=False
         marks.append(("event", "events", "events" in required))
     # Only ID tokens carry the hash of the access token or code that they accompany, but some issuers copy all claims.
     for name in ("at_hash", "c_hash"):
-        if name in claims and ACCESS not in [mark[0] for mark in marks]:
+        if name in claims and ACCESS not in [marked_kind for marked_kind, _, _ in marks]:
             marks.append(("ID", name, name in required))
     accepted = [marked_kind for marked_kind, _, is_required in marks if is_required]
     for kind, name, _ in marks:

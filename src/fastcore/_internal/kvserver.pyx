@@ -88,6 +88,7 @@ cdef int copy_string(char *to, value, size_t capacity, str what) except -1:
 
 
 cdef int set_leaderless(fc_kv_settings *settings, leaderless) except -1:
+    """Copy the `leaderless` argument of Node into `settings`."""
     if len(leaderless) > FC_LEADERLESS_SPACES:
         raise ValueError(f"at most {FC_LEADERLESS_SPACES} leaderless prefixes are allowed")
     for prefix, kind, replicas, read, write, siblings in leaderless:
@@ -163,6 +164,7 @@ cdef bytes decode_cluster_id(str cluster_id):
 
 
 cdef dict read_histogram(const uint64_t *cells):
+    """Return the non-empty buckets of a C histogram of microseconds, as a mapping from seconds to a count."""
     # Represent each bucket by a duration just above its lower bound (17/16 of it), in seconds. If the caller recorded
     # the exact bound in another histogram, it could be counted one bucket too low.
     cdef int i
@@ -307,6 +309,7 @@ cdef class Node:
         settings.id = id
         settings.outgoing = &outgoing.slot.securer if outgoing is not None else NULL
         settings.incoming = &incoming.slot.securer if incoming is not None else NULL
+        # The C server points into these objects, so the node keeps them alive.
         self.contexts += [outgoing, incoming]
         if progress is not None:
             if progress.shape[0] != 3:
@@ -490,14 +493,14 @@ cdef class Node:
 
         `nodes` lists (node ID, whether it is draining) pairs and includes this node. Only the 32 lowest IDs are used.
         """
-        cdef fc_leaderless_node all[FC_LEADERLESS_NODES]
+        cdef fc_leaderless_node members[FC_LEADERLESS_NODES]
         cdef uint32_t count = 0
-        memset(all, 0, sizeof(all))
+        memset(members, 0, sizeof(members))
         for id, draining in sorted(nodes)[:FC_LEADERLESS_NODES]:
-            all[count].id = id
-            all[count].leaves = draining
+            members[count].id = id
+            members[count].leaves = draining
             count += 1
-        check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
+        check(fc_kvserver_set_leaderless_nodes(self.started(), members, count))
 
     def set_prefixes(self, policies):
         """Set the read and write quorums for the key prefixes that use leaderless replication.
@@ -515,7 +518,7 @@ cdef class Node:
             entry = &entries[i]
             entry.r = read_quorum
             entry.w = write_quorum
-            text = prefix.encode()[:sizeof(entry.prefix) - 1]
+            text = prefix.encode()[:sizeof(entry.prefix) - 1]  # The last byte remains the terminating NUL.
             memcpy(entry.prefix, <char *>text, len(text))
             if refusal:
                 text = f"CLUSTERDOWN {refusal}".encode()[:sizeof(entry.error) - 1]
@@ -531,16 +534,17 @@ cdef class Node:
         """
         cdef fc_kv_group group
         cdef uint32_t i
-        cdef uint32_t after = 0
+        cdef uint32_t next_number = 0
         found = []
-        while fc_kvserver_next_group(self.started(), after, &group):
-            after = group.number + 1
+        while fc_kvserver_next_group(self.started(), next_number, &group):
+            next_number = group.number + 1
             members = {}
             up = []
             ready = []
             for i in range(group.members.len):
                 node = group.members.all[i].id
                 members[node] = ROLES[group.members.all[i].role]
+                # In both masks, bit `i` stands for member `i`.
                 if (group.up >> i) & 1:
                     up.append(node)
                 if (group.ready >> i) & 1:
@@ -598,22 +602,22 @@ cdef class Node:
         `callback` is called once with the RESP2 reply, which may be an error. This can happen before the method
         returns.
         """
-        cdef list texts = [text.encode() if isinstance(text, str) else bytes(text) for text in args]
-        cdef fc_slice *slices = <fc_slice *>malloc((len(texts) + 1) * sizeof(fc_slice))
+        cdef list encoded_args = [arg.encode() if isinstance(arg, str) else bytes(arg) for arg in args]
+        cdef fc_slice *slices = <fc_slice *>malloc((len(encoded_args) + 1) * sizeof(fc_slice))
         cdef Call *call = <Call *>malloc(sizeof(Call))
         cdef fc_kvserver *server = self.started()
-        if slices == NULL or call == NULL or not texts:
+        if slices == NULL or call == NULL or not encoded_args:
             free(slices)
             free(call)
-            if not texts:
+            if not encoded_args:
                 raise ValueError("args must contain a command name")
             raise MemoryError()
-        for i, text in enumerate(texts):
-            slices[i] = fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+        for i, arg in enumerate(encoded_args):
+            slices[i] = fc_slice(PyBytes_AS_STRING(arg), PyBytes_GET_SIZE(arg))
         call.call.on_reply = on_reply
         call.callback = <PyObject *>callback
-        Py_INCREF(callback)
-        fc_kvserver_call(server, number, slices, len(texts), &call.call)
+        Py_INCREF(callback)  # on_reply releases this reference and frees `call`.
+        fc_kvserver_call(server, number, slices, len(encoded_args), &call.call)
         free(slices)
 
     @property

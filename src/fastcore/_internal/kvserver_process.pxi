@@ -29,6 +29,7 @@ def take_events():
     """
     cdef fc_event event
     events = []
+    # The bound ends the loop even if other threads keep adding events.
     while len(events) <= FC_EVENT_QUEUE_MAX and fc_event_take(&event):
         count_drops(event.dropped)
         group = None if event.group == FC_EVENT_NO_GROUP else event.group

@@ -81,10 +81,11 @@ cdef extern from "fc/kv/crdt.h" nogil:
 
 
 cdef fc_slice checked_state(bytes state) except *:
-    cdef fc_slice found = fc_slice(state, len(state))
+    """Return a slice of `state`, which must be empty or a valid CRDT value of any kind."""
+    cdef fc_slice encoded = fc_slice(state, len(state))
     for kind in KINDS.values():
-        if not state or fc_crdt_check(found, kind, UINT64_MAX) == 0:
-            return found
+        if not state or fc_crdt_check(encoded, kind, UINT64_MAX) == 0:
+            return encoded
     raise ValueError(
         "the stored CRDT value is malformed: it cannot be decoded as a register, a sibling list, a set or a counter"
     )
