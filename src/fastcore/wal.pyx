@@ -161,8 +161,11 @@ cdef class Core:
         file = (<bytes>report.corrupt_name).decode()
         reason = report.corrupt_what if report.corrupt_what != NULL else fc_wal_strerror(error)
         position = f"{file}, offset {report.corrupt_offset}" if report.corrupt_offset else file
-        exc = error_class(error_number, f"{reason.decode()} ({position}); put the original file back, or open the log with "
-                   "salvage=True and copy the readable records to a new one", self.display_path)
+        message = (
+            f"{reason.decode()} ({position}); put the original file back, or open the log with "
+            "salvage=True and copy the readable records to a new one"
+        )
+        exc = error_class(error_number, message, self.display_path)
         exc.file = file
         exc.offset = report.corrupt_offset
         return exc
@@ -604,8 +607,23 @@ cdef object report_of(fc_wal *w):
     if report.torn_bytes:
         torn_file = (<bytes>report.torn_name).decode()
         torn_offset = report.torn_offset
-    return LogReport(report.first, report.end, end, report.records, report.torn_bytes, report.appends, report.bytes, report.batches, report.syncs,
-                     report.sync_ns_total / 1e9, report.sync_ns_max / 1e9, tuple(sync_times), torn_file, torn_offset, bool(report.full))
+    return LogReport(
+        first=report.first,
+        durable=report.end,
+        end=end,
+        records=report.records,
+        torn_bytes=report.torn_bytes,
+        appends=report.appends,
+        bytes=report.bytes,
+        batches=report.batches,
+        syncs=report.syncs,
+        sync_seconds=report.sync_ns_total / 1e9,
+        sync_seconds_max=report.sync_ns_max / 1e9,
+        sync_times=tuple(sync_times),
+        torn_file=torn_file,
+        torn_offset=torn_offset,
+        full=bool(report.full),
+    )
 
 
 cdef object warn_if_torn_tail(fc_wal *w, str display_path):

@@ -94,8 +94,8 @@ cdef fc_channels_options options_of(object ring, object channels) except *:
     options.channels = CHANNELS if channels is None else channels
     if fc_channels_size(&options) == 0:
         raise ValueError(
-            f"the ring buffer size ({options.ring}) must be a power of two from 64 KiB to 64 GiB, and the number of channels "
-            f"({options.channels}) must be a power of two from 64 to 2**26"
+            f"the ring buffer size ({options.ring}) must be a power of two from 64 KiB to 64 GiB, and the number of "
+            f"channels ({options.channels}) must be a power of two from 64 to 2**26"
         )
     return options
 

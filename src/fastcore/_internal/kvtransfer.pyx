@@ -120,9 +120,11 @@ cdef class Batcher:
         self.target = self.mapping.get(db) if self.mapping else db
 
     cdef int add(self, uint64_t db, fc_slice key, uint64_t expires_ms, fc_slice payload) except -1:
+        """Count a key and encode its RESTORE request. Keys of unselected databases, and MARKER, are skipped."""
         cdef char digits[24]
         if db != self.db:
             self.select(db)
+        # The first two comparisons with MARKER avoid creating a bytes object for almost every key.
         if self.target is None or (key.n == 16 and key.p[0] == b"f" and key.p[:16] == MARKER):
             return 0
         self.keys += 1
@@ -133,7 +135,7 @@ cdef class Batcher:
             self.end_batch()  # A snapshot may repeat a key, and its last value counts.
             self.ready.append(LargeValue(self.target, key.p[:key.n], expires_ms, payload.p[:payload.n]))
             return 0
-        cdef size_t arguments = 4
+        cdef size_t arguments = 4  # RESTORE, the key, the expiry time and the payload.
         if expires_ms:
             arguments += 1
         if self.replace:
@@ -196,8 +198,8 @@ cdef class RdbReader:
         cdef fc_rdb_record record
         cdef fc_rdb_status status
         cdef fc_slice rest
-        cdef uint64_t until = self.position + READ_BYTES
-        while self.parser != NULL and self.position < until:
+        cdef uint64_t stop_position = self.position + READ_BYTES
+        while self.parser != NULL and self.position < stop_position:
             rest = fc_slice(<const char *>self.buffer + self.at, len(self.buffer) - self.at)
             with nogil:  # Another thread must keep reading the source's writes.
                 status = fc_rdb_parse(self.parser, rest, &record)
@@ -213,6 +215,7 @@ cdef class RdbReader:
                 key = record.key.p[:record.key.n] if record.key.p != NULL else None
                 if status == FC_RDB_MORE and self.read_more(record.db, key):
                     continue
+                # The file has ended or is invalid. The NULL parser ends this loop and makes later calls return False.
                 fc_rdb_parser_free(self.parser)
                 self.parser = NULL
                 if status != FC_RDB_END:
@@ -236,6 +239,7 @@ cdef class RdbReader:
 
 
 cdef void on_key(void *owner, uint64_t db, fc_slice key, uint64_t expires_ms, fc_slice data) noexcept with gil:
+    """Pass a snapshot's key to the batcher. C cannot propagate an exception, so `SnapshotReader.read` raises it."""
     cdef Batcher batcher = <Batcher>owner
     try:
         if db == FC_SYSTEM_DB:
@@ -305,6 +309,7 @@ cdef class SnapshotReader:
         return self.c
 
     cdef int check(self, int error) except -1:
+        """Return a non-negative result, or raise OSError. Codes of -10000 and below are the library's own."""
         if error == -errno.EILSEQ:
             raise OSError(errno.EBADMSG, "the snapshot is damaged", self.path)
         if error < 0:

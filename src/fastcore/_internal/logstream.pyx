@@ -104,8 +104,8 @@ def install(*, bint helper=False, burst_wait=None):
     global open_blocking, original_exit
     if burst_wait is not None:
         fc_logstream_set_burst_wait(int(burst_wait * 1000))
-    replaced = {}
-    if dropped is NULL:
+    replaced = {}  # Maps the id() of each standard stream to its non-blocking replacement.
+    if dropped is NULL:  # This is the first call.
         helper = bool(os.environ.pop(HELPER_VARIABLE, "")) or helper
         map_counter(helper)
         fc_logstream_init(dropped)
@@ -121,7 +121,7 @@ def install(*, bint helper=False, burst_wait=None):
         for name in ("stdout", "stderr"):
             original = getattr(sys, f"__{name}__")
             if original is not None and not original.closed:
-                stream = wrap(original, False)
+                stream = wrap(original, owns_file=False)
                 replaced[id(original)] = stream
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
@@ -132,7 +132,7 @@ def install(*, bint helper=False, burst_wait=None):
             if id(stream) in replaced:
                 handler.stream = replaced[id(stream)]
             elif isinstance(handler, logging.FileHandler) and type(stream) is io.TextIOWrapper and not stream.closed:
-                handler.stream = wrap(stream, True)
+                handler.stream = wrap(stream, owns_file=True)
     fc_logstream_catch_abort()
     # The C log writer opens its own descriptors for stdout and stderr on the first write. Force that now with empty
     # writes, before the process can run out of descriptors or drop privileges. Skip a stream that was closed at
@@ -216,26 +216,27 @@ class LineWriter(io.BufferedIOBase):
         self._size = 0  # The size of the file once the buffered lines are written.
 
     def write(self, data):
+        """Write the complete lines in `data`, and keep an incomplete last line for the next call."""
         if self.closed:
             raise ValueError("write to closed file")
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         cdef bytearray partial = self._partial
         self._size += len(text)
-        cdef const char *first = text
-        cdef const char *stop = first + len(text)
-        cdef const char *newline = <const char *>memchr(first, c"\n", stop - first)
+        cdef const char *start = text
+        cdef const char *stop = start + len(text)
+        cdef const char *newline = <const char *>memchr(start, c"\n", stop - start)
         if newline is not NULL:
-            if partial:
-                extend_line(partial, first, newline - first)
+            if partial:  # The first line completes the one that an earlier call began.
+                extend_line(partial, start, newline - start)
                 partial.append(ord("\n"))
                 write_log(self._fd, <char *>partial, len(partial))
                 del partial[:]
-                first = newline + 1
-            newline = <const char *>memrchr(first, c"\n", stop - first)
+                start = newline + 1
+            newline = <const char *>memrchr(start, c"\n", stop - start)
         if newline is not NULL:
-            write_log(self._fd, first, newline + 1 - first)
-            first = newline + 1
-        extend_line(partial, first, stop - first)
+            write_log(self._fd, start, newline + 1 - start)
+            start = newline + 1
+        extend_line(partial, start, stop - start)
         return len(text)
 
     def flush(self):
@@ -310,7 +311,7 @@ class _SyslogSocket:
 
     def send(self, message):
         """Send `message` without blocking. Drop it if none of it fits, or if an earlier one is still incomplete."""
-        if self._pid != os.getpid():
+        if self._pid != os.getpid():  # After a fork, the unsent remainder is the parent's to send.
             self._pid = os.getpid()
             self._unsent = b""
         if self._unsent:
@@ -344,6 +345,7 @@ class _SyslogSocket:
             if error not in (EAGAIN, EINTR):
                 raise OSError(error, os.strerror(error))
             now = time.monotonic()
+            # The allowed wait is a token bucket, so that a stalled server costs only a share of the time.
             budget = min(self._wait_budget + (now - self._budget_time) * SYSLOG_WAIT_SHARE, SYSLOG_WAIT_SECONDS)
             if budget < 0.001:
                 break
@@ -385,6 +387,7 @@ cdef wrap(file, bint owns_file):
 
 
 def _open_log_file(handler):
+    """Replace `logging.FileHandler._open`: open the handler's file as a stream that never blocks."""
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
             # Opening a FIFO for writing blocks until it has a reader, so open a temporary reader first.
@@ -393,7 +396,7 @@ def _open_log_file(handler):
         stream = open_blocking(handler)
         # Make only text logs non-blocking, because dropping lines would corrupt a binary format.
         if isinstance(stream, io.TextIOWrapper):
-            stream = wrap(stream, True)
+            stream = wrap(stream, owns_file=True)
             # The C code opens its own descriptor for the log file on the first write. Trigger that now with an empty
             # write, because the process may later run out of descriptors or drop privileges.
             fc_logstream_write(stream.fileno(), "", 0)

@@ -30,6 +30,7 @@ cdef size_t free_max = 0
 
 
 cdef void *chunk_alloc(void *ctx, size_t size) noexcept:
+    """Take a stack chunk from the free list, or else allocate with the original allocator."""
     global free_list, free_count
     cdef void *chunk = free_list
     if size != CHUNK_BYTES or chunk is NULL:
@@ -40,6 +41,7 @@ cdef void *chunk_alloc(void *ctx, size_t size) noexcept:
 
 
 cdef void chunk_free(void *ctx, void *chunk, size_t size) noexcept:
+    """Push a stack chunk onto the free list. Other blocks, and chunks beyond the limit, are freed."""
     global free_list, free_count
     if size != CHUNK_BYTES or free_count >= free_max:
         original.free(original.ctx, chunk, size)

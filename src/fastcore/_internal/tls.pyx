@@ -63,7 +63,7 @@ cdef class Context:
     cdef int install(self, fc_tls_options *options, object certificates, str ciphers, object alpn, bytes ca_certs,
                  bytes secret) except -1:
         """Build a TLS configuration from `options` and the other arguments, and use it for new connections."""
-        cdef char why[FC_TLS_ERROR_MAX]
+        cdef char error_text[FC_TLS_ERROR_MAX]
         cdef bytes cipher_text = ciphers.encode("ascii") if ciphers is not None else b""
         cdef bytes protocols = _alpn(alpn)
         cdef bytes chain, key
@@ -80,14 +80,14 @@ cdef class Context:
             if PyBytes_GET_SIZE(secret) != FC_TLS_SECRET_BYTES:
                 raise TlsError(f"ticket_secret must be {FC_TLS_SECRET_BYTES} bytes long, not {len(secret)}")
             options.ticket_secret = <const unsigned char *>PyBytes_AS_STRING(secret)
-        tls = fc_tls_new(options, why)
+        tls = fc_tls_new(options, error_text)
         if tls is NULL:
-            raise TlsError(why.decode(errors="replace"))
+            raise TlsError(error_text.decode(errors="replace"))
         try:
             for number, (chain, key) in enumerate(certificates, 1):
                 if fc_tls_add_certificate(tls, PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain),
-                                          PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), why) < 0:
-                    raise TlsError(f"cannot load TLS certificate {number}: {why.decode(errors='replace')}")
+                                          PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), error_text) < 0:
+                    raise TlsError(f"cannot load TLS certificate {number}: {error_text.decode(errors='replace')}")
         except BaseException:
             fc_tls_unref(tls)
             raise

@@ -205,10 +205,11 @@ cdef class Document:
             self.undo(change)
             raise
         if change.clocks or change.deleted:
-            is_new = update.is_contiguous and not change.released and change.deleted == update.deleted
+            # If the change consists of exactly this update, editors can receive `data` without re-encoding.
+            is_exact = update.is_contiguous and not change.released and change.deleted == update.deleted
             for run in update.runs:
-                is_new = is_new and change.clocks.get(run.client) == run.start and self.clock(run.client) == run.end
-            change.integrated = data if is_new else self.encode(change.clocks, change.deleted)
+                is_exact = is_exact and change.clocks.get(run.client) == run.start and self.clock(run.client) == run.end
+            change.integrated = data if is_exact else self.encode(change.clocks, change.deleted)
         return change
 
     def undo(self, Change change not None):
@@ -216,13 +217,15 @@ cdef class Document:
         cdef Run history
         for client, clock in change.clocks.items():
             work(OBJECT_STEPS)
+            # Truncate the client's history to its previous clock. A clock of 0 means that the client was new.
             history = self.histories[client] if clock else self.histories.pop(client)
             count = history.find(clock)
             self.structs -= history.count - count
             history.count = count
             history.end = history.mark(count).clock
             del history.data[history.mark(count).offset :]
-            del history.marks[(count + 1) * sizeof(Mark) :], history.places[count * sizeof(Place) :]
+            del history.marks[(count + 1) * sizeof(Mark) :]
+            del history.places[count * sizeof(Place) :]
         del self.by_serial[len(self.histories) :]
         for client, bounds in change.deleted.items():
             toggle(self.deleted, client, bounds)
@@ -242,10 +245,12 @@ cdef class Document:
         missing = {client: clock for client, clock in clocks.items() if clock < self.clock(client)}
         return encode_update(self.histories, missing, deleted)
 
-    # Apply the structs of an update in dependency order, and the pending ones that it unblocks. When both kinds are
-    # ready, the update's own go first, so that loading the stored updates gives the same document.
     cdef int integrate(self, Update update, Change change) except -1:
-        """Apply the runs of `update`, and the pending ones that they unblock. Keep those that stay blocked pending."""
+        """Apply the runs of `update` in dependency order, and the pending ones that they unblock.
+
+        Runs that stay blocked become pending. When both kinds are ready, the update's own go first, so that loading the
+        stored updates gives the same document.
+        """
         cdef Run run
         cdef list runs = list(update.runs)
         cdef list ready = list(range(len(runs)))  # A heap of indexes into `runs`.
@@ -256,15 +261,16 @@ cdef class Document:
             index = heappop(ready)
             run = runs[index]
             try:
-                if stop := self.advance(run, change):
-                    missing_client, missing, resume = stop
-                    heappush(blocked.setdefault(missing_client, []), (missing, resume, index))
+                if blocker := self.advance(run, change):
+                    missing_client, missing_clock, resume_clock = blocker
+                    heappush(blocked.setdefault(missing_client, []), (missing_clock, resume_clock, index))
             except MalformedError as error:
                 # Drop the rest of a run that is nested too deeply, unless its sender can be told.
                 if isinstance(error, TooLargeError) or (index < len(update.runs) and not change.is_stored):
                     raise
             client = <object>run.client
             clock = self.clock(client)
+            # The client's clock may have passed what other runs wait for, in this update or in earlier ones.
             while (waiting := blocked.get(client)) and waiting[0][0] < clock:
                 _, _, unblocked = heappop(waiting)
                 heappush(ready, unblocked)
@@ -274,17 +280,18 @@ cdef class Document:
                 change.released.append(released)
                 heappush(ready, len(runs))
                 runs += Update(Reader(released)).runs
+        # Keep the rest of each run that is still blocked as a pending update.
         for client, waiting in blocked.items():
-            for missing, resume, index in waiting:
+            for missing_clock, resume_clock, index in waiting:
                 work(OBJECT_STEPS)
                 run = runs[index]
                 if run.end <= self.clock(run.client):
                     continue
-                rest = encode_update({run.client: run}, {run.client: resume}, {})
+                rest = encode_update({run.client: run}, {run.client: resume_clock}, {})
                 if rest not in self.pending:
                     self.pending.add(rest)
                     change.postponed.append(rest)
-                    heappush(self.modify_awaited(client, change), (missing, rest))
+                    heappush(self.modify_awaited(client, change), (missing_clock, rest))
                     if index < len(update.runs):
                         change.pending.append(rest)
         return 0
@@ -294,8 +301,6 @@ cdef class Document:
             change.awaited[client] = list(self.awaited.get(client, ()))
         return self.awaited.setdefault(client, [])
 
-    # Apply the structs of `run` that the document lacks, until one refers to content that has not arrived. Return
-    # that content's client and clock, and the clock at which to resume; or None if all structs were applied.
     cdef tuple advance(self, Run run, Change change):
         """Append the new structs of `run` to its client's history, and return None if all of them could be.
 
@@ -307,9 +312,9 @@ cdef class Document:
         cdef Reader reader = Reader(b"")
         cdef Run history = self.histories.get(run.client)
         cdef uint64_t clock = self.clock(run.client)
-        cdef uint64_t first = clock
+        cdef uint64_t initial_clock = clock
         cdef size_t index
-        if clock < run.start:
+        if clock < run.start:  # The client's own preceding struct is missing.
             return run.client, run.start - 1, run.start
         if run.start < clock < run.end:
             # Wait for the dependencies of the first struct although it may be skipped. Otherwise an update that was
@@ -320,7 +325,7 @@ cdef class Document:
                 return missing + (run.start,)
         for index in range(run.find(clock), run.count):
             run.open(index, reader, &header)
-            if clock > run.mark(index).clock:
+            if clock > run.mark(index).clock:  # The document already has the start of this struct.
                 header = continued_after(header, ID(run.client, clock - 1))
             missing = self.find_targets(&header, history, places)
             if missing:
@@ -333,7 +338,7 @@ cdef class Document:
                 self.by_serial.append(history)
                 history.serial = len(self.by_serial)
                 history.places = bytearray()
-            if clock == first:
+            if clock == initial_clock:
                 change.clocks.setdefault(run.client, clock)
             run.copy(index, index + 1, clock, history.data)
             put(history.places, &place, sizeof(place))
@@ -342,12 +347,11 @@ cdef class Document:
             self.structs += 1
         return None
 
-    # Store the places of a header's targets, or return the ID of the first that is missing. `own` is the history that
-    # targets are most likely in, or None.
     cdef tuple find_targets(self, const Header *header, Run own, Place *places):
         """Store in `places` where the structs that `header` refers to are.
 
-        Return the client and the clock of the first one that is missing, or None.
+        Return the client and the clock of the first one that is missing, or None. `own` is the history that targets are
+        most likely in, or None.
         """
         cdef Run history
         cdef int index
@@ -363,7 +367,6 @@ cdef class Document:
             places[index] = place_of(history, history.find(target.clock))
         return None
 
-    # Return the place of a struct, given those of its targets.
     cdef Place locate(self, const Header *header, const Place *places) except? 1:
         """Return the place of a struct, which is its parent type and depth, given the `places` of its targets."""
         cdef Run parent
@@ -371,11 +374,12 @@ cdef class Document:
             return COLLECTED if header.kind == GC else ROOT
         left = places[0]
         right = places[header.count - 1]
-        if header.location.n:
+        if header.location.n:  # The only target is the parent itself, so the struct is one level below it.
             parent = self.histories[header.targets[0].client]
             depth = (left & DEPTH_MASK) + 1
             check_depth(depth)
             return parent.serial << SERIAL_SHIFT | header.targets[0].clock << DEPTH_BITS | depth
+        # Otherwise the targets are neighbours, and the struct shares their parent.
         if left >> DEPTH_BITS != right >> DEPTH_BITS and not (self.is_deleted(left) and self.is_deleted(right)):
             self.has_ambiguous_parents = True
         return left

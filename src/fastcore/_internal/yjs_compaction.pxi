@@ -36,14 +36,16 @@ cdef class Compactor:
             start = history.mark(index).clock
             end = history.mark(index + 1).clock
             if header.kind == GC or (collects_types and document.is_deleted(place_of(history, index))):
+                # A zeroed header is that of a garbage-collected range.
                 memset(&header, 0, sizeof(header))
                 self.add(header, end)
                 continue
             while start < end:
-                passed = boundaries_to(deleted, start)
-                stop = boundary(deleted, passed, end)
+                # Split the struct at the boundaries of deleted ranges. An odd count means that this part is deleted.
+                boundaries_passed = boundaries_to(deleted, start)
+                stop = boundary(deleted, boundaries_passed, end)
                 part = header
-                if passed % 2 and (collects_types or header.kind != TYPE):
+                if boundaries_passed % 2 and (collects_types or header.kind != TYPE):
                     part.kind = DELETED
                 self.add(part, stop)
                 if part.kind != DELETED:
@@ -56,9 +58,11 @@ cdef class Compactor:
         self.flush()
         return self.run
 
-    # Start a struct that ends at `end`, or extend the last one. The caller adds the content to `payload`.
     cdef int add(self, Header header, uint64_t end) except -1:
-        """Extend the current struct to the clock `end` if `header` continues it, or else start a new struct."""
+        """Extend the current struct to the clock `end` if `header` continues it, or else start a new struct.
+
+        The caller adds the content to `payload`.
+        """
         cdef Header following = continued_after(self.header, ID(self.run.client, self.end - 1))
         cdef bint is_continuation = (
             self.end != 0
@@ -74,13 +78,14 @@ cdef class Compactor:
         return work(1)
 
     cdef int flush(self) except -1:
-        cdef Py_ssize_t before = len(self.run.data)
+        """Append the current struct, if any, to the run. Raises TooLargeError if that exceeds a limit."""
+        cdef Py_ssize_t size_before = len(self.run.data)
         if self.end:
             put_struct(self.run.data, &self.header, self.end - self.run.end, self.payload)
             self.run.end_struct(self.end)
             PyByteArray_Resize(self.payload, 0)
             self.structs += 1
-        self.free_bytes -= len(self.run.data) - before
+        self.free_bytes -= len(self.run.data) - size_before
         if self.free_bytes < 0:
             raise TooLargeError
         return check_structs(self.structs)

@@ -22,9 +22,11 @@ cdef inline uint64_t boundary(bytearray bounds, size_t index, uint64_t limit) no
     return min(boundaries(bounds)[index], limit) if index < <size_t>len(bounds) // 4 else limit
 
 
-# Add a range that does not start before the last one.
 cdef int append_range(bytearray bounds, uint32_t start, uint32_t end) except -1:
-    """Add the range of clocks [start, end) to `bounds`, merging it with the last range if they touch."""
+    """Add the range of clocks [start, end) to `bounds`, merging it with the last range if they touch.
+
+    It must not start before the last range.
+    """
     cdef uint32_t[2] pair = [start, end]
     cdef uint32_t *last = boundaries(bounds) + max(len(bounds) // 4 - 2, 0)
     if not bounds or start > last[1]:
@@ -48,6 +50,7 @@ cdef uint64_t read_range(Reader reader) except 0:
 
 
 cdef dict read_delete_set(Reader reader):
+    """Read an encoded delete set, and return the bounds of each client that has deleted ranges."""
     cdef dict deleted = {}
     cdef int64_t _, index
     cdef uint64_t pair
@@ -58,14 +61,16 @@ cdef dict read_delete_set(Reader reader):
         bounds = bytearray()
         if deleted.setdefault(client, bounds) is not bounds:
             raise MalformedError(f"invalid Yjs update: client {client} must not appear twice in the delete set")
+        # A short list is sorted first. A long one is read range by range, and must already be in order.
         ranges = sorted([read_range(reader) for index in range(count)]) if count <= UNSORTED_MAX else None
         for index in range(count):
             pair = read_range(reader) if ranges is None else ranges[index]
             append_range(bounds, pair >> 32, <uint32_t>pair)
-    return {key: value for key, value in deleted.items() if value}
+    return {client_id: client_bounds for client_id, client_bounds in deleted.items() if client_bounds}
 
 
 cdef int put_delete_set(bytearray out, dict deleted) except -1:
+    """Encode a delete set: for each client its ID, the number of ranges, and each range's start and length."""
     cdef bytearray bounds
     cdef Py_ssize_t index
     put_number(out, len(deleted))
@@ -81,7 +86,6 @@ cdef int put_delete_set(bytearray out, dict deleted) except -1:
     return 0
 
 
-# Add the ranges of the delete set `added` to `deleted`, and those that were not in it yet to the empty set `new`.
 cdef int add_deletions(dict deleted, dict added, dict new) except -1:
     """Add the ranges in `added` to `deleted`, and store those that it did not yet have in `new`."""
     cdef bytearray bounds, known, missing
@@ -98,7 +102,7 @@ cdef int add_deletions(dict deleted, dict added, dict new) except -1:
             while start < end:
                 work(1)
                 stop = boundary(known, index, end)
-                if index % 2 == 0:
+                if index % 2 == 0:  # After an even number of boundaries, the clocks are not deleted yet.
                     append_range(missing, start, stop)
                 start = stop
                 index = index + 1
@@ -108,24 +112,26 @@ cdef int add_deletions(dict deleted, dict added, dict new) except -1:
     return 0
 
 
-# Delete the clocks in `bounds` that are not deleted, and restore those that are. The result has the boundaries that
-# occur in exactly one of the two arrays, so a second call undoes the first.
 cdef int toggle(dict deleted, client, bytearray bounds) except -1:
-    """Invert the ranges `bounds` in the deletions of `client`. A boundary that both lists have cancels out."""
+    """Delete the clocks of `client` in `bounds` that are not deleted, and restore those that are.
+
+    The result has the boundaries that occur in exactly one of the two arrays, so a second call undoes the first.
+    """
     cdef bytearray known = deleted.setdefault(client, bytearray())
     cdef bytearray merged = bytearray()
     cdef uint32_t clock = boundaries(bounds)[0]
     cdef size_t first = boundaries_to(known, clock - 1) if clock else 0
-    cdef size_t at = first
+    cdef size_t copied = first
     cdef size_t index, is_shared
     for clock in boundaries(bounds)[:len(bounds) // 4]:
         work(1)
         index = boundaries_to(known, clock)
-        is_shared = index > at and boundaries(known)[index - 1] == clock
-        put(merged, boundaries(known) + at, 4 * (index - at - is_shared))
+        is_shared = index > copied and boundaries(known)[index - 1] == clock
+        # Copy the known boundaries below `clock`, and then `clock` itself unless both arrays have it.
+        put(merged, boundaries(known) + copied, 4 * (index - copied - is_shared))
         put(merged, &clock, 0 if is_shared else 4)
-        at = index
-    known[4 * first : 4 * at] = merged
+        copied = index
+    known[4 * first : 4 * copied] = merged
     if not known:
         del deleted[client]
     return work((len(known) - 4 * first) // (8 * BYTES_PER_STEP))

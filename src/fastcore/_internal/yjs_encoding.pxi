@@ -24,6 +24,7 @@ def set_checkpoint(function):
 cdef inline int work(size_t amount) except -1:
     global steps
     steps += amount
+    # Long operations call the checkpoint function regularly, so that other greenlets can run.
     while steps > STEPS_PER_CHECKPOINT:
         steps -= STEPS_PER_CHECKPOINT
         if checkpoint is not None:
@@ -133,11 +134,12 @@ def number(uint64_t value):
 # Return how many of `count` increasing values are at most `clock`. The values are `stride` elements apart.
 cdef size_t rank(const uint32_t *values, size_t count, size_t stride, uint64_t clock) noexcept:
     cdef size_t low = 0
+    cdef size_t high = count
     cdef size_t middle
-    while low < count:
-        middle = (low + count) // 2
+    while low < high:
+        middle = (low + high) // 2
         if values[middle * stride] <= clock:
             low = middle + 1
         else:
-            count = middle
+            high = middle
     return low

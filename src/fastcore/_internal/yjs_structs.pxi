@@ -54,10 +54,10 @@ cdef int read_header(Reader reader, Header *header) except -1:
     return 0
 
 
-# Return the header of the part of a struct that follows the element `origin`.
 cdef Header continued_after(Header header, ID origin) noexcept:
     """Return the header of the rest of a struct that is split after `origin`."""
     if header.kind != GC:
+        # The rest keeps the right origin. `origin` becomes its left neighbour, which implies its parent.
         if header.flags & HAS_RIGHT_ORIGIN:
             header.targets[1] = header.targets[header.count - 1]
         header.targets[0] = origin
@@ -73,6 +73,7 @@ cdef inline bint is_sequence(int kind) noexcept:
 
 
 cdef int skip_elements(Reader reader, int kind, uint64_t count) except -1:
+    """Validate and skip `count` values of an ANY or JSON struct. Yjs writes "undefined" among JSON values."""
     cdef uint64_t _
     for _ in range(count):
         if kind == ANY:
@@ -89,11 +90,11 @@ cdef uint64_t utf16_length(fc_slice text) noexcept:
     cdef size_t at
     cdef size_t length = fc_utf8_ascii(text.p, text.n)
     for at in range(length, text.n):
+        # Each character counts at its first byte, and one of four bytes counts twice as a surrogate pair.
         length += (text.p[at] & 0xC0 != 0x80) + (<uint8_t>text.p[at] >= 0xF0)
     return length
 
 
-# Validate a struct's content, and return the number of clocks that it covers.
 cdef int64_t skip_content(Reader reader, int kind) except -1:
     """Validate and skip the content of a struct, and return its length in clock units."""
     cdef int64_t count = 1
@@ -125,15 +126,13 @@ cdef int64_t skip_content(Reader reader, int kind) except -1:
     return count
 
 
-# Move the next `count` elements of the content that `Run.open` has opened to `out`. `is_rest` tells whether they are
-# the last ones. Text counts UTF-16 code units. As in Yjs, each half of a split surrogate pair becomes U+FFFD.
 cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, bytearray out) except -1:
-    """Copy `count` units of a struct's content to `out`, or with `is_rest` all that is left.
+    """Move `count` units of the content that `Run.open` has opened to `out`, or with `is_rest` all that is left.
 
     Strings count UTF-16 code units. As in Yjs, each half of a surrogate pair that is split becomes U+FFFD.
     """
     cdef const char *replacement = b"\xef\xbf\xbd"
-    if reader.is_split:
+    if reader.is_split:  # The previous call ended within a surrogate pair, whose second half comes first.
         put(out, replacement, 3)
         reader.take(4)
         reader.is_split = False
@@ -146,14 +145,14 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
     elif kind == STRING:
         while count and not reader.is_split:
             work(count % 8 == 0)
-            first = reader.byte()
-            if first >= 0xF0 and count == 1:
+            lead_byte = reader.byte()
+            if lead_byte >= 0xF0 and count == 1:  # Only the first half of this surrogate pair is wanted.
                 reader.is_split = True
                 reader.at = reader.at - 1
             else:
                 # Skip the continuation bytes. A character of four bytes counts as two units.
-                reader.take((first >= 0xC0) + (first >= 0xE0) + (first >= 0xF0))
-                count -= 1 + (first >= 0xF0)
+                reader.take((lead_byte >= 0xC0) + (lead_byte >= 0xE0) + (lead_byte >= 0xF0))
+                count -= 1 + (lead_byte >= 0xF0)
     put(out, reader.p + start, reader.at - start)
     return put(out, replacement, 3 * reader.is_split)
 
@@ -167,7 +166,7 @@ cdef int put_struct(bytearray out, const Header *header, uint64_t length, bytear
         for index in range(header.count):
             put_number(out, header.targets[index].client)
             put_number(out, header.targets[index].clock)
-    if header.kind == STRING:
+    if header.kind == STRING:  # A string is prefixed with its size in bytes, not with its number of clocks.
         length = <uint64_t>len(payload)
     if is_sequence(header.kind):
         put_number(out, length)
@@ -236,6 +235,7 @@ cdef class Run:
             payload = bytearray()
             length = self.mark(index + 1).clock - clock
             self.open(index, reader, &header)
+            # Discard the content before `clock`, and encode the rest as a struct of its own.
             move_content(reader, header.kind, clock - self.mark(index).clock, False, bytearray())
             move_content(reader, header.kind, length, True, payload)
             header = continued_after(header, ID(self.client, clock - 1))
@@ -280,6 +280,7 @@ cdef class Update:
         self.deleted = read_delete_set(reader)
 
     cdef int read_structs(self, Reader reader, uint64_t count, uint64_t client, uint64_t clock) except -1:
+        """Validate `count` structs of `client` that start at `clock`, and add them to `runs`. A Skip ends a run."""
         cdef Header header
         cdef Run run = None
         cdef uint64_t _, end

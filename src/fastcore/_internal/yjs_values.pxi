@@ -14,13 +14,14 @@ cdef int check_depth(size_t depth) except -1:
 
 
 cdef int skip_scalar(Reader reader, int tag) except -1:
+    """Validate and skip a value that is neither an array nor an object. Its `tag` has already been read."""
     cdef size_t start = reader.at
     if tag == STRING_TAG:
         reader.text()
     elif tag == BINARY_TAG:
         reader.span()
     elif tag == INTEGER_TAG:
-        while reader.byte() > 127:
+        while reader.byte() > 127:  # The high bit means that another byte follows.
             if reader.at - start == INTEGER_BYTES_MAX:
                 raise MalformedError(f"the integer at byte {start} of the Yjs update must not be longer than 8 bytes")
     elif tag in (BIGINT_TAG, FLOAT64_TAG, FLOAT32_TAG):
@@ -43,6 +44,7 @@ cdef int skip_value(Reader reader) except -1:
             continue
         work(1)
         remaining[depth] -= 1
+        # In an object, each value is preceded by its key, which this line consumes.
         is_prototype = in_object[depth] and equals(reader.text(), b"__proto__")
         tag = reader.byte()
         if tag == ARRAY_TAG or tag == OBJECT_TAG:

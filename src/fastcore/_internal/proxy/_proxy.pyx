@@ -254,7 +254,7 @@ cdef class Proxy:
             ping_interval: Time without input after which an HTTP/2 connection in use is checked. 0 means never.
             sticky_cookie: Name of a cookie that keeps each client on one endpoint, or empty for none.
         """
-        cdef fc_adaptive_options adapt
+        cdef fc_adaptive_options adaptive_options
         cdef fc_upstream_settings settings = fc_upstream_settings_default()
         cdef fc_health_settings health_settings
         cdef Upstream upstream = Upstream.__new__(Upstream)
@@ -284,17 +284,17 @@ cdef class Proxy:
         if upstream.handle is NULL:
             raise MemoryError
         if adaptive is not None:
-            adapt = FC_ADAPTIVE_OPTIONS
-            adapt.maximum = _count(adaptive.maximum, "maximum")
-            adapt.initial = min(adapt.initial, adapt.maximum)
-            adapt.minimum = min(adapt.minimum, adapt.maximum)
-            adapt.tolerance = LATENCY_TOLERANCE
-            adapt.window_ns = <uint64_t>_ms(adaptive.window, "window") * 1000000
-            adapt.probe_ns = 0
-            failed = fc_upstream_adapt(upstream.handle, &adapt)
-            if failed:
+            adaptive_options = FC_ADAPTIVE_OPTIONS
+            adaptive_options.maximum = _count(adaptive.maximum, "maximum")
+            adaptive_options.initial = min(adaptive_options.initial, adaptive_options.maximum)
+            adaptive_options.minimum = min(adaptive_options.minimum, adaptive_options.maximum)
+            adaptive_options.tolerance = LATENCY_TOLERANCE
+            adaptive_options.window_ns = <uint64_t>_ms(adaptive.window, "window") * 1000000
+            adaptive_options.probe_ns = 0
+            error = fc_upstream_adapt(upstream.handle, &adaptive_options)
+            if error:
                 raise ValueError(
-                    f"upstream {name}: cannot enable the adaptive concurrency limit: {os.strerror(-failed)}"
+                    f"upstream {name}: cannot enable the adaptive concurrency limit: {os.strerror(-error)}"
                 )
         if health is not None:
             fill(&health_settings, health)
@@ -419,6 +419,7 @@ cdef class Proxy:
         self.spans = queue
         self.handle.tracing.on = True
         self.handle.tracing.trust = trust
+        # The engine takes the fraction in units of 2**-64.
         self.handle.tracing.sample = UINT64_MAX if sample == 1 else <uint64_t>(sample * 18446744073709551616.0)
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
@@ -462,7 +463,7 @@ cdef class Proxy:
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
         if fc_proxy_set_table(self.handle, table.table) < 0:
             raise MemoryError
-        Py_INCREF(table)
+        Py_INCREF(table)  # The C proxy owns this reference until the table is retired.
         table.table.refs = 1
 
     def sweep(self):

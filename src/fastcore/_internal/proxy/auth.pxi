@@ -72,6 +72,7 @@ class RouteAuth:
 
 
 cdef const fc_forward_auth *_service(_Memory memory, object credential, Upstream upstream) except NULL:
+    """Return the C settings of a forward auth service, including the internal route on which the proxy calls it."""
     cdef fc_forward_auth *service = <fc_forward_auth *>memory.allocate(sizeof(fc_forward_auth))
     cdef fc_route *route = <fc_route *>memory.allocate(sizeof(fc_route))
     spec = credential.service
@@ -133,6 +134,7 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential, object
 
 
 cdef const fc_route_auth *_auth(_Memory memory, object spec, object source) except NULL:
+    """Return the C form of the RouteAuth `spec`."""
     cdef fc_route_auth *auth
     cdef const fc_auth_provider **providers
     auth = <fc_route_auth *>memory.allocate(sizeof(fc_route_auth))
@@ -283,6 +285,7 @@ cdef class Authenticator:
         return self.owned.auth.pending_len
 
     cdef int register_metrics(self, Metrics metrics, str prefix) except -1:
+        """Create the authentication counters, and give their cells to the C code, which increments them by index."""
         cdef Counter counter
         cdef uint32_t i
         for i, (name, text) in enumerate((

@@ -13,6 +13,7 @@ cdef int _report_miss(void *owner, uint64_t ticket, fc_slice key) noexcept with 
 
 
 cdef void _report_store(void *owner, const fc_peer_entry *entry, const fc_peer_position *position) noexcept with gil:
+    """Pass a newly cached entry to the `on_store` callback. See `CachePeers.share_entries` for its arguments."""
     cdef CachePeers peers = <CachePeers>owner
     cdef uint32_t i
     try:
@@ -68,7 +69,7 @@ cdef class CachePeers:
         records = []
         for number in range(start, end):
             result = fc_purge_outbox_read(self.c.outbox, number, &record)
-            if result != 1:
+            if result != 1:  # The record is incomplete (0) or lost (negative).
                 break
             records.append(bytes([record.kind]) + (<const char *>&record.tag)[:sizeof(fc_purge_tag)])
         return None if result < 0 else records
@@ -124,8 +125,9 @@ cdef class CachePeers:
         cdef fc_cache_stamp counters
         cdef bytes packed = b"".join(tags)
         cdef fc_peer_entry entry
-        cdef int result = -1
-        if set(map(len, tags)) == {sizeof(fc_purge_tag)} and 0 <= age <= ttl <= keep <= 1e10:
+        cdef int result = -1  # An entry that fails the following check is malformed.
+        has_valid_tags = set(map(len, tags)) == {sizeof(fc_purge_tag)}  # There must be at least one.
+        if has_valid_tags and 0 <= age <= ttl <= keep <= 1e10:
             counters.epoch, counters.generation = stamp
             counters.len = 0
             entry = fc_peer_entry(

@@ -29,6 +29,7 @@ HOOK_BODIES = {"all": FC_HOOK_ALL_BODIES, "json": FC_HOOK_JSON_BODIES, "possible
 
 
 cdef const fc_route_hooks *_hooks(_Memory memory, object spec) except? NULL:
+    """Return the C form of the RouteHooks `spec`, in which -1 stands for no hook, or NULL if `spec` is None."""
     cdef fc_route_hooks *hooks
     if spec is None:
         return NULL
@@ -49,6 +50,7 @@ cdef struct owned_hooks:
 
 
 cdef void _start_hook(fc_hook_call *call) noexcept with gil:
+    """Wrap a call from the C engine in a HookCall, and pass it to the `start` callback of its Hooks."""
     cdef Hooks owner = <Hooks>(<owned_hooks *>call.hooks).owner
     cdef HookCall wrapper = HookCall.__new__(HookCall)
     wrapper.call = call
@@ -80,6 +82,7 @@ cdef class HookCall:
             self._complete(FC_HOOK_FAILED, b"", b"")
 
     cdef int _complete(self, fc_hook_result result, bytes head, bytes body) except -1:
+        """Hand the hook's result to the C engine, which takes the call back."""
         cdef fc_hook_call *call = self.call
         if call is NULL:
             raise RuntimeError(

@@ -166,14 +166,14 @@ class Limit:
         if not quota.burst:
             return quota, 0
         rate, period_ns = quota.as_ratio()
-        interval = (period_ns + rate - 1) // rate
-        units = 0
+        interval_ns = (period_ns + rate - 1) // rate  # The time in which one unit refills, rounded up.
+        lease_units = 0
         if self.shared:
             lease_ns = int(self.lease * 1e9)
-            units = min(lease_ns // interval, quota.burst // 2)
-        if units * interval < 5_000_000 or self.cost > quota.burst - units:
+            lease_units = min(lease_ns // interval_ns, quota.burst // 2)
+        if lease_units * interval_ns < 5_000_000 or self.cost > quota.burst - lease_units:
             return quota, 0
-        return Quota(self.rate, self.period, quota.burst - units), units * interval
+        return Quota(self.rate, self.period, quota.burst - lease_units), lease_units * interval_ns
 
     def shared_name(self):
         """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
@@ -199,25 +199,27 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
     Each table pins the region, which keeps it mapped. Returns the number of pins, which the caller must later release
     with `region.unpin()`.
     """
-    cdef fc_hash_key random
+    cdef fc_hash_key hash_key
     cdef str section = f"limits.{FC_LIMITER_VERSION}"
     cdef uint64_t size = region.find(section)
     cdef char *base
     cdef int error = 0
     if not 0 < capacity <= CAPACITY_MAX:
         raise ValueError(f"capacity must be between 1 and {CAPACITY_MAX}, not {capacity}")
+    # An existing table keeps its size, which then determines the capacity.
     size = size or fc_limiter_size(capacity)
     capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
-    if len(seed) != sizeof(random):
+    if len(seed) != sizeof(hash_key):
         raise ValueError(f"hash_key must have 16 bytes, not {len(seed)}")
-    memcpy(&random, PyBytes_AS_STRING(seed), sizeof(random))
+    memcpy(&hash_key, PyBytes_AS_STRING(seed), sizeof(hash_key))
     base = region.address(section, size, 0)
-    error = fc_limiter_open(&held.rates[0], base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
+    # Both handles refer to the same table. When it is full, the first admits new keys and the second rejects them.
+    error = fc_limiter_open(&held.rates[0], base, size, capacity, &hash_key, FC_LIMITER_FULL_OPEN)
     if error == 0:
-        error = fc_limiter_open(&held.rates[1], base, size, capacity, &random, FC_LIMITER_FULL_CLOSED)
+        error = fc_limiter_open(&held.rates[1], base, size, capacity, &hash_key, FC_LIMITER_FULL_CLOSED)
     if error == 0 and has_shared:
         base = region.address(f"limits.allowances.{FC_LIMITER_VERSION}", size, 0)
-        error = fc_limiter_open(&held.allowances, base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
+        error = fc_limiter_open(&held.allowances, base, size, capacity, &hash_key, FC_LIMITER_FULL_OPEN)
     if error == FC_LIMITER_EBUSY:
         raise TimeoutError("timed out waiting for another process to unlock the shared rate limit table")
     if error:
@@ -283,7 +285,7 @@ cdef class Limits:
             if metrics is not None:
                 self._count(&self.limits[number], spec.name, metrics, prefix)
         for names in plans:
-            self.plans[self.plans_len] = self.for_route(tuple(names), False)
+            self.plans[self.plans_len] = self.for_route(tuple(names), with_plans=False)
             self.plans_len += 1
 
     def __dealloc__(self):
@@ -297,6 +299,7 @@ cdef class Limits:
             self.region.unpin()
 
     cdef int _open_inflight(self) except -1:
+        """Open the shared table that counts requests in flight for the concurrency limits."""
         cdef char *base = self.region.address(f"limits.inflight.{FC_INFLIGHT_VERSION}", fc_inflight_size(), 0)
         cdef int error
         self.pinned += 1
@@ -316,6 +319,8 @@ cdef class Limits:
         return fc_slice(data, len(data))
 
     cdef int _fill(self, fc_limit *limit, object spec) except -1:
+        """Validate the Limit `spec` and convert it to `limit`: a concurrency limit, a sliding window or a GCRA limit.
+        """
         cdef bytes scope = spec.scope().encode()
         cdef uint32_t i
         if len(spec.name) > FC_LIMIT_NAME_MAX or not re.fullmatch(r"[\w.-]+", spec.name):
@@ -341,6 +346,7 @@ cdef class Limits:
         limit.scope = fc_hash(limit.key, PyBytes_AS_STRING(scope), PyBytes_GET_SIZE(scope))
         for i, source in enumerate(spec.by):
             kind, _, name = source.partition(":")
+            # SOURCES says whether the kind takes a name, as in "header:X-Api-Key".
             if kind not in SOURCES or SOURCES[kind] != bool(name):
                 raise ValueError(
                     f"{spec.name}: invalid key source {source!r}: it must be ip, user, route, host, "
@@ -391,10 +397,12 @@ cdef class Limits:
         # Turn off the rate limiter's check for a clock that jumped backwards, because it uses the monotonic clock here.
         limit.quota.back_ns = <uint64_t>-1
         if not limit.reject_when_full:
+            # Keys that do not fit in the GCRA table are counted in sliding windows.
             limit.overflow = &self.held.windows
         return 0
 
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1:
+        """Create the counter of each outcome of a limit, and give its cell to the C code."""
         cdef Counter counter
         cdef uint32_t i
         for i in range(<uint32_t>FC_LIMIT_CELLS):
@@ -419,7 +427,7 @@ cdef class Limits:
         route_limits = <fc_route_limits *>PyMem_Calloc(1, sizeof(fc_route_limits) + len(names) * sizeof(fc_limit *))
         if route_limits is NULL:
             raise MemoryError
-        listed = <const fc_limit **>(route_limits + 1)
+        listed = <const fc_limit **>(route_limits + 1)  # The array follows the struct in the same allocation.
         for i, number in enumerate(indexes):
             listed[i] = &self.limits[<uint32_t>number]
         route_limits.limits = listed
@@ -453,8 +461,8 @@ cdef class Limits:
             fc_limiter_reset(limit.allowances, key, fc_monotonic_ns())
         if limit.windows is not NULL:
             return fc_windows_reset(limit.windows, key, fc_monotonic_ns())
-        overflowed = limit.overflow is not NULL and fc_windows_reset(limit.overflow, key, fc_monotonic_ns())
-        return fc_limiter_reset(limit.table, key, fc_monotonic_ns()) or overflowed
+        had_overflow_usage = limit.overflow is not NULL and fc_windows_reset(limit.overflow, key, fc_monotonic_ns())
+        return fc_limiter_reset(limit.table, key, fc_monotonic_ns()) or had_overflow_usage
 
     def shared_key(self, str name, values):
         """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.
@@ -468,16 +476,17 @@ cdef class Limits:
             return None
         spec = self.specs[self.indexes[name]]
         key = b""
-        for value in self._values(limit, spec, values):
+        for value in self._values(limit, spec, values):  # Each part is prefixed with its length.
             key += struct.pack("=I", len(value)) + value
         shared_name = limit.shared_name.p[:limit.shared_name.n]
-        return shared_name, key, limit.window.period_ns or limit.quota.span
+        replenish_ns = limit.window.period_ns or limit.quota.span  # Only a sliding window has the first.
+        return shared_name, key, replenish_ns
 
     cdef list _values(self, const fc_limit *limit, spec, values):
         """Return the parts of a limit's key as the engine would encode them, given their `values` by source."""
         cdef fc_addr address
         cdef bytes data
-        cdef list found = []
+        cdef list parts = []
         if limit.table is NULL:
             raise ValueError(
                 f"cannot reset {spec.name}: it limits requests in flight, and only rate limits can be reset"
@@ -499,8 +508,8 @@ cdef class Limits:
                 data = (<char *>address.ip)[:sizeof(address.ip)]
             elif source == "host":
                 data = data.lower()
-            found.append(data)
-        return found
+            parts.append(data)
+        return parts
 
     @property
     def hash_key(self):
@@ -548,7 +557,7 @@ cdef class Limits:
 
     def reclaim(self):
         """Free the concurrency limit slots that dead processes still occupy, and return the number of slots freed."""
-        cdef uint32_t n
+        cdef uint32_t freed
         with nogil:
-            n = fc_inflight_reclaim(&self.inflight)
-        return n
+            freed = fc_inflight_reclaim(&self.inflight)
+        return freed

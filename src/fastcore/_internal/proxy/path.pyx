@@ -29,7 +29,7 @@ def normalise(bytes path not None, *, bint merge_slashes=False, bint refuse_enco
         ValueError: The path has an invalid escape or a NUL, or does not begin with "/". The message has the offset.
     """
     cdef size_t n = len(path)
-    cdef size_t at = 0
+    cdef size_t at = 0  # Receives the length of the output, or the offset of an error.
     cdef uint32_t flags = 0
     if merge_slashes:
         flags |= FC_PATH_MERGE_SLASHES

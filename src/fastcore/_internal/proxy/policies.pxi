@@ -14,6 +14,7 @@ PATH_PARTS = {"literal": FC_PART_LITERAL, "param": FC_PART_PARAM, "tail": FC_PAR
 
 
 cdef int _value(_Memory memory, fc_value *out, object parts) except -1:
+    """Convert the parts of a parsed template, such as literals and request attributes, to `out`."""
     cdef fc_value_part *items = <fc_value_part *>memory.allocate(len(parts) * sizeof(fc_value_part))
     for i, part in enumerate(parts):
         items[i].kind = <fc_value_kind><int>VALUE_PARTS[part.kind]
@@ -24,6 +25,7 @@ cdef int _value(_Memory memory, fc_value *out, object parts) except -1:
 
 
 cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) except? NULL:
+    """Return the C form of a list of header or query transforms, or NULL if it is empty."""
     if not spec:
         return NULL
     if len(spec) > FC_EDITS_MAX:  # Validation counts only the route's own transforms.
@@ -44,6 +46,7 @@ cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) 
 
 
 cdef int _rewrite(_Memory memory, fc_route *out, object rewrite) except -1:
+    """Store the route's template for the upstream path, and its choice of Host header, in `out`."""
     cdef fc_path_part *items
     parts = rewrite.path_parts()
     if parts:
@@ -64,7 +67,9 @@ cdef int _rewrite(_Memory memory, fc_route *out, object rewrite) except -1:
 
 
 cdef int _location(_Memory memory, fc_location_policy *out, object rewrite, bint upstream_tls) except -1:
+    """Store the rules that map path prefixes in the upstream's Location headers back to the client's."""
     pairs = [(rule.from_, rule.to) for rule in rewrite.location]
+    # The last pair reverses the route's own prefix rewrite. It becomes `out.prefixes`, not one of the rules.
     pairs.append((rewrite.add_prefix or "", rewrite.strip_prefix or ""))
     cdef fc_location_rule *rules = <fc_location_rule *>memory.allocate(len(pairs) * sizeof(fc_location_rule))
     for i, (prefix, replacement) in enumerate(pairs):
@@ -79,6 +84,7 @@ cdef int _location(_Memory memory, fc_location_policy *out, object rewrite, bint
 
 
 cdef const fc_cors *_cors(_Memory memory, object spec) except NULL:
+    """Return the C form of a CORS policy. An origin with a wildcard is split into the text before and after it."""
     cdef fc_cors *cors = <fc_cors *>memory.allocate(sizeof(fc_cors))
     cdef fc_origin *origins = <fc_origin *>memory.allocate(len(spec.origins) * sizeof(fc_origin))
     for origin in spec.origins:
@@ -110,30 +116,32 @@ cdef const fc_coding_policy *_coding(_Memory memory, object spec) except NULL:
 
 
 cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) except NULL:
-    cdef fc_cache_policy *p = <fc_cache_policy *>memory.allocate(sizeof(fc_cache_policy))
+    """Return the C form of a route's cache settings, whose durations are in milliseconds."""
+    cdef fc_cache_policy *policy = <fc_cache_policy *>memory.allocate(sizeof(fc_cache_policy))
     cdef fc_status_ttl *ttls = <fc_status_ttl *>memory.allocate(len(spec.default_ttl) * sizeof(fc_status_ttl))
-    memcpy(p.route_id, PyBytes_AS_STRING(route_id), min(<size_t>len(route_id), sizeof(p.route_id)))
+    memcpy(policy.route_id, PyBytes_AS_STRING(route_id), min(<size_t>len(route_id), sizeof(policy.route_id)))
     for i, status in enumerate(sorted(spec.default_ttl)):  # A code sorts before its class.
         ttls[i].statuses = _status_range(status)
         ttls[i].seconds = _count(spec.default_ttl[status] // 1000, "default_ttl")
-    p.ttls = ttls
-    p.ttls_len = len(spec.default_ttl)
-    p.overrides = spec.override
-    p.session_cookies = memory.slices(spec.session_cookies)
-    p.session_cookies_len = len(spec.session_cookies)
-    p.heuristic_max_s = _count(spec.heuristic_max // 1000, "heuristic_max")
-    p.while_revalidate_s = _count(spec.stale_while_revalidate // 1000, "stale_while_revalidate")
-    p.if_error_s = _count(spec.stale_if_error // 1000, "stale_if_error")
-    p.ignore_client = spec.ignore_client
-    p.store_cookies = spec.store_set_cookie
-    p.ignore_cookies = spec.ignore_cookies or bool(spec.session_cookies)
-    p.per_user = spec.per_user
-    p.wait_ms = _ms(spec.WAIT_SECONDS, "wait")
-    p.item_max = spec.max_body
-    return p
+    policy.ttls = ttls
+    policy.ttls_len = len(spec.default_ttl)
+    policy.overrides = spec.override
+    policy.session_cookies = memory.slices(spec.session_cookies)
+    policy.session_cookies_len = len(spec.session_cookies)
+    policy.heuristic_max_s = _count(spec.heuristic_max // 1000, "heuristic_max")
+    policy.while_revalidate_s = _count(spec.stale_while_revalidate // 1000, "stale_while_revalidate")
+    policy.if_error_s = _count(spec.stale_if_error // 1000, "stale_if_error")
+    policy.ignore_client = spec.ignore_client
+    policy.store_cookies = spec.store_set_cookie
+    policy.ignore_cookies = spec.ignore_cookies or bool(spec.session_cookies)
+    policy.per_user = spec.per_user
+    policy.wait_ms = _ms(spec.WAIT_SECONDS, "wait")
+    policy.item_max = spec.max_body
+    return policy
 
 
 cdef const fc_direct_response *_direct_response(_Memory memory, object route) except NULL:
+    """Return the C form of a route's `redirect` or `respond` setting, which the proxy answers by itself."""
     cdef fc_direct_response *fixed = <fc_direct_response *>memory.allocate(sizeof(fc_direct_response))
     fixed.status = (route.redirect or route.respond).status
     body = route.respond.content() if route.respond else b""
@@ -150,6 +158,7 @@ cdef fc_status_range _status_range(str status):
 
 
 cdef int _cookie_edits(_Memory memory, fc_route *out, dict spec) except -1:
+    """Store one edit for each cookie attribute in `spec`. True sets a flag, and False removes the attribute."""
     cdef size_t count = sum(map(len, spec.values()))
     cdef fc_cookie_edit *edits = <fc_cookie_edit *>memory.allocate(count * sizeof(fc_cookie_edit))
     out.cookie_edits = edits
@@ -175,7 +184,9 @@ cdef const fc_error_page *_error_pages(_Memory memory, dict spec) except NULL:
 
 
 cdef const fc_static_files *_static_files(_Memory memory, object spec, object prefix) except NULL:
+    """Return the C form of a route's static file settings. `prefix` is the URL path under which the files appear."""
     cdef fc_static_files *files = <fc_static_files *>memory.allocate(sizeof(fc_static_files))
+    # The prefix is stored decoded, and without repeated or trailing slashes.
     segments = unquote_to_bytes(prefix or "").split(b"/")
     files.prefix = memory.bytes_of(b"".join([b"/" + segment for segment in segments if segment]))
     directory, placeholder, after_host = (spec.directory or "").partition("{host}")
@@ -200,6 +211,7 @@ cdef const fc_static_files *_static_files(_Memory memory, object spec, object pr
 
 
 cdef const fc_media_type *_media_types(_Memory memory, tuple pairs) except NULL:
+    """Return a C array of the (extension, media type) `pairs`, sorted by extension. Routes share equal arrays."""
     cdef fc_media_type *types
     if pairs not in memory.shared:
         types = <fc_media_type *>memory.allocate(len(pairs) * sizeof(fc_media_type))

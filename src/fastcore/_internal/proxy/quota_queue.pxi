@@ -43,7 +43,8 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 
 
 cdef void record_debt(tables *held, const fc_quota_request *request, uint64_t now, uint64_t debt) noexcept:
-    cdef uint64_t tat = now + debt
+    """Raise a key's local usage so that it takes at least `debt` nanoseconds from `now` to replenish."""
+    cdef uint64_t tat = now + debt  # GCRA's theoretical arrival time.
     cdef uint64_t key = request.fingerprint
     cdef uint64_t interval = request.quota.interval
     cdef fc_limiter *table = &held.rates[1 if request.reject_when_full else 0]
