@@ -188,17 +188,17 @@ cdef inquiry clear_members = (<PyTypeObject *>Cache).tp_clear
 cdef int traverse(PyObject *cache, visitproc visit, void *arg) noexcept:
     """Report the keys and values to the garbage collector, which cannot see them in the C table."""
     cdef Table *table = &(<Cache>cache).t
-    cdef int stopped = traverse_members(cache, visit, arg)
+    cdef int status = traverse_members(cache, visit, arg)
     cdef uint32_t i
-    if stopped != 0:
-        return stopped
+    if status != 0:
+        return status
     for i in range(FIRST, table.filled):
         if table.entries[i].key != NULL:
-            stopped = visit(table.entries[i].key, arg)
-            if stopped == 0:
-                stopped = visit(table.entries[i].value, arg)
-            if stopped != 0:
-                return stopped
+            status = visit(table.entries[i].key, arg)
+            if status == 0:
+                status = visit(table.entries[i].value, arg)
+            if status != 0:
+                return status
     return 0
 
 

@@ -71,7 +71,8 @@ cdef class Cache:
         self.empty()
         if getsizeof is not None:
             (<object>self).getsizeof = getsizeof
-        self.configure(maxsize, maximum, (<object>self).getsizeof is not Cache.getsizeof)
+        cdef bint sized = (<object>self).getsizeof is not Cache.getsizeof  # A subclass may also override the method.
+        self.configure(maxsize, maximum, sized)
         self.on_evict = on_evict
         return 0
 
@@ -137,17 +138,17 @@ cdef class Cache:
 
     cdef int measure(self, object value, double *size) except -1:
         """Store `getsizeof(value)` in `size`. Return 1 if the value fits in the cache, or 0 if it exceeds maxsize."""
-        found = (<object>self).getsizeof(value)
+        reported_size = (<object>self).getsizeof(value)
         try:
-            size[0] = found
+            size[0] = reported_size
         except OverflowError:
-            size[0] = INFINITY if found > 0 else -INFINITY
+            size[0] = INFINITY if reported_size > 0 else -INFINITY
         if size[0] > self.maximum:
             return 0
         if not size[0] >= 0:
             raise ValueError("value size must be non-negative")
-        if type(found) is not int and not hasattr(found, "__index__"):
-            self.fractional = True
+        if type(reported_size) is not int and not hasattr(reported_size, "__index__"):
+            self.fractional = True  # `currsize` is a float from now on.
         return 1
 
     cdef double ttl_units(self, object ttl) except? -1.0:
@@ -163,12 +164,13 @@ cdef class Cache:
     cdef int evict_via_overrides(self, object key, Py_hash_t hash, double size) except -1:
         """Evict items until a value of `size` fits, by calling the subclass's overridden methods."""
         cdef Table *table = &self.t
-        cdef uint64_t rounds = table.used + RETRIES_MAX
+        cdef uint64_t evictions_left = table.used + RETRIES_MAX
         cdef int64_t i
         cdef double growth
         if table.timed and not self.overrides & EXPIRE:
             self.expire_now(self.clock.read())
         while True:
+            # The overridden methods may change anything, so look the key up again. 0 means that it is absent.
             i = find(table, <PyObject *>key, hash)
             if not table.sized:
                 if i != 0 or table.used < table.limit:
@@ -177,9 +179,9 @@ cdef class Cache:
                 growth = size - table.sizes[i] if i != 0 else size
                 if table.used == 0 or table.current + growth <= self.maximum:
                     return 0
-            if rounds == 0:
+            if evictions_left == 0:
                 raise RuntimeError("eviction failed: the overridden popitem() must remove an item")
-            rounds -= 1
+            evictions_left -= 1
             with self.frozen_time():
                 dropped_key, dropped_value = self.popitem()
             self.evictions += 1
@@ -200,6 +202,7 @@ cdef class Cache:
         if found != NULL:
             return <object>found
         try:
+            # Another thread may have stored the key meanwhile. KEEP preserves that value, and `kept` gets the winner.
             self.put(key, default, None, KEEP, &kept)
             return <object>kept
         finally:
@@ -235,16 +238,17 @@ cdef class Cache:
         cdef double now = self.clock.read() if self.t.timed else 0
         cdef Py_hash_t hash = hash_of(<PyObject *>key)
         cdef int64_t i = find(&self.t, <PyObject *>key, hash)
-        cdef bint late
+        cdef bint is_expired
         if self.computing:
             invalidate(self, key, hash)
         if i == 0:
             raise KeyError(key)
-        late = self.t.timed and has_expired(&self.t, <uint32_t>i, now)
+        is_expired = self.t.timed and has_expired(&self.t, <uint32_t>i, now)
         remove(&self.t, <uint32_t>i, &removed)
-        if not late:
+        if not is_expired:
             discard(&self.t, &removed)
             return
+        # An expired item counts as absent, although it has only now been removed.
         self.expirations += 1
         self.release(&removed, "expired")
         raise KeyError(key)
@@ -280,7 +284,7 @@ cdef class Cache:
             self.purge_expired()
             if self.t.used == 0:
                 raise KeyError(f"{type(self).__name__} is empty") from None
-            i = self.t.entries[END].newer
+            i = self.t.entries[END].newer  # The list is circular, so the oldest entry follows the sentinel.
             key = <object>self.t.entries[i].key
             value = <object>self.t.entries[i].value
             if self.overrides & DELITEM:
@@ -295,6 +299,10 @@ cdef class Cache:
         self.empty()
 
     cdef int empty(self) except -1:
+        """Remove all items.
+
+        Releasing them can run code that adds new ones, so the table may not be empty afterwards.
+        """
         if self.computing:
             invalidate_all(self)
         discard_all(&self.t)
@@ -315,13 +323,14 @@ cdef class Cache:
         """Remove all expired items, so that they are not counted or returned."""
         if self.t.timed:
             if self.overrides & EXPIRE:
-                with self.clock as stopped:
-                    self.expire(stopped)
+                with self.clock as frozen_now:
+                    self.expire(frozen_now)
             else:
                 self.expire_now(self.clock.read())
         return 0
 
     cdef int release_removed(self, Chain *expired, Chain *evicted) except -1:
+        """Release the entries that a write has removed, and report them to `on_evict`, even if it raises for some."""
         if self.on_evict is None:
             discard(&self.t, expired)
             discard(&self.t, evicted)
@@ -356,7 +365,7 @@ cdef class Cache:
             free_entry(table, i)
             key = <object>held_key
             value = <object>held_value
-            Py_DECREF(key)
+            Py_DECREF(key)  # The locals replace the table's references.
             Py_DECREF(value)
             try:
                 if into is not None:
@@ -406,8 +415,8 @@ cdef class Cache:
 
     def __repr__(self):
         cdef list flat
-        cdef int inside = Py_ReprEnter(self)
-        if inside != 0:
+        cdef int is_recursive = Py_ReprEnter(self)
+        if is_recursive != 0:
             return f"{type(self).__name__}({{...}})"
         try:
             with self.frozen_time():

@@ -67,6 +67,7 @@ cdef class _Computation:
         self.cache.computing.setdefault(self.hash, []).append(self.flight)
 
     def __exit__(self, kind, error, traceback):
+        """Unregister the computation, and pass its value or its exception to the waiting callers."""
         cdef list flights = self.cache.computing[self.hash]
         flights.remove(self.flight)
         if not flights:
@@ -85,6 +86,7 @@ cdef class _Computation:
         return i != 0
 
     cdef int store_result(self, object value, object ttl) except -1:
+        """Record the computed value, and cache it unless its key was written or deleted meanwhile."""
         if isinstance(value, CoroutineType):
             value.close()
             raise TypeError("a coroutine cannot be cached; pass an async function to aget_or_compute and await it")
@@ -92,7 +94,7 @@ cdef class _Computation:
         if self.flight.stale:
             return 0
         self.flight.storing = True
-        if not (self.cache.overrides & SETITEM and ttl is None):
+        if not self.cache.overrides & SETITEM or ttl is not None:  # An overridden __setitem__ cannot take a TTL.
             return self.cache.put(self.flight.key, value, ttl, LENIENT)
         try:
             self.cache[self.flight.key] = value
@@ -116,11 +118,12 @@ cdef object compute_missing(Cache self, object key, object fn, object ttl):
                 if not computation.find_cached():
                     computation.store_result(fn(), ttl)
             return computation.value
-        if computation.flight.wait():
+        if computation.flight.wait():  # False means that the leader was interrupted, so try again.
             return computation.flight.value
 
 
 async def _compute_async(Cache self, key, fn, ttl):
+    """Implement `aget_or_compute`. It works like `compute_missing`, but awaits `fn()` and the other callers."""
     cdef _Computation computation
     cdef PyObject *found = lookup(self, key)
     if found != NULL:

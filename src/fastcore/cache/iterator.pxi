@@ -28,6 +28,7 @@ cdef class _Iterator:
             return
         self.cursor.at = table.entries[END].after
         self.cursor.last = table.entries[END].before
+        # Register the cursor with the table, which adjusts it when an entry is removed.
         self.cursor.next = table.cursors
         self.cursor.link = &table.cursors
         if table.cursors != NULL:
@@ -51,13 +52,14 @@ cdef class _Iterator:
         cdef Table *table = &self.cache.t
         cdef double now = 0
         cdef uint32_t i
-        if self.cursor.link == NULL:
+        if self.cursor.link == NULL:  # The iterator is exhausted, or the cache was empty or has been freed.
             raise StopIteration
         if table.timed:
             now = self.cache.clock.read()
         elif self.cursor.growth != 0:
             self.unregister()
             raise RuntimeError("cache changed size during iteration")
+        # Advance to the next entry that has not expired. The index 0 marks the end.
         while True:
             i = self.cursor.at
             if i == 0:
@@ -81,6 +83,7 @@ cdef class _Iterator:
 
 
 def _iterate_via_overrides(cache, int yield_kind):
+    """Yield the values or items of a cache through its overridden `__iter__` and `__getitem__`."""
     for key in cache:
         try:
             value = cache[key]

@@ -20,13 +20,15 @@ cdef tuple save(Cache self):
         times = PyList_New(table.used)
         if version == table.version:
             break
-    cdef uint32_t *number = <uint32_t *>PyMem_RawMalloc((table.filled + 1) * sizeof(uint32_t))
-    if number == NULL:
+    # `position_of` maps an entry's index to its position in `flat`. `order` lists those positions from the least
+    # recently used item on.
+    cdef uint32_t *position_of = <uint32_t *>PyMem_RawMalloc((table.filled + 1) * sizeof(uint32_t))
+    if position_of == NULL:
         raise MemoryError
     try:
         i = table.entries[END].after if table.used > 0 else END
         while i != END:
-            number[i] = <uint32_t>n
+            position_of[i] = <uint32_t>n
             put_item(sizes, n, table.sizes[i] if table.sized else None)
             put_item(times, n, table.entries[i].at if table.timed else None)
             n += 1
@@ -34,20 +36,21 @@ cdef tuple save(Cache self):
         n = 0
         i = table.entries[END].newer if table.used > 0 else END
         while i != END:
-            put_item(order, n, number[i])
+            put_item(order, n, position_of[i])
             n += 1
             i = table.entries[i].newer
     finally:
-        PyMem_RawFree(number)
+        PyMem_RawFree(position_of)
     settings = self.bound, table.sized, self.fractional, self.on_evict, self.clock, self.lifetime
     return settings, flat, sizes, times, order, self.__getstate__()
 
 
 def _restore(Cache self not None, state):
+    """Load the result of `save`. Three passes restore the order of iteration, of use and of expiry."""
     cdef Table *table = &self.t
     cdef Py_hash_t hash
-    cdef double at = 0
-    cdef double number = 0
+    cdef double deadline = 0
+    cdef double item_size = 0
     cdef uint32_t i
     settings, flat, sizes, times, order, attributes = state
     maxsize, sized, fractional, on_evict, clock, lifetime = settings
@@ -61,11 +64,11 @@ def _restore(Cache self not None, state):
     self.default_ttl = NAN
     for key, value, size in zip(flat[::2], flat[1::2], sizes):
         if table.sized:
-            number = size
+            item_size = size
         hash = hash_of(<PyObject *>key)
         if find(table, <PyObject *>key, hash) == 0:
             reserve(table)
-            i = add(table, <PyObject *>key, hash, <PyObject *>value, number)
+            i = add(table, <PyObject *>key, hash, <PyObject *>value, item_size)
             if table.timed:
                 schedule(table, i, -INFINITY, False)
     for key in [flat[2 * position] for position in order]:
@@ -77,12 +80,12 @@ def _restore(Cache self not None, state):
     if table.timed:
         for position in sorted(order, key=times.__getitem__):
             key = flat[2 * position]
-            at = times[position]
+            deadline = times[position]
             hash = hash_of(<PyObject *>key)
             i = <uint32_t>find(table, <PyObject *>key, hash)
             if i != 0:
                 reserve(table)
                 unschedule(table, i)
-                schedule(table, i, at, False)
+                schedule(table, i, deadline, False)
     self.__setstate__({} if attributes is None else attributes)
     self.purge_expired()

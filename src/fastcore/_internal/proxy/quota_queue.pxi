@@ -94,12 +94,12 @@ cdef class Batch:
 
     cdef int group_requests(self) except -1:
         """Create the calls. Refunds come first, so that the other calls can use their units."""
-        cdef uint32_t size = 1
+        cdef uint32_t capacity = 1  # At most one call per request, and at least one hash bucket.
         cdef fc_quota_wait *wait = self.waits
         while wait is not NULL:
-            size = size + wait.n
+            capacity = capacity + wait.n
             wait = wait.next
-        self.calls = <script_call *>calloc(size, sizeof(script_call))
+        self.calls = <script_call *>calloc(capacity, sizeof(script_call))
         if self.calls is NULL:
             raise MemoryError
         wait = self.waits
@@ -109,8 +109,8 @@ cdef class Batch:
             wait = wait.next
         wait = self.waits
         while wait is not NULL:
-            if wait.owner is not NULL:
-                self.join_calls(wait, size)
+            if wait.owner is not NULL:  # The HTTP request still exists.
+                self.join_calls(wait, capacity)
             wait = wait.next
         return 0
 
@@ -135,6 +135,7 @@ cdef class Batch:
         return 0
 
     cdef script_call *add_call(self, const fc_quota_wait *wait, const fc_quota_request *request) except NULL:
+        """Append a call for `request`. The sliding window table is opened when the first call may need it."""
         cdef script_call *call = &self.calls[self.count]
         if self.queue.held.windows.head is NULL and (request.window_ns or not request.reject_when_full):
             self.queue.pinned += open_windows(&self.queue.held, self.queue.region)
@@ -153,6 +154,8 @@ cdef class Batch:
         cdef script_call *call
         cdef const fc_quota_request *request
         cdef recent_key *recent
+        cdef uint64_t leased_requests
+        cdef size_t argument_count
         cdef uint32_t i
         self.started = fc_monotonic_ns()
         self.timeout = timeout
@@ -161,6 +164,7 @@ cdef class Batch:
                 call = &self.calls[i]
                 request = self.calls[i].request
                 recent = &self.queue.owned.recent[request.fingerprint % RECENT_KEYS]
+                # `recent` caches the key's digest and lease. Replace it if it belongs to another key.
                 if recent.fingerprint != request.fingerprint:
                     digits = redis_digest(call.text[request.text_at:request.text_at + request.text_len])
                     memcpy(recent.digits, <char *>digits, 32)
@@ -172,15 +176,17 @@ cdef class Batch:
                 script = window_script if request.window_ns else bucket_script
                 fc_resp_put_blob(&out, script, len(script))
                 fc_resp_put_blob(&out, b"1", 1)
-                fc_resp_put_aggregate(&out, c"$", len(prefix) + request.name_len + 33)
+                fc_resp_put_aggregate(&out, c"$", len(prefix) + request.name_len + 33)  # With a colon and 32 digits.
                 fc_resp_put_raw(&out, prefix, len(prefix))
                 fc_resp_put_raw(&out, call.text + request.name_at, request.name_len)
                 fc_resp_put_raw(&out, b":", 1)
                 fc_resp_put_raw(&out, recent.digits, 32)
                 fc_resp_put_raw(&out, b"\r\n", 2)
-                arguments[0] = (call.waiting + self.plan_lease(call, recent)) * request.cost
+                leased_requests = self.plan_lease(call, recent)
+                arguments[0] = (call.waiting + leased_requests) * request.cost
                 arguments[1] = request.cost
-                fc_resp_put_blob(&out, <char *>arguments, 8 * self.describe_usage(request, arguments))
+                argument_count = self.describe_usage(request, arguments)
+                fc_resp_put_blob(&out, <char *>arguments, sizeof(double) * argument_count)
             if out.failed:
                 raise MemoryError
             return out.p[:out.n] if out.n else b""
@@ -190,18 +196,21 @@ cdef class Batch:
     cdef uint64_t plan_lease(self, const script_call *call, recent_key *recent) noexcept:
         """Return for how many future requests to reserve quota."""
         # Reserve at most a quarter of the burst, so that other gateways still get quota.
-        cdef uint64_t most = min(LEASE_UNITS_MAX, call.request.quota.burst // 4) // call.request.cost
+        cdef uint64_t maximum = min(LEASE_UNITS_MAX, call.request.quota.burst // 4) // call.request.cost
         if call.request.window_ns or not call.request.lease_ns:
             return 0
         cdef bint is_used_up = self.started < recent.lease_until
         # The lease doubles while it is used up in time, and halves otherwise.
         cdef uint64_t wanted = 2 * recent.leased + call.waiting if is_used_up else recent.leased // 2
-        recent.leased = min(wanted, most)
+        recent.leased = min(wanted, maximum)
         recent.lease_until = self.started + call.request.lease_ns
         return recent.leased
 
     cdef size_t describe_usage(self, const fc_quota_request *request, double *arguments) noexcept:
-        """Write a script's arguments from the third on, and return the number of all."""
+        """Write a script's arguments from the third on, and return the total number of arguments.
+
+        They hold the limit and the usage that this machine knows of. A time takes two of them; see `put_time`.
+        """
         cdef tables *held = &self.queue.held
         cdef fc_gcra_result known
         cdef fc_window_usage usage
@@ -217,6 +226,7 @@ cdef class Batch:
             put_time(arguments + 10, request.charged_ns if request.refund else 0)
             return 12
         fc_limiter_peek(&held.rates[0], &request.quota, request.fingerprint, self.started, 1, &known)
+        # A key that did not fit in the GCRA table may be counted in a sliding window; see `record_debt`.
         if not known.reset_ns and not request.reject_when_full:
             fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
             known.reset_ns = min(usage.newest_ns, usage.used * request.quota.interval)
@@ -230,10 +240,12 @@ cdef class Batch:
         """Record Redis's replies to `commands`. Raises ValueError if they do not have the expected size."""
         cdef bytes reply
         cdef double numbers[11]
+        cdef Py_ssize_t expected_doubles
         cdef uint64_t now = fc_monotonic_ns()
         cdef uint32_t i
         for i, reply in enumerate(replies[:self.count]):
-            if len(reply) != 8 * (11 if self.calls[i].request.window_ns else 5):
+            expected_doubles = 11 if self.calls[i].request.window_ns else 5
+            if len(reply) != 8 * expected_doubles:
                 raise ValueError(f"the rate limit script must not reply with {len(reply)} bytes")
             memcpy(numbers, <char *>reply, len(reply))
             self.record_reply(&self.calls[i], numbers, now)
@@ -243,11 +255,11 @@ cdef class Batch:
         cdef tables *held = &self.queue.held
         cdef const fc_quota_request *request = call.request
         cdef uint64_t key = request.fingerprint
-        cdef uint64_t units = <uint64_t>reply[0]
-        cdef uint64_t wait = get_time(reply + 1)
-        cdef uint64_t until = self.started + validity_ns(wait, request.lease_ns, self.timeout)
+        cdef uint64_t granted_units = <uint64_t>reply[0]
+        cdef uint64_t wait_ns = get_time(reply + 1)
+        cdef uint64_t valid_until = self.started + validity_ns(wait_ns, request.lease_ns, self.timeout)
         cdef fc_window_usage usage
-        call.admitted = min(units // request.cost, call.waiting)
+        call.admitted = min(granted_units // request.cost, call.waiting)
         if request.window_ns:
             usage.used = <uint64_t>reply[3]
             usage.oldest_units = <uint64_t>reply[4]
@@ -257,12 +269,13 @@ cdef class Batch:
             fc_windows_set(&held.windows, key, now, &usage)
         else:
             record_debt(held, request, now, get_time(reply + 3))
-        if wait:
-            fc_allowance_refuse(&held.allowances, key, now, until)
+        # Later requests reuse a refusal, or a token bucket's spare units, without asking Redis.
+        if wait_ns:
+            fc_allowance_refuse(&held.allowances, key, now, valid_until)
         elif request.window_ns:
             fc_limiter_reset(&held.allowances, key, now)
         else:
-            fc_allowance_grant(&held.allowances, key, now, units - call.admitted * request.cost, until)
+            fc_allowance_grant(&held.allowances, key, now, granted_units - call.admitted * request.cost, valid_until)
 
     cpdef done(self):
         """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""
@@ -277,7 +290,7 @@ cdef class Batch:
                 continue
             for i in range(wait.n):
                 call = <script_call *>wait.requests[i].call
-                if call is not NULL and call.admitted:
+                if call is not NULL and call.admitted:  # The earliest requests get what Redis has granted.
                     call.admitted -= 1
                     wait.requests[i].granted = True
                     wait.requests[i].charged_ns = call.charged_ns

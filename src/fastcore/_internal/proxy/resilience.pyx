@@ -77,6 +77,7 @@ cdef uint32_t _number(object value, str name, uint32_t minimum, uint32_t maximum
 
 
 cdef int _fill_breaker(fc_breaker_settings *settings, object breaker) except -1:
+    """Validate a Breaker and copy it to `settings`."""
     settings.failures = _number(breaker.failures, "failures", 0, 1023)
     settings.percent = _number(breaker.percent, "percent", 0, 100)
     settings.volume = _number(breaker.volume, "volume", 1, 1 << 19)
@@ -95,6 +96,7 @@ cdef int fill_statuses(fc_status_set *set, object statuses) except -1:
 
 
 cdef int fill(fc_health_settings *s, object health) except -1:
+    """Validate the Health object `health` and copy it to the C settings `s`."""
     memset(s, 0, sizeof(fc_health_settings))
     s.probe.healthy = _number(health.healthy, "healthy", 0, 1000)
     s.probe.unhealthy = _number(health.unhealthy, "unhealthy", 0, 1000)

@@ -41,6 +41,7 @@ cdef int _fill_route(_Memory memory, fc_route *out, object route, object source)
     out.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
     out.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
     out.hooks = _hooks(memory, source.hooks(route))
+    # These are defaults. `_fill_forwarding` sets the timeouts and attempts of a route with an upstream.
     out.first_byte_ms = 60_000
     out.between_bytes_ms = 60_000
     out.tunnel_idle_ms = TUNNEL_IDLE_MS
@@ -56,21 +57,21 @@ cdef int _fill_forwarding(_Memory memory, fc_route *out, object route, object up
     kind, _, name = (upstream.hash_on or "client_ip").partition(":")
     out.hash_on = <fc_hash_on><int>HASH_ON[kind]
     out.hash_name = memory.slice(name)
-    out.first_byte_ms = _timeout(source, route, "first_byte", False)
-    out.between_bytes_ms = _timeout(source, route, "between_bytes", False)
-    out.total_ms = _timeout(source, route, "total", False)
+    out.first_byte_ms = _timeout(source, route, "first_byte", grpc=False)
+    out.between_bytes_ms = _timeout(source, route, "between_bytes", grpc=False)
+    out.total_ms = _timeout(source, route, "total", grpc=False)
     out.buffer_requests = route.buffering.requests
     out.buffer_responses = route.buffering.responses
     out.attempts = 1 + upstream.retries.attempts if route.retries else 1
-    for word in upstream.retries.on:
-        out.retry.on |= <uint32_t>RETRY_ON.get(word, 0)
+    for condition in upstream.retries.on:
+        out.retry.on |= <uint32_t>RETRY_ON.get(condition, 0)
     fill_statuses(&out.retry.statuses, upstream.retries.statuses())
     out.retry.any_method = route.retry_any_method
     if upstream.grpc:
         out.grpc.enabled = True
         out.grpc.unlimited_body = "body_bytes" not in route.limits.model_fields_set
-        out.grpc.first_byte_ms = _timeout(source, route, "first_byte", True)
-        out.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", True)
+        out.grpc.first_byte_ms = _timeout(source, route, "first_byte", grpc=True)
+        out.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", grpc=True)
         out.grpc.failures = upstream.grpc.failure_mask()
     if route.cache and source.has_cache:
         out.cache = _cache(memory, route.cache, source.cache_id(route))

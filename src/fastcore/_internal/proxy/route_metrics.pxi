@@ -43,12 +43,13 @@ cdef class _RouteMetrics:
         self.routes = weakref.WeakValueDictionary()
         self.other = _RouteSeries("#other")
         self.other.owned.cells.duration_us = self.other.keep(self.histogram("#other"), 0)
+        # All statuses of a class share one counter of "#other". Class 0 means that no response was sent.
         for status_class in range(6):
             code = f"{status_class}xx" if status_class else "none"
             cell = self.other.keep(self.counter("#other", code), 0)
             for status in range(status_class * 100, (status_class + 1) * 100):
                 self.other.owned.cells.requests[status] = cell
-        self.add_counters(self.other, True, True)
+        self.add_counters(self.other, has_cache=True, has_limits=True)
         self.unrouted = self.series("", 404)
 
     cdef Histogram histogram(self, str route):
@@ -60,6 +61,10 @@ cdef class _RouteMetrics:
         return self.metrics.counter(f"{self.prefix}_requests", "Requests by route and status", route=route, code=code)
 
     cdef _RouteSeries series(self, str route, uint32_t usual_status):
+        """Return the series of `route`, or those of "#other" if the registry is full.
+
+        New series start with a counter for `usual_status`. The other statuses get theirs when they first occur.
+        """
         cdef _RouteSeries series = self.routes.get(route)
         if series is None:
             histogram = self.histogram(route)
@@ -77,6 +82,7 @@ cdef class _RouteMetrics:
         return 0
 
     cdef int add_counters(self, _RouteSeries series, bint has_cache, bint has_limits) except -1:
+        """Register a route's cache and rate limit counters. One that does not fit uses the cell of "#other"."""
         cdef fc_route_metrics *cells = &series.owned.cells
         cdef fc_route_metrics *other = &self.other.owned.cells
         counter = functools.partial(self.metrics.counter, route=series.name)
@@ -111,6 +117,7 @@ cdef class _RouteMetrics:
         cdef _RouteSeries series
         cdef uint32_t i
         for i in range(table.table.routes_len):
+            # The engine registers a route without metrics, or a status without a cell, when it next needs one.
             table.table.routes[i].metrics = NULL
         for series in table.series:
             for i in range(<uint32_t>FC_STATUS_END):
@@ -130,6 +137,7 @@ cdef void _register_route(void *owner, fc_route_table *table, fc_route *out) noe
 
 
 cdef uint32_t _register_status(void *owner, const fc_route_metrics *cells, uint32_t status) noexcept with gil:
+    """Return the counter cell for a status that a route sends for the first time, or else that of "#other"."""
     cdef _RouteMetrics metrics = <_RouteMetrics>owner
     cdef _RouteSeries series = <_RouteSeries>(<owned_route_metrics *>cells).owner
     try:

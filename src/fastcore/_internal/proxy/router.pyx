@@ -90,6 +90,7 @@ cdef class _Conditions:
 
     def __cinit__(self, headers, query, scheme, listeners):
         self.references = []
+        # The two extra items are for the scheme and the listener.
         self.items = <fc_router_cond *>calloc(len(headers) + len(query) + 2, sizeof(fc_router_cond))
         if self.items == NULL:
             raise MemoryError
@@ -110,6 +111,7 @@ cdef class _Conditions:
         free(self.items)
 
     cdef append(self, fc_cond_source source, bytes name, object condition):
+        """Add a condition: a bool tests for presence or absence, a Regex for a match, and text for equality."""
         cdef fc_router_cond *item = &self.items[self.length]
         item.source = source
         item.name = as_slice(name)
@@ -242,22 +244,23 @@ cdef class RouterBuilder:
             # Most upstreams decode "/a%2Fb" to "/a/b", so register the route under both spellings.
             quoted = quote(text, safe=VISIBLE).encode("ascii")
             spellings = dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", quoted), quoted))
-        mask = 0
-        others = []
+        method_mask = 0
+        other_method_names = []
         for method in map(encoded, methods):
             if method in METHOD_IDS:
-                mask |= 1 << METHOD_IDS[method]
-            elif method not in others:
-                others.append(method)
+                method_mask |= 1 << METHOD_IDS[method]
+            elif method not in other_method_names:
+                other_method_names.append(method)
         cdef _Slices host_slices = _Slices(hosts)
-        cdef _Slices method_slices = _Slices(others)
+        cdef _Slices method_slices = _Slices(other_method_names)
         cdef _Conditions conds = _Conditions(headers or {}, query or {}, scheme, listeners)
         cdef _Conditions overwritten = _Conditions(
             dict.fromkeys(overwritten_headers, True), dict.fromkeys(overwritten_query, True), None, ()
         )
+        # The C router identifies guards by number, in order of first use. Every access guard is also a guard.
         access_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in access_guards})
-        ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}.union(access_ids))
-        cdef bytes packed_ids = struct.pack(f"{len(ids)}I", *ids)
+        guard_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}.union(access_ids))
+        cdef bytes packed_ids = struct.pack(f"{len(guard_ids)}I", *guard_ids)
         cdef bytes packed_access_ids = struct.pack(f"{len(access_ids)}I", *access_ids)
         rule = fc_router_rule(
             index=index,
@@ -266,13 +269,13 @@ cdef class RouterBuilder:
             path=as_slice(b""),
             hosts=host_slices.items,
             hosts_len=len(host_slices.texts),
-            methods=mask,
+            methods=method_mask,
             other_methods=method_slices.items,
-            other_methods_len=len(others),
+            other_methods_len=len(other_method_names),
             conds=conds.items,
             conds_len=conds.length,
             guards=<const uint32_t *><const char *>packed_ids,
-            guards_len=len(ids),
+            guards_len=len(guard_ids),
             access_guards=<const uint32_t *><const char *>packed_access_ids,
             access_guards_len=len(access_ids),
             overwritten=overwritten.items,
@@ -381,23 +384,23 @@ cdef class Router:
         if outcome == FC_ROUTER_BAD_PATH:
             error = fc_path_error_text(out.path_error).decode()
             return Match("bad path", error=f"{error} (at offset {out.error_at})")
-        normal = out.path.p[:out.path.n]
+        normalized = out.path.p[:out.path.n]
         if outcome == FC_ROUTER_AMBIGUOUS:
-            return Match("ambiguous", path=normal)
+            return Match("ambiguous", path=normalized)
         if outcome == FC_ROUTER_NONE:
-            return Match("none", path=normal)
+            return Match("none", path=normalized)
         if outcome == FC_ROUTER_METHOD:
             allowed = [name.decode() for name, number in METHOD_IDS.items() if out.allowed >> number & 1]
             for i in range(out.other_methods_len):
                 allowed.append(out.other_methods[i].p[:out.other_methods[i].n].decode("utf-8", "replace"))
-            return Match("method", path=normal, allowed=tuple(allowed))
+            return Match("method", path=normalized, allowed=tuple(allowed))
         params = {}
         for i in range(out.params_len):
             param = &out.params[i]
             name = param.name.p[:param.name.n].decode() if param.name.n else str(i + 1)
             is_set = param.value.off != FC_ROUTER_UNSET
-            params[name] = normal[param.value.off:param.value.off + param.value.len] if is_set else None
-        return Match("found", out.index, normal, params)
+            params[name] = normalized[param.value.off:param.value.off + param.value.len] if is_set else None
+        return Match("found", out.index, normalized, params)
 
     def measure(self, requests, int rounds=1):
         """Benchmark the C matcher and return the mean nanoseconds per match.
@@ -409,7 +412,7 @@ cdef class Router:
         cdef fc_router_match out
         cdef _Request request
         cdef int i
-        defaults = (None, ())
+        defaults = (None, ())  # The query and the headers, for tuples that omit them.
         prepared = [_Request(*(tuple(arguments) + defaults)[:5]) for arguments in requests]
         started = time.perf_counter_ns()
         for i in range(rounds):

@@ -110,6 +110,7 @@ cdef int copy_text(char *field, size_t capacity, str value) except -1:
 
 
 cdef int fill_span(fc_trace_span *s, object span) except -1:
+    """Copy the Span `span` into the C struct `s`, truncating long strings. This reverses `span_of`."""
     cdef bytes trace = span.trace.to_bytes(16, "big")
     cdef bytes version = span.protocol.encode("ascii").ljust(3)
     memset(s, 0, sizeof(fc_trace_span))
@@ -140,6 +141,7 @@ cdef int fill_span(fc_trace_span *s, object span) except -1:
 
 
 cdef size_t put_varint(char *out, uint64_t number) noexcept:
+    """Write `number` as a varint of Protocol Buffers, and return its length in bytes."""
     cdef size_t n = 0
     while number >= 0x80:
         out[n] = <char>(number | 0x80)
@@ -152,11 +154,11 @@ cdef size_t put_varint(char *out, uint64_t number) noexcept:
 cpdef bytes encode_field(uint8_t number, bytes content):
     """Return a length-delimited field of Protocol Buffers. Its `number` must be below 16."""
     cdef char head[11]
-    head[0] = number << 3 | 2
-    cdef size_t n = 1 + put_varint(head + 1, len(content))
-    cdef bytes field = PyBytes_FromStringAndSize(NULL, n + len(content))
-    memcpy(<char *>field, head, n)
-    memcpy(<char *>field + n, <char *>content, len(content))
+    head[0] = number << 3 | 2  # Wire type 2 means length-delimited.
+    cdef size_t head_size = 1 + put_varint(head + 1, len(content))
+    cdef bytes field = PyBytes_FromStringAndSize(NULL, head_size + len(content))
+    memcpy(<char *>field, head, head_size)
+    memcpy(<char *>field + head_size, <char *>content, len(content))
     return field
 
 
@@ -176,16 +178,16 @@ def encode_span(span, str name not None, dict attributes not None, *, bint is_cl
     Attributes whose value is None or "" are omitted.
     """
     if is_client:
-        own = span.client
+        span_id = span.client
         parent = span.span
         start = span.upstream_start or span.start
     else:
-        own = span.span
+        span_id = span.span
         parent = span.parent
         start = span.start
     # The numbers of the fields are 1 trace_id, 2 span_id, 4 parent_span_id, 5 name, 6 kind, 7 and 8 the start and end
     # times, 9 attributes, 15 status and 16 flags.
-    cdef list fields = [encode_field(1, span.trace.to_bytes(16, "big")), encode_field(2, own.to_bytes(8, "big"))]
+    cdef list fields = [encode_field(1, span.trace.to_bytes(16, "big")), encode_field(2, span_id.to_bytes(8, "big"))]
     if parent:
         fields.append(encode_field(4, parent.to_bytes(8, "big")))
     fields.append(encode_field(5, name.encode()))
@@ -193,6 +195,7 @@ def encode_span(span, str name not None, dict attributes not None, *, bint is_cl
     if parent and not is_client:
         flags |= IS_REMOTE
     kind = CLIENT if is_client else SERVER
+    # Each value follows its tag, which is `number << 3 | wire type`. The tag of field 16 takes two bytes.
     fields.append(FIXED_FIELDS.pack(6 << 3, kind, 7 << 3 | 1, start, 8 << 3 | 1, span.end, b"\x85\x01", flags))
     for key, value in attributes.items():
         if value is not None and value != "":

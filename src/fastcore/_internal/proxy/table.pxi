@@ -45,7 +45,9 @@ cdef class _Table:
             fc_router_unref(self.table.router)
 
     cdef int fill(self, object source, Proxy proxy, Limits limits, object maybe_yield) except -1:
+        """Build the C routes from the settings of `source`. `maybe_yield` is called after each route."""
         cdef fc_route *out
+        cdef fc_route *mirror_target
         cdef size_t capacity = 1
         routes = source.settings.routes
         self.memory.references.append(limits)
@@ -64,7 +66,8 @@ cdef class _Table:
             out = &self.table.routes[<size_t>i]
             name = source.name(i)
             if route.mirror:
-                out.mirror = self.mirror(route.mirror, self.append(name, source.mirrored(route), source, proxy, limits))
+                mirror_target = self.append(name, source.mirrored(route), source, proxy, limits)
+                out.mirror = self.mirror(route.mirror, mirror_target)
             if route.split:
                 self.split(out, name, route, source, proxy, limits)
             else:
@@ -81,11 +84,13 @@ cdef class _Table:
     cdef fc_mirror *mirror(self, object spec, fc_route *target) except NULL:
         cdef fc_mirror *mirror = <fc_mirror *>self.memory.allocate(sizeof(fc_mirror))
         mirror.route = target
-        mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)
+        mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)  # The fraction in units of 2**-32.
         mirror.max_concurrent = MIRRORED_MAX
         return mirror
 
-    cdef int split(self, fc_route *r, str name, object route, object source, Proxy proxy, Limits limits) except -1:
+    cdef int split(self, fc_route *out, str name, object route, object source, Proxy proxy, Limits limits) except -1:
+        """Fill `out` as a route that divides its traffic among weighted branches, each of which is appended as a route.
+        """
         cdef fc_split *split = <fc_split *>self.memory.allocate(sizeof(fc_split))
         cdef fc_split_branch *branches = <fc_split_branch *>self.memory.allocate(
             len(route.split.shares) * sizeof(fc_split_branch)
@@ -97,15 +102,15 @@ cdef class _Table:
         split.shares = branches
         for i, share in enumerate(route.split.shares):
             branch = self.append(name, source.branch(route, share.upstream), source, proxy, limits)
-            branch.mirror = r.mirror
+            branch.mirror = out.mirror
             branches[i].route = branch
             branches[i].weight = share.weight
             split.total += branches[i].weight
         # The phases that run before a branch is chosen need the same policies.
-        r[0] = branches[0].route[0]
-        r.upstream = NULL
-        r.location.enabled = False
-        r.split = split
+        out[0] = branches[0].route[0]
+        out.upstream = NULL
+        out.location.enabled = False
+        out.split = split
         return 0
 
     cdef int route(self, fc_route *out, str name, object route, object source, Proxy proxy, Limits limits) except -1:

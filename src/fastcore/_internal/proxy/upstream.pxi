@@ -69,9 +69,9 @@ cdef class Upstream:
             ValueError: An address is invalid or duplicated, or there are too many endpoints.
         """
         endpoints = list(endpoints)
-        cdef size_t n = len(endpoints)
+        cdef size_t count = len(endpoints)
         cdef size_t i
-        cdef fc_endpoint_spec *specs = <fc_endpoint_spec *>PyMem_Calloc(n + 1, sizeof(fc_endpoint_spec))
+        cdef fc_endpoint_spec *specs = <fc_endpoint_spec *>PyMem_Calloc(count + 1, sizeof(fc_endpoint_spec))
         cdef bytes text
         if specs is NULL:
             raise MemoryError
@@ -91,14 +91,14 @@ cdef class Upstream:
                     raise ValueError(f"{self.name}: {endpoint.address!r} is neither a numeric address with a port "
                                      "nor the path of a unix socket")
                 specs[i].weight = endpoint.weight
-                text = endpoint.name().encode()[:107]
+                text = endpoint.name().encode()[:107]  # The last byte of `label` remains the terminating NUL.
                 memcpy(specs[i].label, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
                 text = endpoint.host_name().encode("ascii")
                 if PyBytes_GET_SIZE(text) > 255:
                     raise ValueError(f"{self.name}: the Host header for {endpoint.name()} must be at most 255 bytes")
                 memcpy(specs[i].host, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
             self.reactor.sync_clock()
-            rc = fc_upstream_set_endpoints(self.handle, specs, n)
+            rc = fc_upstream_set_endpoints(self.handle, specs, count)
             if rc < 0:
                 raise ValueError(f"cannot set the endpoints of upstream {self.name}: {os.strerror(-rc)}")
         finally:

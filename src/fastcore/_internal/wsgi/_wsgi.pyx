@@ -234,7 +234,7 @@ cdef class WSGIServer:
         listener.template = dict(self.base)
         if tls is not None:
             listener.template["wsgi.url_scheme"] = "https"
-        listener.by_host = isinstance(name, (str, bytes))
+        listener.by_host = isinstance(name, (str, bytes))  # The address of a Unix socket is a path.
         if listener.by_host:
             listener.template["SERVER_NAME"] = name if isinstance(name, str) else os.fsdecode(name)
             listener.template["SERVER_PORT"] = ""
@@ -257,7 +257,7 @@ cdef class WSGIServer:
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket {name!r}: {os.strerror(-rc)}")
         listener.running = True
-        Py_INCREF(listener)
+        Py_INCREF(listener)  # The C server owns this reference until `Listener.finished` releases it.
         self.listeners.append(listener)
 
     def drain(self, drained=None):
@@ -355,22 +355,26 @@ cdef inline Request request_of(fc_http_req *req):
 
 
 cdef void on_request(fc_http_req *req) noexcept with gil:
+    """Create the Request and its environ for a parsed request head, and run the application in a greenlet."""
     cdef Listener listener = <Listener>req.server.app
     cdef WSGIServer server = listener.server
     cdef Request request = Request.__new__(Request)
+    cdef bint may_take_connection
     request.server = server
     request.req = req
     request.length = -1
     (<void **>fc_http_app(req))[0] = <void *>request
-    Py_INCREF(request)
+    Py_INCREF(request)  # The C request owns this reference until `Request.detach` releases it.
     try:
         request.secure = listener.tls is not None
         request.is_head = req.head.method_id == FC_METHOD_HEAD
         request.minor = req.head.minor
         request.number = req.conn.requests
         request.environ = build_environ(listener, request, req)
-        if "HTTP_UPGRADE" in request.environ or (server.stream_paths
-                                                 and request.environ["PATH_INFO"] in server.stream_paths):
+        may_take_connection = "HTTP_UPGRADE" in request.environ
+        if not may_take_connection and server.stream_paths:
+            may_take_connection = request.environ["PATH_INFO"] in server.stream_paths
+        if may_take_connection:
             request.environ["fastcore.take_socket"] = request.take_socket
             request.environ["fastcore.take_connection"] = request.take_connection
         if server.eager_body and req.head.expect_continue:
@@ -378,10 +382,11 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
         if server.connection_greenlets:
             state_of(server, req.conn).dispatch(request)
         else:
-            server.resume(server.greenlet(request, server.hub))
+            request_greenlet = server.greenlet(request, server.hub)
+            server.resume(request_greenlet)
     except InvalidRequestError as refused:
         refuse(request.server, req, refused.status, refused.reason)
-        request.end(False)
+        request.end(keep=False)
     except BaseException:
         server.hub.handle_error(request, *sys.exc_info())
         request.abort()
@@ -397,6 +402,7 @@ cdef void on_refuse(fc_http_req *req, int status, const char *reason) noexcept w
 
 
 cdef void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n) noexcept with gil:
+    """Pass a piece of the request body to `wsgi.input`, unless the application has finished."""
     cdef Request request = request_of(req)
     if request is None or request.input is None:
         return
@@ -433,6 +439,7 @@ cdef dict FAILURES = {
 
 
 cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
+    """Detach a failed request from its connection, after sending an error response if that is still possible."""
     cdef Request request = request_of(req)
     if request is None:
         return

@@ -60,7 +60,7 @@ cdef class RawConnection:
         request.require_active()
         if not request.req.body_done:
             raise OSError(errno.EBUSY, "the request body must be read before the socket of a TLS connection is used")
-        if request.input is not None:
+        if request.input is not None:  # The tunnel replaces `wsgi.input` as the receiver of input.
             request.input.request = None
         self.tunnel = Input.__new__(Input)
         request.input = self.tunnel
@@ -81,4 +81,4 @@ cdef class RawConnection:
 
     def close(self):
         """End the request, and close the connection after the queued output."""
-        self.request.end(False)
+        self.request.end(keep=False)

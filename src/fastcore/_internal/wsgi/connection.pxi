@@ -10,19 +10,21 @@ cdef class ConnectionState:
     cdef bint parked, closed
 
     cdef int dispatch(self, Request request) except -1:
+        """Pass `request` to the connection's greenlet, which is created or woken if necessary."""
         self.pending = request
         if self.greenlet is None:
             self.greenlet = self.server.greenlet(self, self.server.hub)
-        elif not self.parked:
+        elif not self.parked:  # The greenlet is still running, and will find the request by itself.
             return 0
         return self.server.resume(self.greenlet)
 
     def __call__(self, _):
+        """Run the connection's requests one after another. This is the main function of its greenlet."""
         cdef Request request
-        cdef bint keep = True
+        cdef bint keep_alive = True
         self.server.greenlets.add(self.greenlet)
         try:
-            while keep and self.await_request():
+            while keep_alive and self.await_request():
                 request = self.pending
                 self.pending = None
                 if self.await_capacity(request):
@@ -30,8 +32,8 @@ cdef class ConnectionState:
                         request.run()
                     finally:
                         self.wake_queued()
-                keep = request.keep
-                request = None
+                keep_alive = request.keep
+                request = None  # An idle connection must not keep its last request alive.
         finally:
             self.server.greenlets.discard(self.greenlet)
             self.greenlet = None
@@ -79,6 +81,7 @@ cdef class ConnectionState:
 
 
 cdef ConnectionState state_of(WSGIServer server, fc_http_conn *conn):
+    """Return the state of `conn`, creating it if necessary. The connection owns a reference until `on_closed`."""
     cdef ConnectionState state
     if conn.app is NULL:
         state = ConnectionState.__new__(ConnectionState)
@@ -89,6 +92,7 @@ cdef ConnectionState state_of(WSGIServer server, fc_http_conn *conn):
 
 
 cdef void on_closed(fc_http_conn *conn) noexcept with gil:
+    """Release the connection's reference to its state, and wake its idle greenlet so that it exits."""
     cdef ConnectionState state = <ConnectionState>conn.app
     Py_DECREF(state)
     state.closed = True
@@ -100,6 +104,10 @@ cdef void on_closed(fc_http_conn *conn) noexcept with gil:
 
 
 cdef int on_proxy_header(fc_http_conn *conn, const char *p, size_t n) noexcept with gil:
+    """Parse a connection's first bytes as a PROXY header.
+
+    Return its length, 0 if there is none, -EAGAIN if it is incomplete, or -EINVAL to reject the connection.
+    """
     cdef Listener listener = <Listener>conn.server.app
     try:
         header = listener.parse_proxy_header(p[:n], peer_address(&conn.peer))

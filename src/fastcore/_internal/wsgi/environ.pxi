@@ -50,17 +50,17 @@ cdef class NameTable:
 
     cdef object key_of(self, const char *p, uint32_t n, uint8_t *kind):
         """Return the environ key of a header name, and store its kind. The first names that occur are cached."""
-        cdef uint32_t h = 2166136261u  # The hash function is FNV-1a.
+        cdef uint32_t name_hash = 2166136261u  # The hash function is FNV-1a.
         cdef uint32_t i
         for i in range(n):
-            h = (h ^ <uint8_t>p[i]) * 16777619u
+            name_hash = (name_hash ^ <uint8_t>p[i]) * 16777619u
         cdef NameEntry *entry
-        i = h
-        while True:
+        i = name_hash
+        while True:  # Linear probing ends at a free slot at the latest, because the table is at most half full.
             entry = &self.slots[i & (NAME_SLOTS - 1)]
             if entry.key is NULL:
                 break
-            if entry.hash == h and entry.len == n and memcmp(entry.name, p, n) == 0:
+            if entry.hash == name_hash and entry.len == n and memcmp(entry.name, p, n) == 0:
                 kind[0] = entry.kind
                 return <object>entry.key
             i += 1
@@ -70,7 +70,7 @@ cdef class NameTable:
             entry.name = <char *>malloc(n)
             if entry.name is not NULL:
                 memcpy(entry.name, p, n)
-                entry.hash = h
+                entry.hash = name_hash
                 entry.len = n
                 entry.kind = kind[0]
                 Py_INCREF(key)
@@ -111,22 +111,22 @@ cdef str percent_decode(const char *p, uint32_t n):
     if out is NULL:
         raise MemoryError
     cdef uint32_t i = 0
-    cdef uint32_t m = 0
+    cdef uint32_t out_length = 0
     cdef int high, low
     while i < n:
         if p[i] == c'%' and i + 2 < n:
             high = fc_hex_value(p[i + 1])
             low = fc_hex_value(p[i + 2])
             if high >= 0 and low >= 0:
-                out[m] = <char>(high * 16 + low)
-                m += 1
+                out[out_length] = <char>(high * 16 + low)
+                out_length += 1
                 i += 3
                 continue
-        out[m] = p[i]
-        m += 1
+        out[out_length] = p[i]
+        out_length += 1
         i += 1
     try:
-        return PyUnicode_DecodeLatin1(out, m, NULL)
+        return PyUnicode_DecodeLatin1(out, out_length, NULL)
     finally:
         free(out)
 
@@ -204,7 +204,7 @@ cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
     cdef dict env = PyDict_Copy(listener.template)
     cdef fc_http1_field *field
     cdef uint8_t kind
-    cdef uint32_t i
+    cdef uint32_t i, field_bytes
     cdef Py_ssize_t size
     cdef str value, uri
     cdef str script_name = server.script_name
@@ -229,7 +229,8 @@ cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
         request.peer = peer_address(&req.conn.peer)
     for i in range(head.fields_len):
         field = &head.fields[i]
-        if server.limit_field and field.value.off + field.value.len + 2 - field.name.off > server.limit_field:
+        field_bytes = field.value.off + field.value.len + 2 - field.name.off  # The whole line, including its CRLF.
+        if server.limit_field and field_bytes > server.limit_field:
             raise InvalidRequestError(431, "Error parsing headers: 'limit request headers fields size'")
         key = server.names.key_of(base + field.name.off, field.name.len, &kind)
         value = latin1(base, field.value)
@@ -267,7 +268,7 @@ cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
         env["PATH_INFO"] = percent_decode(PyBytes_AS_STRING(quoted), PyBytes_GET_SIZE(quoted))
         env["SCRIPT_NAME"] = script_name
     elif head.path.len == head.target.len and memchr(base + head.path.off, c'%', head.path.len) is NULL:
-        env["PATH_INFO"] = uri
+        env["PATH_INFO"] = uri  # The target is only a path without escapes, so its string can be shared.
     else:
         env["PATH_INFO"] = percent_decode(base + head.path.off, head.path.len)
     if head.framing == FC_BODY_NONE:

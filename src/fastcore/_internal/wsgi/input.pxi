@@ -12,6 +12,7 @@ cdef class Input:
     cdef bint eof, paused
 
     cdef int push(self, const char *p, size_t n) except -1:
+        """Buffer `n` bytes of the body. Pause the client if too much is unread, and wake a reader that has enough."""
         self.chunks.append(PyBytes_FromStringAndSize(p, n))
         self.available += n
         if self.available >= INPUT_HIGH and not self.paused:
@@ -31,6 +32,7 @@ cdef class Input:
                     raise ClientDisconnectedError(request.failure)
                 raise ClientDisconnectedError("cannot read wsgi.input: the request has already ended")
             request.sync_clock()
+            # A client that expects 100 Continue sends nothing before it, and paused input would never arrive.
             fc_http_send_continue(request.req)
             self.resume()
             request.park()
@@ -80,7 +82,7 @@ cdef class Input:
     def readline(self, size=-1):
         """Read one line including its newline, but at most `size` bytes."""
         cdef Py_ssize_t left = limit(size)
-        cdef Py_ssize_t n, found
+        cdef Py_ssize_t line_bytes, newline_at
         cdef list parts = []
         while left:
             if not self.available:
@@ -89,12 +91,12 @@ cdef class Input:
                 self.wait(1)
                 continue
             first = <bytes>self.chunks[0]
-            found = first.find(b"\n", self.at)
-            n = found + 1 - self.at if found >= 0 else PY_SSIZE_T_MAX
-            part = self.take(min(n, left))
+            newline_at = first.find(b"\n", self.at)
+            line_bytes = newline_at + 1 - self.at if newline_at >= 0 else PY_SSIZE_T_MAX
+            part = self.take(min(line_bytes, left))
             left -= PyBytes_GET_SIZE(part)
             parts.append(part)
-            if found >= 0:
+            if newline_at >= 0:
                 break
         return <bytes>parts[0] if len(parts) == 1 else b"".join(parts)
 

@@ -37,11 +37,18 @@ cdef object plain_file(filelike):
     return file if type(raw) is io.FileIO else None
 
 
-# Valid header bytes (RFC 9110, sections 5.1 and 5.5). Flag 1: valid in a name. Flag 2: valid in a value.
+cdef enum:
+    VALID_IN_NAME = 1
+    VALID_IN_VALUE = 2
+
+# For each byte, where in a header it is valid (RFC 9110, sections 5.1 and 5.5).
 cdef uint8_t ALLOWED[256]
 for _byte in range(256):
-    ALLOWED[_byte] = (1 if chr(_byte) in "!#$%&'*+-.^_`|~" or (_byte < 128 and chr(_byte).isalnum()) else 0) | \
-                     (2 if _byte == 9 or (32 <= _byte != 127) else 0)
+    ALLOWED[_byte] = 0
+    if chr(_byte) in "!#$%&'*+-.^_`|~" or (_byte < 128 and chr(_byte).isalnum()):
+        ALLOWED[_byte] |= VALID_IN_NAME
+    if _byte == 9 or (32 <= _byte != 127):
+        ALLOWED[_byte] |= VALID_IN_VALUE
 
 
 cdef inline bint all_allowed(const uint8_t *p, Py_ssize_t n, uint8_t bit) noexcept:
@@ -64,40 +71,45 @@ cdef inline bint is_status(const uint8_t *p, Py_ssize_t n) noexcept:
         return False
     if n > 3 and p[3] != c' ':
         return False
-    return all_allowed(p, n, 2)
+    return all_allowed(p, n, VALID_IN_VALUE)
 
 
 cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
     """Classify a response header name. FIELD_HOP marks those to drop: hop-by-hop headers, Server and Date."""
-    cdef uint8_t low[20]
+    cdef uint8_t lowercase[20]
     cdef Py_ssize_t i
     if n > 19 or n < 2:
         return FIELD_PLAIN
     for i in range(n):
-        low[i] = p[i] | 32
+        lowercase[i] = p[i] | 32  # This lowercases a letter, and leaves "-" unchanged.
     if n == 14:
-        return FIELD_LENGTH if memcmp(low, b"content-length", 14) == 0 else FIELD_PLAIN
+        return FIELD_LENGTH if memcmp(lowercase, b"content-length", 14) == 0 else FIELD_PLAIN
     if n == 10:
-        if memcmp(low, b"connection", 10) == 0:
+        if memcmp(lowercase, b"connection", 10) == 0:
             return FIELD_CONNECTION
-        return FIELD_HOP if memcmp(low, b"keep-alive", 10) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"keep-alive", 10) == 0 else FIELD_PLAIN
     if n == 7:
-        return FIELD_UPGRADE if memcmp(low, b"upgrade", 7) == 0 else FIELD_PLAIN
+        return FIELD_UPGRADE if memcmp(lowercase, b"upgrade", 7) == 0 else FIELD_PLAIN
     if n == 2:
-        return FIELD_HOP if memcmp(low, b"te", 2) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"te", 2) == 0 else FIELD_PLAIN
     if n == 4:
-        return FIELD_HOP if memcmp(low, b"date", 4) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"date", 4) == 0 else FIELD_PLAIN
     if n == 6:
-        return FIELD_HOP if memcmp(low, b"server", 6) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"server", 6) == 0 else FIELD_PLAIN
     if n == 8:
-        return FIELD_HOP if memcmp(low, b"trailers", 8) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"trailers", 8) == 0 else FIELD_PLAIN
     if n == 17:
-        return FIELD_HOP if memcmp(low, b"transfer-encoding", 17) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"transfer-encoding", 17) == 0 else FIELD_PLAIN
     if n == 18:
-        return FIELD_HOP if memcmp(low, b"proxy-authenticate", 18) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"proxy-authenticate", 18) == 0 else FIELD_PLAIN
     if n == 19:
-        return FIELD_HOP if memcmp(low, b"proxy-authorization", 19) == 0 else FIELD_PLAIN
+        return FIELD_HOP if memcmp(lowercase, b"proxy-authorization", 19) == 0 else FIELD_PLAIN
     return FIELD_PLAIN
+
+
+cdef inline bint is_valid_text(text, uint8_t bit) noexcept:
+    """Return whether the str `text` is Latin-1, and all its characters have `bit` in ALLOWED."""
+    return PyUnicode_KIND(text) == 1 and all_allowed(<uint8_t *>PyUnicode_DATA(text), PyUnicode_GET_LENGTH(text), bit)
 
 
 cdef int check_field(name, value) except -1:
@@ -106,10 +118,9 @@ cdef int check_field(name, value) except -1:
         raise TypeError(f"header name must be a str, not {name!r}")
     if not isinstance(value, str):
         raise TypeError(f"the value of header {name!r} must be a str, not {type(value).__name__}")
-    if not PyUnicode_GET_LENGTH(name) or PyUnicode_KIND(name) != 1 \
-            or not all_allowed(<uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name), 1):
+    if not PyUnicode_GET_LENGTH(name) or not is_valid_text(name, VALID_IN_NAME):
         raise ValueError(f"the response header name {name!r} is empty or contains a character that HTTP forbids")
-    if PyUnicode_KIND(value) != 1 or not all_allowed(<uint8_t *>PyUnicode_DATA(value), PyUnicode_GET_LENGTH(value), 2):
+    if not is_valid_text(value, VALID_IN_VALUE):
         raise ValueError(f"the value of response header {name!r} must be Latin-1 text without control characters")
     return 0
 
@@ -120,7 +131,7 @@ cdef object parse_length(value):
     cdef Py_ssize_t n = PyUnicode_GET_LENGTH(value)
     cdef Py_ssize_t i
     cdef int64_t length = 0
-    if not 0 < n <= 18:
+    if not 0 < n <= 18:  # Up to 18 digits always fit in an int64_t.
         return int(value)
     for i in range(n):
         if not c'0' <= p[i] <= c'9':
@@ -142,19 +153,19 @@ cdef size_t chunk_head(char *out, size_t n) noexcept:
     """Write a chunk-size line in uppercase hex, as gunicorn does, and return its length."""
     cdef const char *hexadecimal = b"0123456789ABCDEF"
     cdef char digits[16]
-    cdef int len = 0
+    cdef int digit_count = 0
     cdef int i
     while True:
-        digits[len] = hexadecimal[n & 15]
-        len += 1
+        digits[digit_count] = hexadecimal[n & 15]
+        digit_count += 1
         n >>= 4
         if n == 0:
             break
-    for i in range(len):
-        out[i] = digits[len - 1 - i]
-    out[len] = c'\r'
-    out[len + 1] = c'\n'
-    return len + 2
+    for i in range(digit_count):
+        out[i] = digits[digit_count - 1 - i]
+    out[digit_count] = c'\r'
+    out[digit_count + 1] = c'\n'
+    return digit_count + 2
 
 
 cdef const char *PROTOCOL[2]
@@ -218,9 +229,11 @@ cdef class Request:
             Py_DECREF(self)
 
     cdef void end(self, bint keep) noexcept:
+        """End the request normally. With `keep`, the connection may serve another request."""
         cdef fc_http_req *req = self.req
         if req is not NULL:
             self.sync_clock()
+            # The client must be able to finish its upload, or else it may not read the response.
             if not req.body_done and self.server.eager_body:
                 req.conn.linger_until_ms = fc_loop_now_ms(self.server.reactor.loop) + UPLOAD_LINGER_MS
             self.detach()
@@ -317,6 +330,7 @@ cdef class Request:
         return 0
 
     cdef void complete(self) noexcept:
+        """End the request once the application has returned. An unfinished response resets the connection."""
         self.server.active -= 1
         if self.finished:
             self.end(self.keep)
@@ -367,12 +381,16 @@ cdef class Request:
             self.finished = True
 
     cdef int send_response(self, result) except -1:
+        """Send the application's iterable as the body. Only items that are produced lazily are flushed one by one."""
+        cdef bint sent_as_file
         if type(result) is list or type(result) is tuple:
             for item in result:
-                self.write_body(item, False)
-        elif not (isinstance(result, FileWrapper) and self.send_file(<FileWrapper>result)):
-            for item in result:
-                self.write_body(item, True)
+                self.write_body(item, flush=False)
+        else:
+            sent_as_file = isinstance(result, FileWrapper) and self.send_file(<FileWrapper>result)
+            if not sent_as_file:
+                for item in result:
+                    self.write_body(item, flush=True)
         self.finish()
         return 0
 
@@ -380,21 +398,21 @@ cdef class Request:
 
     def start_response(self, status, headers, exc_info=None):
         """Set the response status and headers (PEP 3333). Raise TypeError or ValueError if they are invalid."""
-        cdef Py_ssize_t n
-        cdef const uint8_t *p
+        cdef Py_ssize_t status_length
+        cdef const uint8_t *status_text
         if exc_info:
             try:
                 if self.head_sent:
                     raise exc_info[1].with_traceback(exc_info[2])
             finally:
-                exc_info = None
+                exc_info = None  # This avoids a reference cycle through the traceback (PEP 3333).
         elif self.status is not None:
             raise AssertionError("the application must not call start_response again unless it passes exc_info")
         if not isinstance(status, str):
             raise TypeError(f"status must be a str, not {status!r}")
-        n = PyUnicode_GET_LENGTH(status)
-        p = <const uint8_t *>PyUnicode_DATA(status)
-        if PyUnicode_KIND(status) != 1 or not is_status(p, n):
+        status_length = PyUnicode_GET_LENGTH(status)
+        status_text = <const uint8_t *>PyUnicode_DATA(status)
+        if PyUnicode_KIND(status) != 1 or not is_status(status_text, status_length):
             raise ValueError(
                 f"Invalid status {status!r}: it must be three digits and an optional reason, such as '200 OK'"
             )
@@ -405,7 +423,7 @@ cdef class Request:
         for name, value in headers:
             self.add_header(name, value)
         self.status = PyUnicode_FromObject(status)   # Converts a subclass of str, such as a StrEnum member.
-        self.code = (p[0] - c'0') * 100 + (p[1] - c'0') * 10 + p[2] - c'0'
+        self.code = (status_text[0] - c'0') * 100 + (status_text[1] - c'0') * 10 + status_text[2] - c'0'
         cdef bint forbids_length = self.code == 204 or 100 <= self.code < 200
         self.no_body = self.is_head or forbids_length or self.code == 304
         if self.length >= 0 and forbids_length:
@@ -417,12 +435,12 @@ cdef class Request:
     cdef int add_header(self, name, value) except -1:
         """Validate a response header and keep it for `send_head`, unless the server sets that header itself."""
         cdef int kind
-        cdef Py_ssize_t n
-        cdef const uint8_t *p
+        cdef Py_ssize_t value_length
+        cdef const uint8_t *value_text
         check_field(name, value)
-        n = PyUnicode_GET_LENGTH(value)
-        p = <const uint8_t *>PyUnicode_DATA(value)
-        if n and (p[0] <= 32 or p[n - 1] <= 32):
+        value_length = PyUnicode_GET_LENGTH(value)
+        value_text = <const uint8_t *>PyUnicode_DATA(value)
+        if value_length and (value_text[0] <= 32 or value_text[value_length - 1] <= 32):
             value = value.strip(" \t")
         kind = field_kind(<const uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name))
         if kind == FIELD_LENGTH:
@@ -436,12 +454,12 @@ cdef class Request:
         elif kind == FIELD_HOP or (kind == FIELD_UPGRADE and value.lower() != "websocket"):
             return 0
         self.headers.append((name, value))
-        self.headers_bytes += PyUnicode_GET_LENGTH(name) + PyUnicode_GET_LENGTH(value) + 4
+        self.headers_bytes += PyUnicode_GET_LENGTH(name) + PyUnicode_GET_LENGTH(value) + len(b": \r\n")
         return 0
 
     def write(self, data):
         """Send and flush body bytes. This is the `write` callable of PEP 3333."""
-        self.write_body(data, True)
+        self.write_body(data, flush=True)
 
     def take_socket(self):
         """Transfer the connection to the application; available as environ["fastcore.take_socket"] on Upgrade requests.
@@ -472,6 +490,10 @@ cdef class Request:
         return sock, rest, tls if tls.state is not NULL else None
 
     cdef tuple release(self, fc_transport **transport):
+        """Take the connection from the C server, and return its descriptor and the input that was already read.
+
+        `transport` receives the TLS state. If it is NULL, a TLS connection cannot be taken.
+        """
         cdef fc_grow rest
         cdef int fd
         if self.req is NULL:
@@ -490,9 +512,9 @@ cdef class Request:
         self.release_buffer()
         Py_DECREF(self)
         self.status = self.status or "101 Switching Protocols"
-        read = PyBytes_FromStringAndSize(rest.p, rest.len)
+        unparsed = PyBytes_FromStringAndSize(rest.p, rest.len)
         fc_grow_reset(&rest, 0)
-        return fd, read
+        return fd, unparsed
 
     def early_hints(self, headers):
         """Send a 103 Early Hints response with the given (name, value) headers. Does nothing for HTTP/1.0 clients."""
@@ -539,16 +561,17 @@ cdef class Request:
 
     cdef int put_bytes(self, const char *p, size_t n) except -1:
         """Queue bytes for the client, blocking while the output queue is full."""
-        cdef size_t part
+        cdef size_t part_size
         while n:
+            # Fill the current buffer before allocating another.
             if self.stage is not NULL and 0 < fc_buf_available(self.stage) < n:
-                part = fc_buf_available(self.stage)
+                part_size = fc_buf_available(self.stage)
             else:
-                part = n if n < FC_BUF_LARGE else FC_BUF_LARGE
-            memcpy(self.reserve(part), p, part)
-            self.commit(part)
-            p += part
-            n -= part
+                part_size = n if n < FC_BUF_LARGE else FC_BUF_LARGE
+            memcpy(self.reserve(part_size), p, part_size)
+            self.commit(part_size)
+            p += part_size
+            n -= part_size
             if fc_http_full(self.req):
                 self.wait_until_writable()
         return 0
@@ -563,6 +586,7 @@ cdef class Request:
         self.flush()
         if self.req is NULL or not self.req.conn.conn.out.len:
             return 0
+        # With these watermarks, the output queue counts as full until it is empty.
         self.req.conn.conn.out_high = 1
         self.req.conn.conn.out_low = 0
         try:
@@ -650,7 +674,7 @@ cdef class Request:
         p = PyBytes_AS_STRING(data)
         n = PyBytes_GET_SIZE(data)
         if not self.head_sent:
-            self.send_head(n + 32)
+            self.send_head(extra=n + 32)  # The 32 bytes are for the framing of a chunk.
         else:
             self.require_active()
         if self.no_body:
@@ -679,8 +703,9 @@ cdef class Request:
         return 0
 
     cdef int finish(self) except -1:
+        """Queue the end of the response. A body shorter than its Content-Length closes the connection."""
         if not self.head_sent:
-            self.send_head(8)
+            self.send_head(extra=8)  # This leaves room for the last chunk.
         self.require_active()
         if self.chunked:
             self.put_bytes(b"0\r\n\r\n", 5)
@@ -711,20 +736,20 @@ cdef class Request:
         # Files in /proc and /sys occupy no blocks, and their st_size is unrelated to their content.
         if not (stat_module.S_ISREG(file_stat.st_mode) and file_stat.st_size and file_stat.st_blocks):
             return False
-        left = max(file_stat.st_size - offset, 0)
+        file_bytes = max(file_stat.st_size - offset, 0)
         if self.length >= 0:
-            left = min(left, self.length - self.sent)
+            file_bytes = min(file_bytes, self.length - self.sent)
         if not self.head_sent:
-            self.send_head(32)
-        if self.no_body or not left:
+            self.send_head(extra=32)  # This leaves room for a chunk-size line.
+        if self.no_body or not file_bytes:
             return True
         if self.chunked:
-            self.put_bytes(line, chunk_head(line, left))
+            self.put_bytes(line, chunk_head(line, file_bytes))
         duplicate = os.dup(fd)
-        if fc_http_send_file(self.req, duplicate, offset, left) < 0:
+        if fc_http_send_file(self.req, duplicate, offset, file_bytes) < 0:
             os.close(duplicate)
             raise MemoryError("cannot grow the output queue for the response: out of memory")
-        self.sent += left
+        self.sent += file_bytes
         if self.chunked:
             self.put_bytes(b"\r\n", 2)
         return True
