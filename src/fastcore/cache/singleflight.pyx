@@ -68,11 +68,12 @@ cdef class _ThreadWaiter:
             PyThread_free_lock(self.lock)
 
     def sleep(self):
+        """Block until `wake` releases the lock. A signal interrupts the wait so that its handler can run."""
         cdef PyThread_type_lock lock = self.lock
         cdef PyLockStatus status = PY_LOCK_INTR
         while status == PY_LOCK_INTR:
             with nogil:
-                status = PyThread_acquire_lock_timed(lock, -1, 1)
+                status = PyThread_acquire_lock_timed(lock, timeout=-1, interruptible=1)
             if status == PY_LOCK_INTR:
                 PyErr_CheckSignals()
 
@@ -130,6 +131,7 @@ cdef class Flight:
         self.process = getpid()
         self.waiters = []
         self.awaited = []
+        # The parent is the innermost enclosing computation that is still running.
         self.parent = innermost.get()
         while self.parent is not None and self.parent.state != RUNNING:
             self.parent = self.parent.parent
@@ -164,6 +166,7 @@ cdef class Flight:
                 continue
             if flight in enclosing:
                 return True
+            # Waiting blocks the caller's greenlet or thread, and with it any computation that runs there.
             if isinstance(waiter, _HubWaiter) and flight.is_owner():
                 return True
             if isinstance(waiter, _ThreadWaiter) and flight.thread == PyThread_get_thread_ident():
@@ -174,7 +177,7 @@ cdef class Flight:
 
     cdef bint awaits_task(self, object task) except -1:
         """Return whether this computation is known to await `task`, through `await`, `gather` or other computations."""
-        cdef dict joined = {
+        cdef dict flight_by_task = {
             (<_TaskWaiter>waiter).task: flight
             for waiter, flight in waiting.copy().items() if isinstance(waiter, _TaskWaiter)
         }
@@ -189,7 +192,7 @@ cdef class Flight:
             seen.add(awaited)
             if not isinstance(awaited, Flight):
                 # asyncio has no public API for these two attributes. Without them, the time limit detects the deadlock.
-                pending += [joined.get(awaited), getattr(awaited, "_fut_waiter", None)]
+                pending += [flight_by_task.get(awaited), getattr(awaited, "_fut_waiter", None)]
                 pending += getattr(awaited, "_children", ())
             elif (<Flight>awaited).state == RUNNING and (<Flight>awaited).task is not None:
                 pending.append((<Flight>awaited).task())
@@ -206,6 +209,7 @@ cdef class Flight:
             enclosing.append(flight)
             flight = flight.parent
         if self.depends_on(waiter, enclosing):
+            # An enclosing computation need not await a task that it has created, so such a deadlock is uncertain.
             if not isinstance(waiter, _TaskWaiter) or self.task is None or self.awaits_task((<_TaskWaiter>waiter).task):
                 raise RuntimeError(DEADLOCK)
             (<_TaskWaiter>waiter).may_deadlock = True
@@ -244,7 +248,10 @@ cdef class Flight:
 
     cdef bint wait(self) except -1:
         """Block until the computation finishes. See `succeeded` for the result."""
-        hub = hub_finder()() if "gevent" in sys.modules else None
+        hub = None
+        if "gevent" in sys.modules:
+            get_hub_if_exists = hub_finder()
+            hub = get_hub_if_exists()
         waiter = _ThreadWaiter() if hub is None else _HubWaiter(hub)
         enclosing = self.add_waiter(waiter)
         try:
@@ -266,6 +273,7 @@ cdef class Flight:
             self.remove_waiter(waiter, enclosing)
             if timer is not None:
                 timer.cancel()
+        # If the dependency still exists after the time limit, treat it as a deadlock.
         if timer is not None and self.depends_on(waiter, enclosing):
             raise RuntimeError(DEADLOCK)
         return self.succeeded()
@@ -304,7 +312,7 @@ cdef class SingleFlight:
             flight = self.in_flight.setdefault(key, new_flight)
             if flight is new_flight or flight.can_join(new_flight):
                 break
-            self.in_flight[key] = new_flight
+            self.in_flight[key] = new_flight  # Replace a computation that this caller cannot wait for.
         first[0] = flight is new_flight
         if first[0]:
             innermost.set(flight)
@@ -347,11 +355,11 @@ cdef class SingleFlight:
         Raises:
             RuntimeError: `fn` directly or indirectly waits for its own key.
         """
-        cdef bint first = False
+        cdef bint is_leader = False
         cdef Flight flight
         while True:
-            flight = self.join(key, None, &first)
-            if first:
+            flight = self.join(key, None, &is_leader)
+            if is_leader:
                 try:
                     value = fn()
                 except BaseException as error:
@@ -359,7 +367,7 @@ cdef class SingleFlight:
                     raise
                 self.succeed(key, flight, value)
                 return value
-            if flight.wait():
+            if flight.wait():  # False means that the leader was interrupted, so try again.
                 return flight.value
 
     def waiting(self):

@@ -14,17 +14,22 @@ cdef enum:
 cdef inline int64_t seek(Cache self, object key) except -1:
     """Return the entry index for `key`, or 0 if it is missing or expired."""
     cdef double now = 0
-    # `late` means that the time is read after the lookup, which saves reading it on a miss. That is safe only with the
-    # built-in clock. A user-supplied timer runs Python code, which could remove the entry that was just found.
-    cdef bint late = self.t.timed and self.clock.native
+    # Reading the time after the lookup saves reading it on a miss. That is safe only with the built-in clock. A
+    # user-supplied timer runs Python code, which could remove the entry that was just found.
+    cdef bint is_expired
+    cdef bint reads_clock_last = self.t.timed and self.clock.native
     cdef Py_hash_t hash
     cdef int64_t i
-    if self.t.timed and not late:
+    if self.t.timed and not reads_clock_last:
         now = self.clock.read()
     hash = hash_of(<PyObject *>key)
     i = find(&self.t, <PyObject *>key, hash)
     if i != 0 and self.t.timed:
-        if self.clock.passed(self.t.entries[i].at) if late else not now < self.t.entries[i].at:
+        if reads_clock_last:
+            is_expired = self.clock.passed(self.t.entries[i].at)
+        else:
+            is_expired = not now < self.t.entries[i].at
+        if is_expired:  # An entry does not expire for a thread whose iterator is positioned on it.
             return i if is_current(&self.t, <uint32_t>i) else 0
     return i
 
@@ -69,7 +74,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     hash = hash_of(<PyObject *>key)
     if self.overrides & (POPITEM | DELITEM):
         self.evict_via_overrides(key, hash, size)
-    i = <uint32_t>find(table, <PyObject *>key, hash)
+    i = <uint32_t>find(table, <PyObject *>key, hash)  # `i` is 0 while the key has no entry.
     reserve(table)
     if self.computing and not admit_write(self, key, hash):
         return 0

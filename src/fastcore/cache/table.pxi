@@ -110,7 +110,7 @@ cdef int64_t find(Table *table, PyObject *key, Py_hash_t hash) except -1:
     cdef uint64_t version
     cdef PyObject *stored
     cdef int equal
-    cdef int tries = 0
+    cdef int restarts = 0
     if table.used == 0:
         return 0
     slot = tag >> table.shift
@@ -121,7 +121,7 @@ cdef int64_t find(Table *table, PyObject *key, Py_hash_t hash) except -1:
         if table.slots[slot].tag == tag and table.entries[i].hash == hash:
             stored = table.entries[i].key
             equal = keys_equal(stored, key)
-            if equal < 0:
+            if equal < 0:  # Only Python's `==` can decide. If it changes the table, the search starts again.
                 version = table.version
                 Py_INCREF(<object>stored)
                 try:
@@ -129,8 +129,8 @@ cdef int64_t find(Table *table, PyObject *key, Py_hash_t hash) except -1:
                 finally:
                     Py_DECREF(<object>stored)
                 if version != table.version:
-                    tries += 1
-                    if tries > RETRIES_MAX:
+                    restarts += 1
+                    if restarts > RETRIES_MAX:
                         raise RuntimeError("lookup failed: a key's __eq__ keeps changing the cache")
                     if table.used == 0:
                         return 0
@@ -265,6 +265,7 @@ cdef inline void heap_put(Table *table, uint32_t heap_index, uint32_t i) noexcep
 
 
 cdef void heap_up(Table *table, uint32_t heap_index, uint32_t i) noexcept:
+    """Place entry `i` in the expiry heap, starting at the vacant `heap_index` and moving up past later deadlines."""
     cdef uint32_t parent
     while heap_index > 0:
         parent = (heap_index - 1) >> 1
@@ -306,6 +307,7 @@ cdef void schedule(Table *table, uint32_t i, double at, bint custom_ttl) noexcep
     cdef Entry *entries = table.entries
     cdef uint32_t last = entries[END].sooner
     entries[i].at = at
+    # The list must stay sorted, so a deadline that may not belong at its end goes into the heap.
     if custom_ttl or (last != END and at < entries[last].at):
         table.heap_used += 1
         heap_up(table, table.heap_used - 1, i)
@@ -318,6 +320,7 @@ cdef void schedule(Table *table, uint32_t i, double at, bint custom_ttl) noexcep
 
 
 cdef inline void unschedule(Table *table, uint32_t i) noexcept:
+    """Remove entry `i` from the expiry heap or list, whichever holds it. A `heap_index` of 0 means the list."""
     cdef uint32_t sooner, later
     if table.entries[i].heap_index != 0:
         heap_remove(table, i)
@@ -331,13 +334,13 @@ cdef inline void unschedule(Table *table, uint32_t i) noexcept:
 cdef inline uint32_t first_expired(Table *table, double now) noexcept:
     """Return the expired entry with the earliest deadline, or 0 if none has expired."""
     cdef uint32_t i = table.entries[END].later
-    cdef uint32_t other
+    cdef uint32_t heap_top
     if i != END and now < table.entries[i].at:
         i = 0
     if table.heap_used > 0:
-        other = table.heap[0]
-        if not now < table.entries[other].at and (i == 0 or table.entries[other].at < table.entries[i].at):
-            i = other
+        heap_top = table.heap[0]
+        if not now < table.entries[heap_top].at and (i == 0 or table.entries[heap_top].at < table.entries[i].at):
+            i = heap_top
     return i
 
 
@@ -352,9 +355,9 @@ cdef void remove(Table *table, uint32_t i, Chain *chain) noexcept:
         unschedule(table, i)
     table.used -= 1
     table.version += 1
-    if table.sized:
+    if table.sized:  # An empty table is reset to exactly 0, which discards accumulated rounding errors.
         table.current = table.current - table.sizes[i] if table.used > 0 else 0
-    table.entries[i].newer = 0
+    table.entries[i].newer = 0  # The chain is linked through `newer`.
     if chain.tail != 0:
         table.entries[chain.tail].newer = i
     else:
@@ -366,6 +369,7 @@ cdef void discard_all(Table *table) noexcept:
     """Remove all entries from the table and release their keys and values, least recently used first."""
     if table.used == 0:
         return
+    # The LRU list is already linked through `newer`, so it serves as the chain of removed entries.
     cdef Chain removed = Chain(table.entries[END].newer, table.entries[END].older)
     cursors_finish(table)
     reset_lists(table)
@@ -379,20 +383,20 @@ cdef void discard_all(Table *table) noexcept:
 
 cdef uint64_t drop_expired(Table *table, double now, uint64_t max_count, Chain *chain) noexcept:
     """Move up to `max_count` expired entries from the table to the list `chain`, earliest first. Return how many."""
-    cdef uint64_t n = 0
+    cdef uint64_t count = 0
     cdef uint32_t i
     cdef uint32_t skipped = 0
-    while n < max_count:
+    while count < max_count:
         i = first_expired(table, now)
         if i == 0:
             break
-        if is_current(table, i):
+        if is_current(table, i):  # An iterator is on this entry, so set it aside in a list linked through `later`.
             unschedule(table, i)
             table.entries[i].later = skipped
             skipped = i
         else:
             remove(table, i, chain)
-            n += 1
+            count += 1
     while skipped != 0:   # These entries have the earliest deadlines, so they go to the front of the expiry list.
         i = skipped
         skipped = table.entries[i].later
@@ -400,7 +404,7 @@ cdef uint64_t drop_expired(Table *table, double now, uint64_t max_count, Chain *
         table.entries[i].later = table.entries[END].later
         table.entries[table.entries[i].later].sooner = i
         table.entries[END].later = i
-    return n
+    return count
 
 
 cdef uint32_t add(Table *table, PyObject *key, Py_hash_t hash, PyObject *value, double size) noexcept:
@@ -498,7 +502,7 @@ cdef int grow_index(Table *table, uint64_t entries) except -1:
 cdef int grow(Table *table) except -1:
     """Double the entry array, or grow it only as far as `maxsize` requires. On MemoryError the items are unchanged."""
     cdef uint64_t capacity = max(2 * <uint64_t>table.capacity, <uint64_t>CAPACITY_MIN)
-    cdef void *moved
+    cdef void *block
     cdef Entry *entries
     # A full cache normally needs `maxsize` + 2 entries: one extra for the list sentinel, and one to hold a new item
     # until the evicted item is released. Stop at that size to save memory. Skip this cap if the array has already
@@ -508,20 +512,21 @@ cdef int grow(Table *table) except -1:
     if capacity > ENTRIES_MAX:
         raise MemoryError(f"a cache cannot hold more than {ENTRIES_MAX} items")
     grow_index(table, capacity)
-    moved = PyMem_RawMalloc((capacity + 1) * sizeof(Entry))
-    if moved == NULL:
+    block = PyMem_RawMalloc((capacity + 1) * sizeof(Entry))
+    if block == NULL:
         raise MemoryError
-    entries = <Entry *>((<uintptr_t>moved + sizeof(Entry) - 1) & ~<uintptr_t>(sizeof(Entry) - 1))
+    # Align the array to the size of an entry. The allocation has one spare entry for that.
+    entries = <Entry *>((<uintptr_t>block + sizeof(Entry) - 1) & ~<uintptr_t>(sizeof(Entry) - 1))
     if table.filled > 0:
         memcpy(entries, table.entries, table.filled * sizeof(Entry))
     PyMem_RawFree(table.block)
-    table.block = moved
+    table.block = block
     table.entries = entries
     if table.sized:
-        moved = PyMem_RawRealloc(table.sizes, capacity * sizeof(double))
-        if moved == NULL:
+        block = PyMem_RawRealloc(table.sizes, capacity * sizeof(double))
+        if block == NULL:
             raise MemoryError
-        table.sizes = <double *>moved
+        table.sizes = <double *>block
     if table.capacity == 0:
         table.filled = FIRST
         reset_lists(table)
@@ -599,38 +604,38 @@ cdef int copy_deadlines(Table *to, const Table *source, const uint32_t *moved) e
     while to.heap_capacity < source.heap_used:
         grow_heap(to)
     while i != END:
-        schedule(to, moved[i], source.entries[i].at, False)
+        schedule(to, moved[i], source.entries[i].at, custom_ttl=False)
         i = source.entries[i].later
     for heap_index in range(source.heap_used):
         i = source.heap[heap_index]
-        schedule(to, moved[i], source.entries[i].at, True)
+        schedule(to, moved[i], source.entries[i].at, custom_ttl=True)
     return 0
 
 
 cdef int copy_table(Table *to, const Table *source) except -1:
     """Copy all items into an empty table with the same settings, preserving LRU, insertion and expiry order."""
-    cdef uint32_t *moved
+    cdef uint32_t *new_index
     cdef const Entry *entry
     cdef uint32_t i
     if source.used == 0:
         return 0
-    moved = <uint32_t *>PyMem_RawMalloc(source.filled * sizeof(uint32_t))
-    if moved == NULL:
+    new_index = <uint32_t *>PyMem_RawMalloc(source.filled * sizeof(uint32_t))
+    if new_index == NULL:
         raise MemoryError
     try:
         i = source.entries[END].after
         while i != END:
             reserve(to)
             entry = &source.entries[i]
-            moved[i] = add(to, entry.key, entry.hash, entry.value, source.sizes[i] if source.sized else 0)
+            new_index[i] = add(to, entry.key, entry.hash, entry.value, source.sizes[i] if source.sized else 0)
             i = source.entries[i].after
         i = source.entries[END].newer
         while i != END:
-            touch(to, moved[i])
+            touch(to, new_index[i])
             i = source.entries[i].newer
         if source.timed:
-            copy_deadlines(to, source, moved)
+            copy_deadlines(to, source, new_index)
         to.current = source.current
     finally:
-        PyMem_RawFree(moved)
+        PyMem_RawFree(new_index)
     return 0

@@ -40,6 +40,7 @@ cdef class Timer:
         return frozen
 
     cdef double read(self) except? -1.0:
+        """Return the current time as a double, or the frozen time if the calling thread is in a `with` block."""
         cdef _FrozenTime frozen
         if self.frozen is not None:
             frozen = self.find_frozen()
@@ -49,8 +50,8 @@ cdef class Timer:
 
     cdef double number(self, object instant) except? -1.0:
         """Convert a value of the timer to a double. One that a double cannot hold is measured from the first one."""
-        cdef double found
-        if not self.plain and self.origin is None:
+        cdef double converted
+        if not self.plain and self.origin is None:  # The first value decides whether times convert directly.
             if isinstance(instant, int):
                 self.plain = instant.bit_length() <= EXACT_BITS
             else:
@@ -58,27 +59,27 @@ cdef class Timer:
             if not self.plain:
                 self.origin = instant
         if self.plain:
-            found = instant
+            converted = instant
         else:
-            passed = instant - self.origin
-            found = passed / MICROSECOND if isinstance(passed, timedelta) else passed
-        if isnan(found):
+            elapsed = instant - self.origin
+            converted = elapsed / MICROSECOND if isinstance(elapsed, timedelta) else elapsed
+        if isnan(converted):
             raise ValueError("the time must not be NaN; check the cache's timer function")
-        return found
+        return converted
 
     cdef double span(self, object ttl) except? -1.0:
         """Convert `ttl` to a double in the cache's internal time unit. The timer must have been read at least once.
 
         Raises TypeError if `ttl` cannot be added to the timer's values.
         """
-        cdef double found
+        cdef double duration
         if self.plain or (isinstance(ttl, (int, float)) and isinstance(self.origin, int)):
-            found = ttl
+            duration = ttl
         else:
-            found = self.number(self.origin + ttl)
-        if isnan(found):
+            duration = self.number(self.origin + ttl)
+        if isnan(duration):
             raise ValueError("ttl must not be NaN")
-        return found
+        return duration
 
     cdef bint passed(self, double deadline) noexcept:
         """Return whether `deadline` has passed. The cache's timer must be the default, `time.monotonic`.
@@ -95,6 +96,7 @@ cdef class Timer:
         return self.timer() if frozen is None else frozen.value
 
     def __enter__(self):
+        """Freeze the time for the calling thread and return it. A nested block keeps the time of the outer one."""
         cdef _FrozenTime frozen = self.find_frozen()
         if frozen is None:
             frozen = _FrozenTime.__new__(_FrozenTime)
@@ -107,6 +109,7 @@ cdef class Timer:
         return frozen.value
 
     def __exit__(self, *exc):
+        """Leave a block. Leaving the outermost one unlinks the thread's frozen time from the list."""
         cdef _FrozenTime frozen = self.find_frozen()
         cdef _FrozenTime previous = self.frozen
         if frozen is None:   # A generator can enter the block in one thread and leave it in another.

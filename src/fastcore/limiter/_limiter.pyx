@@ -158,6 +158,7 @@ cdef inline uint64_t cost_of(object cost) except? 0:
     if not isinstance(cost, int):
         raise TypeError(f"cost must be an int, not {type(cost).__name__}")
     value = PyLong_AsLongLongAndOverflow(cost, &overflow)
+    # On overflow, `value` is -1 and `overflow` has the sign of the number.
     if value < 0 and overflow <= 0:
         raise ValueError(f"cost must be non-negative, not {cost}")
     return <uint64_t>-1 if overflow else value
@@ -179,12 +180,13 @@ cdef uint64_t time_of(object now) except? 0:
 
 
 cdef int init_gcra(fc_gcra *gcra, quota) except -1:
+    """Initialize `gcra` from a Quota. Raises ValueError if its numbers do not fit the C implementation."""
     rate, period_ns = quota.as_ratio()
-    too_long = f"quota {quota}: the period and burst refill time must be 1 to {FC_GCRA_TIME_MAX} ns (146 years)"
+    out_of_range = f"quota {quota}: the period and burst refill time must be 1 to {FC_GCRA_TIME_MAX} ns (146 years)"
     if not (0 < period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.limit < 1 << 64):
-        raise ValueError(too_long)
+        raise ValueError(out_of_range)
     if not fc_gcra_init(gcra, rate, period_ns, quota.limit):
-        raise ValueError(too_long)
+        raise ValueError(out_of_range)
     return 0
 
 
@@ -270,7 +272,7 @@ cdef class RateLimiter:
         log_entries=None,
         str on_table_full not None="closed",
     ):
-        cdef fc_hash_key random
+        cdef fc_hash_key table_key
         cdef bytes seed = os.urandom(16)
         cdef bytes scope
         if burst is not None and not burst and not isinstance(burst, bool):
@@ -281,7 +283,7 @@ cdef class RateLimiter:
         cdef uint64_t keys = PRIVATE_WINDOW_CAPACITY if is_window and region is None else CAPACITY
         if capacity is not None:
             keys = capacity
-        cdef uint64_t spare = max(keys, LOG_ENTRIES_MIN)
+        cdef uint64_t log_capacity = max(keys, LOG_ENTRIES_MIN)
         if not 1 <= keys <= FC_LIMITER_KEYS_MAX:
             raise ValueError(f"capacity must be between 1 and {FC_LIMITER_KEYS_MAX}, not {capacity}")
         if log_entries is not None:
@@ -289,21 +291,21 @@ cdef class RateLimiter:
                 raise ValueError("log_entries applies only to a sliding window, so it must not be combined with burst")
             if not 0 <= log_entries <= FC_LIMITER_KEYS_MAX:
                 raise ValueError(f"log_entries must be between 0 and {FC_LIMITER_KEYS_MAX}, not {log_entries}")
-            spare = log_entries
+            log_capacity = log_entries
         if is_window:
             limit, period_ns = self.quota.as_window()
             self.explicit_window = fc_window(limit, period_ns, False, on_table_full == "open", False)
             self.monotonic_window = self.explicit_window
             self.monotonic_window.monotonic = True
-            self.size = fc_windows_size(keys, spare)
+            self.size = fc_windows_size(keys, log_capacity)
             section += ".window"
-            quota = f"{limit} {period_ns}"
+            quota_id = f"{limit} {period_ns}"
         else:
             init_gcra(&self.explicit_gcra, self.quota)
             self.monotonic_gcra = self.explicit_gcra
-            self.monotonic_gcra.back_ns = <uint64_t>-1
+            self.monotonic_gcra.back_ns = <uint64_t>-1  # The monotonic clock needs no check for backward jumps.
             self.size = fc_limiter_size(keys)
-            quota = f"{self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}"
+            quota_id = f"{self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}"
         if on_table_full not in ON_TABLE_FULL:
             raise ValueError(f"on_table_full must be 'open' or 'closed', not {on_table_full!r}")
         if region is None:
@@ -316,14 +318,14 @@ cdef class RateLimiter:
         else:
             self.base = region.address(section, self.size, 0)
             self.region = region
-        memcpy(&random, PyBytes_AS_STRING(seed), 16)
+        memcpy(&table_key, PyBytes_AS_STRING(seed), 16)
         cdef int error
         if is_window:
-            error = fc_windows_open(&self.windows, self.base, keys, spare, &random)
-            random = self.windows.key
+            error = fc_windows_open(&self.windows, self.base, keys, log_capacity, &table_key)
+            table_key = self.windows.key
         else:
-            error = fc_limiter_open(&self.table, self.base, self.size, keys, &random, ON_TABLE_FULL[on_table_full])
-            random = self.table.key
+            error = fc_limiter_open(&self.table, self.base, self.size, keys, &table_key, ON_TABLE_FULL[on_table_full])
+            table_key = self.table.key
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(
                 f"timed out waiting for another process to unlock the rate limiter in shared memory section {section!r}"
@@ -335,12 +337,12 @@ cdef class RateLimiter:
             )
         # Derive a hash seed for each type of key from the table's random key, which all processes have in common. Two
         # limiters therefore share their counts if they have the same name or, without a name, the same quota.
-        scope = (f"name {name}" if name else f"quota {quota}").encode()
+        scope = (f"name {name}" if name else f"quota {quota_id}").encode()
         for kind in range(4):
             first = bytes([kind, 0]) + scope
             second = bytes([kind, 1]) + scope
-            self.keys[kind].k0 = fc_hash(&random, PyBytes_AS_STRING(first), len(first))
-            self.keys[kind].k1 = fc_hash(&random, PyBytes_AS_STRING(second), len(second))
+            self.keys[kind].k0 = fc_hash(&table_key, PyBytes_AS_STRING(first), len(first))
+            self.keys[kind].k1 = fc_hash(&table_key, PyBytes_AS_STRING(second), len(second))
 
     def __dealloc__(self):
         if self.region is not None:
@@ -362,6 +364,7 @@ cdef class RateLimiter:
         return fc_hash(&self.keys[part.kind], part.p, part.n) or 1
 
     cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil:
+        """Charge `cost` to a key's fingerprint. Return False if the table was full, so that a fallback decided."""
         if self.windows.head != NULL:
             if now_ns == USE_MONOTONIC:
                 return fc_windows_hit(&self.windows, &self.monotonic_window, key, fc_monotonic_ns(), cost, result)
@@ -382,11 +385,11 @@ cdef class RateLimiter:
             A RateLimitResult, which is truthy if the request was allowed.
         """
         cdef fc_gcra_result result
-        cdef uint64_t full = self.windows.full  # An eviction increases it, although the limit is enforced.
+        cdef uint64_t full_before = self.windows.full  # An eviction increases it, although the limit is enforced.
         cdef bint enforced = self.check(
             self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &result
         )
-        if not enforced or self.windows.full != full:
+        if not enforced or self.windows.full != full_before:
             warn_table_full(self)
         return make_result(&result, enforced)
 
@@ -445,6 +448,10 @@ cdef class RateLimiter:
 
 cdef int describe_request(RateLimiter limiter, fc_limiter_limit *limit, key, uint64_t cost,
                           bint explicit_time) except -1:
+    """Fill `limit` with the limiter's tables and the request's key and cost.
+
+    `explicit_time` selects the settings for a time that the caller supplies, which may jump backwards.
+    """
     memset(limit, 0, sizeof(fc_limiter_limit))
     limit.limiter = &limiter.table
     limit.quota = &limiter.explicit_gcra if explicit_time else &limiter.monotonic_gcra
@@ -456,6 +463,7 @@ cdef int describe_request(RateLimiter limiter, fc_limiter_limit *limit, key, uin
 
 
 cdef int warn_table_full(RateLimiter limiter) except -1:
+    """Log that the limiter's table is full, at most once per WARNING_INTERVAL_NS."""
     cdef uint64_t now_ns = fc_monotonic_ns()
     if now_ns >= limiter.next_warning_ns:
         limiter.next_warning_ns = now_ns + WARNING_INTERVAL_NS
@@ -468,15 +476,15 @@ cdef int warn_table_full(RateLimiter limiter) except -1:
 
 cdef uint64_t fingerprint_tuple(const fc_hash_key *key, tuple parts) except 0:
     """Hash a tuple key. Each element is prefixed with its type and length, so ("a", "bc") and ("ab", "c") differ."""
-    cdef char[INLINE] inline_text
-    cdef char *text = inline_text
+    cdef char[INLINE] inline_buffer
+    cdef char *encoded = inline_buffer
     cdef size_t used = 0
     cdef size_t capacity = INLINE
     cdef size_t needed
     cdef Part part
     cdef uint64_t head
     cdef char *larger
-    text[0] = 0
+    encoded[0] = 0
     if not parts:
         raise ValueError("a tuple key must not be empty")
     try:
@@ -489,19 +497,19 @@ cdef uint64_t fingerprint_tuple(const fc_hash_key *key, tuple parts) except 0:
                 larger = <char *>PyMem_Malloc(2 * needed)
                 if larger == NULL:
                     raise MemoryError
-                memcpy(larger, text, used)
-                if text != inline_text:
-                    PyMem_Free(text)
-                text = larger
+                memcpy(larger, encoded, used)
+                if encoded != inline_buffer:
+                    PyMem_Free(encoded)
+                encoded = larger
                 capacity = 2 * needed
             head = <uint64_t>part.n << 2 | <uint64_t>part.kind
-            memcpy(text + used, &head, sizeof(head))
-            memcpy(text + used + sizeof(head), part.p, part.n)
+            memcpy(encoded + used, &head, sizeof(head))
+            memcpy(encoded + used + sizeof(head), part.p, part.n)
             used = needed
-        return fc_hash(key, text, used) or 1
+        return fc_hash(key, encoded, used) or 1  # A fingerprint is never 0, which signals an exception here.
     finally:
-        if text != inline_text:
-            PyMem_Free(text)
+        if encoded != inline_buffer:
+            PyMem_Free(encoded)
 
 
 include "combined.pxi"

@@ -89,6 +89,7 @@ cdef class RateLimits:
             one = limiter
             for previous in limiters[:i]:
                 other = previous
+                # Limiters count in the same entries if they have the same table and the same hash key.
                 if other.base == one.base and other.keys[0].k0 == one.keys[0].k0:
                     raise ValueError(
                         f"the rate limiters {other!r} and {one!r} share their state; give them different names"
@@ -112,18 +113,19 @@ cdef class RateLimits:
         The returned RateLimitResults is truthy if the request was allowed.
         """
         cdef fc_limiter_limit[LIMITS_MAX] limits
-        cdef uint64_t[LIMITS_MAX] full
+        cdef uint64_t[LIMITS_MAX] full_before
         cdef uint64_t units = cost_of(cost)
         cdef uint32_t i
-        cdef uint32_t n = len(self.limiters)
-        for i in range(n):
+        cdef uint32_t count = len(self.limiters)
+        for i in range(count):
             describe_request(self.limiters[i], &limits[i], key, units, now is not None)
-            full[i] = (<RateLimiter>self.limiters[i]).windows.full
-        fc_limiter_hit_all(limits, n, fc_monotonic_ns() if now is None else time_of(now))
-        for i in range(n):
-            if limits[i].full or (<RateLimiter>self.limiters[i]).windows.full != full[i]:
+            full_before[i] = (<RateLimiter>self.limiters[i]).windows.full
+        fc_limiter_hit_all(limits, count, fc_monotonic_ns() if now is None else time_of(now))
+        for i in range(count):
+            # A full sliding window may evict a key instead of failing, which only its counter shows.
+            if limits[i].full or (<RateLimiter>self.limiters[i]).windows.full != full_before[i]:
                 warn_table_full(self.limiters[i])
-        return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(n)])
+        return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(count)])
 
     def peek(self, key, cost=1, now=None):
         """Return whether each limit would allow `cost` units for `key`, as RateLimitResults. No quota is used."""

@@ -89,6 +89,7 @@ cdef object pickle_error(object handle):
 
 
 cdef object damage_error(const fc_damage *damage, object display_path):
+    """Return a CorruptionError that says where the damage is, and how to recover."""
     file = os.fsdecode(damage.name)
     reason = damage.what.decode() if damage.what != NULL else "integrity check failed"
     position = f"{file}, offset {damage.offset}" if damage.offset else file

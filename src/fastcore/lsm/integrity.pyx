@@ -138,6 +138,7 @@ cdef uint64_t TIME_SLICE_NS = 50_000_000
 
 
 cdef object error_of(int error, object display_path):
+    """Return the `fastcore.lsm` exception for an error code of a check or a repair."""
     if error == -errno.ENOMEM:
         return MemoryError()
     text = fc_store_strerror(error).decode()
@@ -152,7 +153,8 @@ cdef object error_of(int error, object display_path):
     if error == -errno.ENOSPC:
         return lsm.DiskFullError(errno.ENOSPC,
             f"{text}: repair needs about as much free space as the damaged tables occupy", display_path)
-    return lsm.StoreError(-error if -200 < error < 0 else errno.EIO, text, display_path)
+    is_errno = -200 < error < 0  # The library's own codes are far below.
+    return lsm.StoreError(-error if is_errno else errno.EIO, text, display_path)
 
 
 cdef run_to_completion(object operation, Disk disk, object progress):
@@ -160,7 +162,7 @@ cdef run_to_completion(object operation, Disk disk, object progress):
     cdef int result = run_blocking(True, operation.open)
     if result == 0:
         result = 1
-    while result == 1:
+    while result == 1:  # 1 means that work remains, 0 that it is done, and a negative value is an error.
         result = run_blocking(True, operation.run_slice)
         PyErr_CheckSignals()
         if progress is not None and result >= 0:
@@ -196,6 +198,7 @@ cdef class Check:
             return fc_store_check_open(disk, &self.c)
 
     cpdef int run_slice(self):
+        """Work for up to TIME_SLICE_NS. Return 1 if work remains, 0 if it is done, or a negative error code."""
         cdef int result = 1
         cdef uint64_t until
         with nogil:
@@ -210,18 +213,30 @@ cdef class Check:
         return report.bytes_done, report.bytes
 
     cdef object report(self):
-        cdef fc_store_check_report r
-        cdef const fc_problem *p
+        cdef fc_store_check_report totals
+        cdef const fc_problem *c_problems
+        cdef const fc_damage *damage
         cdef size_t i
-        cdef size_t n = fc_store_check_problems(self.c, &p)
-        fc_store_check_get_report(self.c, &r)
+        cdef size_t count = fc_store_check_problems(self.c, &c_problems)
+        fc_store_check_get_report(self.c, &totals)
         found = []
-        for i in range(n):
-            file = os.fsdecode(p[i].damage.name)
-            found.append(Problem(PROBLEMS[p[i].kind], file, p[i].damage.offset, p[i].damage.what.decode()))
+        for i in range(count):
+            damage = &c_problems[i].damage
+            file = os.fsdecode(damage.name)
+            found.append(Problem(PROBLEMS[c_problems[i].kind], file, damage.offset, damage.what.decode()))
         problems = tuple(found)
-        return CheckReport(r.bytes, r.keyspaces, r.tables, r.blocks, r.entries, r.log_records, r.log_torn_bytes,
-                           bool(r.manifest), r.damages + r.missing, problems)
+        return CheckReport(
+            bytes=totals.bytes,
+            keyspaces=totals.keyspaces,
+            tables=totals.tables,
+            blocks=totals.blocks,
+            entries=totals.entries,
+            log_records=totals.log_records,
+            log_torn_bytes=totals.log_torn_bytes,
+            manifest=bool(totals.manifest),
+            damages=totals.damages + totals.missing,
+            problems=problems,
+        )
 
 
 def verify(location, *, progress=None):
@@ -238,14 +253,14 @@ def verify(location, *, progress=None):
         MissingError: The store does not exist.
     """
     cdef Check check = Check.__new__(Check)
-    cdef bint own = False
+    cdef bint owns_disk = False
     if isinstance(location, lsm.Store):
         check.core = (<Store>location).core
         check.core.use()
         check.disk = check.core.disk
     else:
-        own = not isinstance(location, Disk)
-        check.disk = open_disk(location) if own else location
+        owns_disk = not isinstance(location, Disk)
+        check.disk = open_disk(location) if owns_disk else location
     try:
         run_to_completion(check, check.disk, progress)
         return check.report()
@@ -253,7 +268,7 @@ def verify(location, *, progress=None):
         if check.c != NULL:
             fc_store_check_close(check.c)
             check.c = NULL
-        if own:
+        if owns_disk:
             check.disk.close()
 
 
@@ -284,6 +299,7 @@ cdef class Repair:
             return fc_store_repair_open(disk, &self.r)
 
     cpdef int run_slice(self):
+        """Work for up to TIME_SLICE_NS. Return 1 if work remains, 0 if it is done, or a negative error code."""
         cdef int result = 1
         cdef uint64_t until
         with nogil:
@@ -304,20 +320,40 @@ cdef class Repair:
         return name.p[:name.n].decode(errors="replace")
 
     cdef object report(self):
-        cdef fc_store_repair_report r
-        cdef const fc_store_loss *l
+        cdef fc_store_repair_report totals
+        cdef const fc_store_loss *c_losses
         cdef const char *const *moved
         cdef size_t i
-        cdef size_t n = fc_store_repair_losses(self.r, &l)
-        fc_store_repair_get_report(self.r, &r)
-        losses = tuple([Loss(os.fsdecode(l[i].damage.name), l[i].damage.offset, l[i].bytes, l[i].damage.what.decode(),
-                             self.name_of(&l[i]), key_of(l[i].first, l[i].from_known), key_of(l[i].last, l[i].to_known))
-                        for i in range(n)])
-        n = fc_store_repair_moved(self.r, &moved)
-        names = tuple([os.fsdecode(moved[i]) for i in range(n)])
-        return RepairReport(bool(r.changed), r.tables_sound, r.tables_salvaged, r.tables_lost, r.entries_salvaged,
-                            r.log_records, r.keyspaces_rebuilt, r.bytes_lost, bool(r.manifest_lost),
-                            bool(r.log_replaced), losses, names)
+        cdef size_t loss_count = fc_store_repair_losses(self.r, &c_losses)
+        fc_store_repair_get_report(self.r, &totals)
+        losses = tuple([self.describe_loss(&c_losses[i]) for i in range(loss_count)])
+        cdef size_t moved_count = fc_store_repair_moved(self.r, &moved)
+        moved_paths = tuple([os.fsdecode(moved[i]) for i in range(moved_count)])
+        return RepairReport(
+            changed=bool(totals.changed),
+            tables_intact=totals.tables_sound,
+            tables_salvaged=totals.tables_salvaged,
+            tables_lost=totals.tables_lost,
+            entries_salvaged=totals.entries_salvaged,
+            log_records=totals.log_records,
+            keyspaces_rebuilt=totals.keyspaces_rebuilt,
+            bytes_lost=totals.bytes_lost,
+            manifest_lost=bool(totals.manifest_lost),
+            log_replaced=bool(totals.log_replaced),
+            losses=losses,
+            moved=moved_paths,
+        )
+
+    cdef object describe_loss(self, const fc_store_loss *loss):
+        return Loss(
+            file=os.fsdecode(loss.damage.name),
+            offset=loss.damage.offset,
+            bytes=loss.bytes,
+            reason=loss.damage.what.decode(),
+            keyspace=self.name_of(loss),
+            first=key_of(loss.first, loss.from_known),
+            last=key_of(loss.last, loss.to_known),
+        )
 
 
 def repair(location, *, progress=None):
@@ -336,8 +372,8 @@ def repair(location, *, progress=None):
         MissingError: The store does not exist.
     """
     cdef Repair work = Repair.__new__(Repair)
-    cdef bint own = not isinstance(location, Disk)
-    work.disk = open_disk(location) if own else location
+    cdef bint owns_disk = not isinstance(location, Disk)
+    work.disk = open_disk(location) if owns_disk else location
     try:
         run_to_completion(work, work.disk, progress)
         return work.report()
@@ -345,5 +381,5 @@ def repair(location, *, progress=None):
         if work.r != NULL:
             fc_store_repair_close(work.r)
             work.r = NULL
-        if own:
+        if owns_disk:
             work.disk.close()

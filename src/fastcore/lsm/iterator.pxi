@@ -22,14 +22,15 @@ cdef enum:
 cdef Iterator new_iterator(Reader reader, object start, object stop, object prefix, bint include_start,
                            bint include_stop, bint reverse, bint include_key, bint include_value, bint fill_cache,
                            object limit):
+    """Return an open Iterator over a range of `reader`. See `Reader.iterator` and `Reader.scan` for the arguments."""
     cdef Iterator it = Iterator.__new__(Iterator)
     it.lower, it.upper = reader.full_bounds(start, stop, prefix, include_start, include_stop)
     it.reader = reader
-    it.strip = 0 if reader.prefix is None else len(reader.prefix)
+    it.strip = 0 if reader.prefix is None else len(reader.prefix)  # Returned keys omit the reader's prefix.
     it.reverse = reverse
     it.include_key = include_key
     it.include_value = include_value
-    it.remaining = -1
+    it.remaining = -1  # There is no limit.
     if limit is not None:
         if not 0 <= limit < 1 << 62:
             raise ValueError(f"limit must be None or from 0 to 2**62 - 1, not {limit}")
@@ -66,6 +67,10 @@ cdef class Iterator(Exclusive):
         fc_grow_reset(&self.key, 0)
 
     cdef int open(self, bint fill_cache) except -1:
+        """Open the C scan.
+
+        It stops instead of reading from disk or skipping for long; `step` then finishes the move.
+        """
         cdef Core core = self.reader.core
         cdef fc_store *store = core.use()
         cdef fc_scan_options options
@@ -94,6 +99,7 @@ cdef class Iterator(Exclusive):
         return 0
 
     cdef object item(self):
+        """Return the current entry as a (key, value) pair, or only the part that the caller asked for."""
         cdef fc_view *view = self.view
         cdef size_t strip = self.strip
         if not self.include_value:
@@ -161,10 +167,10 @@ cdef class Iterator(Exclusive):
         """Replace `items` with the next chunk in this direction, and return its length, which is 0 at the end."""
         cdef fc_view *view = self.view
         cdef list items = []
-        cdef bytes skip, farthest
+        cdef bytes key_to_skip, farthest
         cdef bytes nearest = None
-        cdef size_t used = 0
-        cdef Py_ssize_t n = 0
+        cdef size_t chunk_bytes = 0
+        cdef Py_ssize_t count = 0
         cdef Py_ssize_t max_entries
         cdef int this_end = VIEW_LAST if forward else VIEW_FIRST
         # Resuming the scan later requires the first and last key of this chunk. They can be taken from the fetched
@@ -180,27 +186,27 @@ cdef class Iterator(Exclusive):
         max_entries = self.chunk
         if self.remaining >= 0:
             max_entries = max(min(self.chunk, self.remaining), 1)
-        skip = self.begin(forward)
+        key_to_skip = self.begin(forward)
         while view.valid:
-            if (skip is not None and view.key.n == <size_t>len(skip)
-                    and memcmp(view.key.p, PyBytes_AS_STRING(skip), view.key.n) == 0):
-                skip = None
+            if (key_to_skip is not None and view.key.n == <size_t>len(key_to_skip)
+                    and memcmp(view.key.p, PyBytes_AS_STRING(key_to_skip), view.key.n) == 0):
+                key_to_skip = None
             else:
                 items.append(self.item())
-                n += 1
+                count += 1
                 if not has_full_keys:
                     self.save_key()
-                    if n == 1:
+                    if count == 1:
                         nearest = PyBytes_FromStringAndSize(view.key.p, view.key.n)
-                used += view.key.n + view.value.n
-                if n >= max_entries or used >= CHUNK_BYTES:
+                chunk_bytes += view.key.n + view.value.n
+                if count >= max_entries or chunk_bytes >= CHUNK_BYTES:
                     break
             advance_view(view, forward)
             if view.error == FC_EWOULDREAD or view.error == FC_VIEW_ESKIPPED:
-                if n > 0:
+                if count > 0:  # Return what is ready. The slow step is done only if the caller wants more.
                     break
                 self.step(forward)
-        if n == 0:
+        if count == 0:
             self.view_at = VIEW_UNKNOWN
             self.reader.core.check(view.error)
             return 0
@@ -213,7 +219,7 @@ cdef class Iterator(Exclusive):
             self.view_at = VIEW_UNKNOWN
         if has_full_keys:
             nearest = self.key_of(items[0])
-            farthest = self.key_of(items[n - 1])
+            farthest = self.key_of(items[count - 1])
         else:
             farthest = PyBytes_FromStringAndSize(self.key.p, self.key.len)
         self.chunk = min(self.chunk * 4, CHUNK_MAX)
@@ -225,9 +231,9 @@ cdef class Iterator(Exclusive):
             items.reverse()
             self.first = farthest
             self.last = nearest
-            self.at = n
+            self.at = count
         self.items = items
-        return n
+        return count
 
     cdef Py_ssize_t fetch(self, bint forward) except -1:
         """Prefetch the next or previous chunk of entries into `items`. Return their number, or 0 at the end."""
@@ -261,6 +267,7 @@ cdef class Iterator(Exclusive):
             raise StopIteration
         if self.remaining > 0:
             self.remaining -= 1
+        # `at` is the cursor between two items, so the item just passed lies behind it.
         return self.items[self.at if self.reverse else self.at - 1]
 
     def prev(self):
@@ -272,6 +279,7 @@ cdef class Iterator(Exclusive):
         return self.items[self.at - 1 if self.reverse else self.at]
 
     cdef int reset_cursor(self, int anchor) except -1:
+        """Discard the prefetched entries, so that the next fetch starts at `anchor`."""
         self.check_open()
         self.acquire()
         self.items = []

@@ -28,6 +28,7 @@ class MemtableFullError(Exception):
 # --- keys and bounds -------------------------------------------------------------------------------------------------
 
 cdef bytes bytes_of(object data, str name):
+    """Return a bytes-like object as bytes. `name` is the argument's name for the TypeError."""
     if type(data) is bytes:
         return <bytes>data
     if isinstance(data, str):
@@ -57,7 +58,7 @@ cdef tuple bounds_of(object start, object stop, object prefix, bint include_star
         return lower, prefix_end(lower)
     if start is not None:
         lower = bytes_of(start, "start")
-        if not include_start:
+        if not include_start:  # Appending a NUL byte gives the smallest key after a key.
             lower += b"\0"
     if stop is not None:
         upper = bytes_of(stop, "stop")
@@ -112,6 +113,7 @@ cdef class Memtable:
         return self.m
 
     cdef int add(self, fc_key_type type, bytes key, bytes value) except -1:
+        """Write one version with the next sequence number. For a range deletion, `value` is the end of the range."""
         cdef fc_memtable *m = self.use()
         cdef int error
         if type == FC_KEY_RANGE_DELETE:
@@ -209,7 +211,7 @@ cdef class MemtableScan:
         cdef fc_source source
         if self.view != NULL:
             raise RuntimeError("the iterator is already initialized; __init__ must not be called twice")
-        self.lower, self.upper = bounds_of(start, stop, prefix, True, False)
+        self.lower, self.upper = bounds_of(start, stop, prefix, include_start=True, include_stop=False)
         self.read_options.bounded_below = self.lower is not None
         if self.read_options.bounded_below:
             self.read_options.lower = slice_of(self.lower)
@@ -233,22 +235,22 @@ cdef class MemtableScan:
         return self
 
     def __next__(self):
-        cdef fc_view *v = self.view
-        if v == NULL:
+        cdef fc_view *view = self.view
+        if view == NULL:
             raise StopIteration
         if not self.started:
             self.started = True
             if self.reverse:
-                fc_view_last(v)
+                fc_view_last(view)
             else:
-                fc_view_first(v)
-        elif v.valid:
+                fc_view_first(view)
+        elif view.valid:
             if self.reverse:
-                fc_view_prev(v)
+                fc_view_prev(view)
             else:
-                fc_view_next(v)
-        if v.valid:
-            return (PyBytes_FromStringAndSize(v.key.p, v.key.n), PyBytes_FromStringAndSize(v.value.p, v.value.n))
-        if v.error != 0:
+                fc_view_next(view)
+        if view.valid:
+            return (PyBytes_FromStringAndSize(view.key.p, view.key.n), PyBytes_FromStringAndSize(view.value.p, view.value.n))
+        if view.error != 0:
             raise MemoryError
         raise StopIteration

@@ -48,6 +48,7 @@ cdef class Reader:
         self.core = UNOPENED_CORE
 
     cdef Reader copy_to(self, Reader other):
+        """Make `other` read the same keyspace, prefix and snapshot as this reader, and return it."""
         other.core = self.core
         other.scheduler = self.scheduler
         other.id = self.id
@@ -83,7 +84,7 @@ cdef class Reader:
             snapshot = self.snapshot_handle.use()
         self.core.check(fc_read_begin(store, self.id, snapshot, r))
         r.no_fill_cache = not fill_cache
-        found = fc_read_get(r, slice_of(key), True, v)
+        found = fc_read_get(r, slice_of(key), True, v)  # The first attempt searches only the memory.
         if found == FC_EWOULDREAD:
             found = self.lookup_on_disk(key, r, v)
         if found != 1:
@@ -106,6 +107,7 @@ cdef class Reader:
         job = Job.__new__(Job)
         job.keepalive = key
         job.work.kind = LOOK_UP
+        # The job owns the read from here, and ends it if this greenlet is killed.
         job.work.read = r[0]
         job.work.reading = True
         job.work.lookups = <Lookup *>calloc(1, sizeof(Lookup))
@@ -118,6 +120,7 @@ cdef class Reader:
         r[0] = job.work.read
         v[0] = job.work.lookups.value
         found = job.work.lookups.found
+        # The read and the value belong to the caller again, so the job must not release them.
         job.work.reading = False
         job.work.n = 0
         return found
@@ -169,26 +172,27 @@ cdef class Reader:
         cdef fc_snapshot *snapshot = NULL
         cdef Job job = Job.__new__(Job)
         cdef Work *work = &job.work
-        cdef list full = [self.full_key(key) for key in keys]
+        cdef list full_keys = [self.full_key(key) for key in keys]
         cdef size_t i
         cdef Lookup *lookup
-        cdef bint on_disk = False
+        cdef bint needs_disk = False
         if self.snapshot_handle is not None:
             snapshot = self.snapshot_handle.use()
-        job.keepalive = full
+        job.keepalive = full_keys
         work.kind = LOOK_UP
-        work.lookups = <Lookup *>calloc(len(full) + 1, sizeof(Lookup))
+        work.lookups = <Lookup *>calloc(len(full_keys) + 1, sizeof(Lookup))
         if work.lookups == NULL:
             raise MemoryError
-        work.n = len(full)
+        work.n = len(full_keys)
         self.core.check(fc_read_begin(store, self.id, snapshot, &work.read))
+        # Look up all keys in memory first. The job reads the others from disk, and finally releases all values.
         work.reading = True
         for i in range(work.n):
             lookup = &work.lookups[i]
-            lookup.key = slice_of(<bytes>full[i])
+            lookup.key = slice_of(<bytes>full_keys[i])
             lookup.found = fc_read_get(&work.read, lookup.key, True, &lookup.value)
-            on_disk |= lookup.found == FC_EWOULDREAD
-        if on_disk:
+            needs_disk |= lookup.found == FC_EWOULDREAD
+        if needs_disk:
             self.scheduler.run(job)
         values = []
         for i in range(work.n):

@@ -40,6 +40,7 @@ Attributes:
 
 
 cdef object keyspace_stats(Core core, uint32_t id):
+    """Return the KeyspaceStats of the keyspace `id`."""
     cdef fc_store_keyspace_stats k
     cdef int i
     core.check(fc_store_get_keyspace_stats(core.use(), id, &k))
@@ -66,6 +67,7 @@ cdef list keyspaces_of(Core core):
 
 
 cdef object store_stats(Core core):
+    """Return the StoreStats of the store, including those of its log, its block cache and each keyspace."""
     cdef fc_store_stats s
     fc_store_get_stats(core.use(), &s)
     log = report_of(fc_store_log(core.s))

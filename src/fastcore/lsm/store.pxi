@@ -126,7 +126,7 @@ cdef class Store(Writer):
     def __init__(self, location, *, bint create_if_missing=True, bint error_if_exists=False, cache_bytes=None,
                  log_bytes_max=1 << 30, segment_bytes=64 << 20, buffer_bytes_max=None, bint ballast=True, threaded=None,
                  clock=None, **options):
-        cdef fc_store_options o = FC_STORE_OPTIONS
+        cdef fc_store_options c_options = FC_STORE_OPTIONS
         cdef fc_damage damage
         cdef Core core = self.core
         cdef int error
@@ -135,19 +135,22 @@ cdef class Store(Writer):
         for name, value in (("segment_bytes", segment_bytes), ("buffer_bytes_max", buffer_bytes_max)):
             if value is not None and not 0 < value <= 1 << 30:
                 raise ValueError(f"{name} must be from 1 to 2**30, not {value}")
-        o.create = create_if_missing
-        o.must_create = error_if_exists
+        c_options.create = create_if_missing
+        c_options.must_create = error_if_exists
         from fastcore.lsm.plyvel_api import translate_options
         if cache_bytes is not None:
             options = {**options, "cache_bytes": cache_bytes}
         options = translate_options(options)
-        o.cache_bytes = checked_uint(options.pop("cache_bytes", o.cache_bytes), "cache_bytes", 1 << 50)
-        o.log_bytes_max = checked_uint(log_bytes_max, "log_bytes_max", 1 << 50)
-        o.log.segment_bytes = segment_bytes
-        o.log.record_bytes_max = min(16 << 20, segment_bytes // 4)
-        o.log.buffer_bytes_max = min(32 << 20, segment_bytes // 2) if buffer_bytes_max is None else buffer_bytes_max
-        o.log.ballast = ballast
-        keyspace_options(&o.defaults, options)
+        cache_bytes = options.pop("cache_bytes", c_options.cache_bytes)
+        c_options.cache_bytes = checked_uint(cache_bytes, "cache_bytes", 1 << 50)
+        c_options.log_bytes_max = checked_uint(log_bytes_max, "log_bytes_max", 1 << 50)
+        c_options.log.segment_bytes = segment_bytes
+        c_options.log.record_bytes_max = min(16 << 20, segment_bytes // 4)
+        if buffer_bytes_max is None:
+            buffer_bytes_max = min(32 << 20, segment_bytes // 2)
+        c_options.log.buffer_bytes_max = buffer_bytes_max
+        c_options.log.ballast = ballast
+        keyspace_options(&c_options.defaults, options)
         self.owns_disk = not isinstance(location, Disk)
         if self.owns_disk:
             directories.require(location, directories.Format.STORE, FormatError)
@@ -155,20 +158,20 @@ cdef class Store(Writer):
         if threaded is None:
             threaded = not isinstance(location, SimDisk)
         core.threaded = threaded
-        o.threaded = core.threaded
-        if isinstance(location, SimDisk) and not o.threaded:
-            o.seed = (<SimDisk>location).stream()
-            o.log.salt_seed = (<SimDisk>location).stream()
+        c_options.threaded = core.threaded
+        if isinstance(location, SimDisk) and not c_options.threaded:
+            c_options.seed = (<SimDisk>location).stream()
+            c_options.log.salt_seed = (<SimDisk>location).stream()
         if clock is not None:
             core.clock = clock
             core.clock_ms = <uint64_t>(clock() * 1000)
-            o.now_ms = read_clock
-            o.now_ctx = &core.clock_ms
+            c_options.now_ms = read_clock
+            c_options.now_ctx = &core.clock_ms
         core.generation = generation
         core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
         memset(&damage, 0, sizeof(damage))
         cdef fc_disk *disk = core.disk.handle()
-        error = run_blocking(core.threaded, lambda: open_and_clean_up(core, disk, &o, &damage))
+        error = run_blocking(core.threaded, lambda: open_and_clean_up(core, disk, &c_options, &damage))
         if error < 0:
             if self.owns_disk:
                 core.disk.close()
@@ -182,6 +185,7 @@ cdef class Store(Writer):
                 raise damage_error(&damage, core.display_path)
             raise error_of(error, core.display_path)
         warn_if_torn_tail(fc_store_log(core.s), core.display_path)
+        # Wrap the store's own log in a Log, to reuse its code for waiting. With an owner, it never closes the log.
         self.scheduler.log = Log.__new__(Log)
         self.scheduler.log.core.w = fc_store_log(core.s)
         self.scheduler.log.core.owner = core
@@ -224,14 +228,16 @@ cdef class Store(Writer):
             compression: None (default), "lz4" or "zstd".
         """
         cdef Keyspace keyspace = Keyspace.__new__(Keyspace)
-        cdef fc_store_keyspace_options o = FC_STORE_KEYSPACE_OPTIONS
+        cdef fc_store_keyspace_options c_options = FC_STORE_KEYSPACE_OPTIONS
         cdef bytes encoded = keyspace_name(name)
         cdef Core core = self.core
         cdef uint32_t id = 0
         cdef int error
         core.use()
-        keyspace_options(&o, options)
-        error = run_blocking(core.threaded, lambda: find_keyspace(core, encoded, &o if options else NULL, create, &id))
+        keyspace_options(&c_options, options)
+        error = run_blocking(
+            core.threaded, lambda: find_keyspace(core, encoded, &c_options if options else NULL, create, &id)
+        )
         if error == -errno.EINVAL:
             raise ValueError(f"keyspace {name!r}: one of the options {options} is out of range; see fc/storage/store.h")
         if error == FC_STORE_ENOKEYSPACE:
@@ -306,12 +312,12 @@ cdef class Store(Writer):
             directory = os.fsencode(path)
             if b"/" in directory or not directory:
                 raise ValueError(f"checkpoint path on a simulated disk must be a plain directory name, not {path!r}")
-            error = run_blocking(core.threaded, lambda: make_checkpoint(core, directory))
+            outcome = run_blocking(core.threaded, lambda: make_checkpoint(core, directory))
         else:
-            error = run_blocking(core.threaded, lambda: checkpoint_to_path(core, os.path.abspath(os.fsdecode(path))))
-        if isinstance(error, BaseException):
-            raise error
-        core.check(error)
+            outcome = run_blocking(core.threaded, lambda: checkpoint_to_path(core, os.path.abspath(os.fsdecode(path))))
+        if isinstance(outcome, BaseException):
+            raise outcome
+        core.check(outcome)
 
     def backup(self, path, *, progress=None):
         """Back up all writes so far and return a `fastcore.lsm.backup.Backup`. Only new tables are copied.

@@ -50,6 +50,7 @@ cdef class Core:
         return self.use_slow_path()
 
     cdef fc_store *use_slow_path(self) except NULL:
+        """Return the C store, or raise the reason why it cannot be used."""
         if self.s == NULL:
             raise ValueError("the store has not been opened; open it by calling Store(location)")
         if self.generation != generation:
@@ -64,6 +65,7 @@ cdef class Core:
         return self.s
 
     cdef object exception(self, int error):
+        """Return the exception for a C error code. The error that stopped all writes becomes a ReadOnlyError."""
         cdef fc_damage damage
         if self.closed and error == -errno.EBADF:  # Another thread closed the store during a read.
             return ClosedError(errno.EBADF, "the store is closed; open it again", self.display_path)
@@ -89,6 +91,7 @@ cdef class Core:
         return result
 
     cdef int open(self, fc_disk *d, fc_store_options *options, fc_damage *damage):
+        """Open the C store and return its error code. The disk stays pinned while the store is open."""
         cdef fc_store *store = NULL
         cdef int error
         self.disk.pin()
@@ -244,16 +247,16 @@ cdef class HubNotifier:
         The gevent event loop calls this after a pool thread has signalled the eventfd.
         """
         cdef uint64_t count
-        cdef fc_pool_job *c
+        cdef fc_pool_job *completed
         cdef Job job
         cdef list done = []
         hub = self.hub()
         if self.core.generation == generation:
             _ = read_fd(self.c.event_fd, &count, sizeof(count))
-            c = fc_pool_take(&self.c)
-            while c != NULL:
-                job = <Job>(<Work *>c).object
-                c = c.next
+            completed = fc_pool_take(&self.c)
+            while completed != NULL:
+                job = <Job>(<Work *>completed).object
+                completed = completed.next
                 job.finish()
                 job.notifier = None
                 done.append(job)
@@ -270,6 +273,7 @@ cdef class HubNotifier:
                 hub.loop.run_callback(waiter.switch, None)
 
     cdef int submit(self, Job job) except -1:
+        """Queue `job` in the I/O pool, which is created on first use, and keep it alive until it completes."""
         if self.core.pool == NULL:
             self.core.pool = fc_pool_new(READ_THREADS)
             if self.core.pool == NULL:
@@ -298,6 +302,10 @@ cdef class HubNotifier:
 cdef class Scheduler:
 
     cdef HubNotifier notifier_for(self, object hub):
+        """Return the notifier of the gevent hub `hub`, creating it if necessary.
+
+        `self.notifier` caches the last one.
+        """
         cdef HubNotifier notifier = self.notifier
         if notifier is None or notifier.hub() is not hub:
             if self.notifiers is None:
@@ -341,7 +349,7 @@ cdef class Scheduler:
         cdef int error
         with nogil:
             error = fc_wal_write(log, pos, False)
-        if error == -EAGAIN:
+        if error == -EAGAIN:  # Only the log's own thread can write this record.
             error = await_written(self.core, pos)
         if error < 0:
             self.core.use()
@@ -349,13 +357,14 @@ cdef class Scheduler:
         return 0
 
     cdef int wait_durable(self, fc_wal_pos pos, object timeout) except -1:
+        """Block until the log is synced up to `pos`. A failure of the log is raised as an error of the store."""
         try:
             self.log.wait_for(pos, timeout)
         except LogError as error:
-            self.core.use()
-            sticky = fc_store_error(self.core.s)
-            if sticky != 0:
-                raise self.core.exception(sticky) from None
+            self.core.use()  # This raises if the store has been closed, or the process has forked.
+            store_error = fc_store_error(self.core.s)
+            if store_error != 0:
+                raise self.core.exception(store_error) from None
             raise StoreError(error.errno, error.strerror, self.core.display_path) from None
         return 0
 
@@ -373,7 +382,7 @@ cdef class Scheduler:
                     "greenlet to do the write"
                 )
             notifier = self.notifier_for(hub)
-            job = notifier.stall_job
+            job = notifier.stall_job  # All stalled greenlets share one job, so that they occupy only one I/O thread.
             if job is None:
                 job = Job.__new__(Job)
                 job.work.kind = WAIT_WRITABLE

@@ -59,7 +59,8 @@ cdef class Writer(Reader):
         return 0
 
     cdef int write_one(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1:
-        cdef unsigned int flags = flags_of(level, type != FC_KEY_VALUE)
+        """Apply one put or deletion, retrying after write stalls. For a range deletion, `value` is the range's end."""
+        cdef unsigned int flags = flags_of(level, urgent=type != FC_KEY_VALUE)  # Deletions may use reserved space.
         cdef Core core = self.core
         cdef fc_batch *batch = &core.scratch
         cdef fc_write_result result
@@ -67,6 +68,7 @@ cdef class Writer(Reader):
         cdef WriteBatch large
         cdef int error
         if PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value) > GIL_COPY_MAX:
+            # A large write releases the GIL, so it cannot use the scratch batch that all threads share.
             large = new_batch(self, True, MEMORY)
             batch = &large.c
         while True:
@@ -94,17 +96,17 @@ cdef class Writer(Reader):
         cannot use the batch meanwhile.
         """
         cdef fc_store *store = self.core.use()
-        cdef fc_batch *b = &batch.c
+        cdef fc_batch *c_batch = &batch.c
         cdef Job job
         cdef int error
         batch.acquire()
         try:
             while True:
-                if b.expectations == 0 and b.data_bytes <= GIL_COPY_MAX:
-                    error = fc_store_write(store, b, flags, result)
+                if c_batch.expectations == 0 and c_batch.data_bytes <= GIL_COPY_MAX:
+                    error = fc_store_write(store, c_batch, flags, result)
                 else:
                     with nogil:
-                        error = fc_store_write(store, b, flags | FC_WRITE_MEMORY_ONLY, result)
+                        error = fc_store_write(store, c_batch, flags | FC_WRITE_MEMORY_ONLY, result)
                 # The batch is conditional on a key's version (`WriteBatch.expect`), and that version is not in memory.
                 # Retry the write as an I/O job, which is allowed to read from disk.
                 if error == FC_EWOULDREAD:
@@ -112,7 +114,7 @@ cdef class Writer(Reader):
                     job.keepalive = batch
                     job.work.kind = WRITE
                     job.work.store = store
-                    job.work.batch = b
+                    job.work.batch = c_batch
                     job.work.flags = flags
                     self.scheduler.run_for(job, batch)
                     result[0] = job.work.result
@@ -212,7 +214,7 @@ cdef class Writer(Reader):
             batch.delete(key)
         else:
             batch.put(key, value, ttl=ttl)
-        error = self.commit(batch, flags_of(level, False), &result)
+        error = self.commit(batch, flags_of(level, urgent=False), &result)
         if error == FC_STORE_ECONFLICT:
             return False
         self.core.check(error)

@@ -259,7 +259,8 @@ cdef class RouterBuilder:
         )
         # The C router identifies guards by number, in order of first use. Every access guard is also a guard.
         access_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in access_guards})
-        guard_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}.union(access_ids))
+        listed_ids = {self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}
+        guard_ids = sorted(listed_ids.union(access_ids))
         cdef bytes packed_ids = struct.pack(f"{len(guard_ids)}I", *guard_ids)
         cdef bytes packed_access_ids = struct.pack(f"{len(access_ids)}I", *access_ids)
         rule = fc_router_rule(
