@@ -52,10 +52,10 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     cdef Chain evicted = Chain(0, 0)
     cdef double size = 1
     cdef double now = 0
-    cdef double at = 0
+    cdef double deadline = 0
     cdef double growth
     cdef Py_hash_t hash
-    cdef uint32_t i, other
+    cdef uint32_t i, victim
     cdef PyObject *old_key = NULL
     cdef PyObject *old_value = NULL
     cdef bint fits = self.measure(value, &size) if table.sized else table.limit >= 1
@@ -66,8 +66,8 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         raise ValueError("value too large")
     if table.timed:
         now = self.clock.read()
-        at = now + self.ttl_units(ttl)
-        if isnan(at):   # The expiry time is NaN if the current time and the TTL are infinities of opposite sign.
+        deadline = now + self.ttl_units(ttl)
+        if isnan(deadline):   # The expiry time is NaN if the current time and the TTL are infinities of opposite sign.
             raise ValueError("the item's expiry time must not be NaN; check the ttl and the cache's timer function")
         if self.overrides & EXPIRE:
             self.purge_expired()
@@ -98,7 +98,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         old_value = table.entries[i].value
         reuse(table, i, <PyObject *>key, hash, <PyObject *>value)
         if table.timed:
-            schedule(table, i, at, ttl is not None and at != now + self.default_ttl)
+            schedule(table, i, deadline, ttl is not None and deadline != now + self.default_ttl)
     else:
         while True:  # Remove items until the new one fits: first expired ones, then the least recently used.
             if not table.sized:
@@ -108,15 +108,15 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
                 growth = size - table.sizes[i] if i != 0 else size
                 if table.current + growth <= self.maximum or table.used == 0:
                     break
-            other = first_expired(table, now) if table.timed else 0
-            if other != 0:
+            victim = first_expired(table, now) if table.timed else 0
+            if victim != 0:
                 self.expirations += 1
-                remove(table, other, &expired)
+                remove(table, victim, &expired)
             else:
-                other = table.entries[END].newer
+                victim = table.entries[END].newer
                 self.evictions += 1
-                remove(table, other, &evicted)
-            if other == i:
+                remove(table, victim, &evicted)
+            if victim == i:  # The key's own entry was removed, so the key is inserted as a new one.
                 i = 0
         if i == 0:
             self.insertions += 1
@@ -132,7 +132,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
             if table.timed:
                 unschedule(table, i)
         if table.timed:
-            schedule(table, i, at, ttl is not None and at != now + self.default_ttl)
+            schedule(table, i, deadline, ttl is not None and deadline != now + self.default_ttl)
     if kept != NULL:
         kept[0] = table.entries[i].value
         Py_INCREF(<object>kept[0])

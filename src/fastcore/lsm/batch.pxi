@@ -68,7 +68,7 @@ cdef class WriteBatch(Exclusive):
         cdef fc_batch *batch = self.use()
         cdef Writer writer = self.target(keyspace)
         cdef bytes lower, upper
-        lower, upper = writer.full_bounds(begin, end, None, True, False)
+        lower, upper = writer.full_bounds(begin, end, prefix=None, include_start=True, include_stop=False)
         if not is_empty(lower, upper):
             fc_batch_delete_range(batch, writer.id, slice_of(lower or b""), slice_of(upper or b""))
         self.check()

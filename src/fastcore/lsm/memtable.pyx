@@ -250,7 +250,8 @@ cdef class MemtableScan:
             else:
                 fc_view_next(view)
         if view.valid:
-            return (PyBytes_FromStringAndSize(view.key.p, view.key.n), PyBytes_FromStringAndSize(view.value.p, view.value.n))
+            key = PyBytes_FromStringAndSize(view.key.p, view.key.n)
+            return key, PyBytes_FromStringAndSize(view.value.p, view.value.n)
         if view.error != 0:
             raise MemoryError
         raise StopIteration

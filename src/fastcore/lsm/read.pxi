@@ -84,7 +84,7 @@ cdef class Reader:
             snapshot = self.snapshot_handle.use()
         self.core.check(fc_read_begin(store, self.id, snapshot, r))
         r.no_fill_cache = not fill_cache
-        found = fc_read_get(r, slice_of(key), True, v)  # The first attempt searches only the memory.
+        found = fc_read_get(r, slice_of(key), memory_only=True, out=v)
         if found == FC_EWOULDREAD:
             found = self.lookup_on_disk(key, r, v)
         if found != 1:
@@ -102,7 +102,7 @@ cdef class Reader:
         cdef fc_slice key_slice = slice_of(key)
         if not self.core.threaded or current_hub() is None:
             with nogil:
-                found = fc_read_get(r, key_slice, False, v)
+                found = fc_read_get(r, key_slice, memory_only=False, out=v)
             return found
         job = Job.__new__(Job)
         job.keepalive = key
@@ -190,7 +190,7 @@ cdef class Reader:
         for i in range(work.n):
             lookup = &work.lookups[i]
             lookup.key = slice_of(<bytes>full_keys[i])
-            lookup.found = fc_read_get(&work.read, lookup.key, True, &lookup.value)
+            lookup.found = fc_read_get(&work.read, lookup.key, memory_only=True, out=&lookup.value)
             needs_disk |= lookup.found == FC_EWOULDREAD
         if needs_disk:
             self.scheduler.run(job)
@@ -245,7 +245,7 @@ cdef class Reader:
         """Estimate the disk space in bytes used by the keys in [start, stop), excluding unflushed memtables."""
         cdef fc_store *store = self.core.use()
         cdef bytes lower, upper
-        lower, upper = self.full_bounds(start, stop, None, True, False)
+        lower, upper = self.full_bounds(start, stop, prefix=None, include_start=True, include_stop=False)
         if is_empty(lower, upper):
             return 0
         return fc_store_bytes_between(store, self.id, slice_of(lower or b""), slice_of(upper or b""))

@@ -155,7 +155,7 @@ cdef class Writer(Reader):
         """Atomically delete all keys in [begin, end). None means unbounded. See `put` for `durability` and `sync`."""
         cdef Durability level = level_of(durability, sync)
         cdef bytes lower, upper
-        lower, upper = self.full_bounds(begin, end, None, True, False)
+        lower, upper = self.full_bounds(begin, end, prefix=None, include_start=True, include_stop=False)
         self.core.use()
         if not is_empty(lower, upper):
             self.write_one(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", 0, level)
@@ -258,7 +258,7 @@ cdef class Writer(Reader):
         """
         cdef bytes lower, upper
         self.core.use()
-        lower, upper = self.full_bounds(start, stop, None, True, False)
+        lower, upper = self.full_bounds(start, stop, prefix=None, include_start=True, include_stop=False)
         if not is_empty(lower, upper):
             self.run_maintenance(False, lower or b"", upper or b"")
 

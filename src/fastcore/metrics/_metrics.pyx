@@ -68,6 +68,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 cdef int fail(int64_t error, str subject) except -1:
+    """Raise the exception for an FC_METRICS_* error code. `subject` starts its message."""
     message = f"{subject}: {fc_metrics_strerror(error).decode()}"
     if error == FC_METRICS_EBUSY:
         raise TimeoutError(message)
@@ -164,19 +165,20 @@ cdef class Metrics:
         )
         cdef uint64_t size = fc_metrics_size(&limits)
         self.region = Region(size=size + 2 * FC_METRICS_ALIGN) if region is None else region
+        # An existing section keeps its size.
         size = self.region.find(section) or size
         cdef char *base = self.region.address(section, size, FC_METRICS_ALIGN)
         self.pinned = True
         cdef int error = fc_metrics_open(&self.m, base, size, &limits)
         if error:
             fail(error, f"section {section!r}")
-        for name, requested, found in (
+        for name, requested, actual in (
             ("series_max", series_max, self.m.limits.series),
             ("slots_max", slots_max, self.m.limits.slots),
         ):
-            if requested is not None and requested != found:
+            if requested is not None and requested != actual:
                 raise ValueError(
-                    f"shared memory section {section!r} already exists with {name}={found}, but {name}={requested} "
+                    f"shared memory section {section!r} already exists with {name}={actual}, but {name}={requested} "
                     "was requested; the values must match"
                 )
         _instances.add(self)
@@ -192,6 +194,7 @@ cdef class Metrics:
 
     cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale,
                     fc_hist_layout layout) except -1:
+        """Define a metric, or find the one that has this name, and return its index."""
         cdef bytes name_text = name.encode()
         cdef bytes help_text = help.encode()
         cdef bytes unit_text = unit.encode()
@@ -202,10 +205,10 @@ cdef class Metrics:
         definition.unit = fc_slice(unit_text, len(unit_text))
         definition.scale = scale
         definition.layout = layout
-        cdef int i = fc_metrics_family(&self.m, &definition)
-        if i < 0:
-            fail(i, f"metric {name!r}")
-        return i
+        cdef int index = fc_metrics_family(&self.m, &definition)
+        if index < 0:
+            fail(index, f"metric {name!r}")
+        return index
 
     cdef Instrument bind_series(self, Instrument instrument, int family, dict labels):
         """Point `instrument` at the time series with these labels, creating the series if necessary."""
@@ -220,6 +223,7 @@ cdef class Metrics:
         return instrument
 
     cdef bytes text(self, fc_metrics_format format):
+        """Render all metrics into a bytes object of the maximum size, without the GIL, and then shrink it to fit."""
         cdef fc_metrics_scrape scrape
         cdef size_t length
         fc_metrics_scrape_begin(&self.m, &scrape)
@@ -229,7 +233,7 @@ cdef class Metrics:
             length = fc_metrics_scrape_write(&self.m, &scrape, format, at)
         _PyBytes_Resize(&out, length)
         text = <bytes>out
-        Py_XDECREF(out)
+        Py_XDECREF(out)  # Resizing needed a raw pointer that held the only reference. `text` now has its own.
         return text
 
     @property
@@ -314,17 +318,19 @@ cdef class Metrics:
             TimeoutError: Another process has held the registry's lock for too long.
         """
         cdef fc_metrics_series_info series
-        found = array("Q")
+        obsolete_ids = array("Q")
         for family in range(fc_metrics_family_count(&self.m)):
             series.id = 0
             while fc_metrics_series_next(&self.m, family, &series):
                 if is_obsolete(parse_labels(series.labels)):
-                    found.append(series.id)
-        cdef bytes ids = found.tobytes()
-        cdef int64_t held = fc_metrics_remove(&self.m, <const uint64_t *><const char *>ids, len(found)) if found else 0
-        if held < 0:
-            fail(held, "cannot remove series")
-        return held
+                    obsolete_ids.append(series.id)
+        cdef bytes ids = obsolete_ids.tobytes()
+        cdef int64_t still_held = 0
+        if obsolete_ids:
+            still_held = fc_metrics_remove(&self.m, <const uint64_t *><const char *>ids, len(obsolete_ids))
+        if still_held < 0:
+            fail(still_held, "cannot remove series")
+        return still_held
 
     def claim(self) -> int:
         """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
@@ -398,17 +404,18 @@ cdef class Metrics:
         return PROMETHEUS, self.prometheus()
 
 
-cdef object read(const fc_metrics *m, const fc_metrics_family_info *f, uint32_t cell):
+cdef object read(const fc_metrics *m, const fc_metrics_family_info *family, uint32_t cell):
+    """Return the value of the series at `cell`, summed over all processes: an int or a HistogramValue."""
     cdef HistogramValue value
-    if f.type == FC_METRICS_COUNTER:
+    if family.type == FC_METRICS_COUNTER:
         return fc_metrics_sum(m, cell)
-    if f.type == FC_METRICS_GAUGE:
+    if family.type == FC_METRICS_GAUGE:
         return <int64_t>fc_metrics_sum(m, cell)
     value = HistogramValue.__new__(HistogramValue)
-    value.layout = f.layout
-    value.scale = f.scale
-    value.cells = PyBytes_FromStringAndSize(NULL, f.cells * sizeof(uint64_t))
-    fc_metrics_sum_range(m, cell, f.cells, <uint64_t *><char *>value.cells)
+    value.layout = family.layout
+    value.scale = family.scale
+    value.cells = PyBytes_FromStringAndSize(NULL, family.cells * sizeof(uint64_t))
+    fc_metrics_sum_range(m, cell, family.cells, <uint64_t *><char *>value.cells)
     return value
 
 
@@ -483,7 +490,7 @@ cdef class Histogram(Instrument):
             ValueError: `value` is negative, NaN, or at least 2**53 (2**53 microseconds if the unit is seconds).
         """
         cdef double units = value * self.scale + 0.5
-        if not (value >= 0 and units < 9007199254740992.0):
+        if not (value >= 0 and units < 9007199254740992.0):  # The bound is 2**53. NaN fails both comparisons.
             raise ValueError(
                 f"cannot record histogram value {value}: it must be at least 0 and below 2**53 (2**53 microseconds if "
                 "the histogram measures seconds)"
@@ -519,7 +526,7 @@ cdef class HistogramValue:
         cdef const uint64_t *cells = <const uint64_t *><const char *>self.cells
         cdef uint64_t count = 0
         cdef uint32_t i
-        for i in range(2, fc_hist_cells(self.layout)):
+        for i in range(2, fc_hist_cells(self.layout)):  # The buckets start at cell 2.
             count += cells[i]
         return count
 
@@ -531,15 +538,15 @@ cdef class HistogramValue:
     def buckets(self) -> list[tuple[float, int]]:
         """Return (inclusive upper bound, count) for each bucket. Counts are not cumulative; the last bound is inf."""
         cdef const uint64_t *cells = <const uint64_t *><const char *>self.cells
-        cdef uint32_t n = fc_hist_buckets(self.layout)
+        cdef uint32_t bucket_count = fc_hist_buckets(self.layout)
         cdef uint32_t i
-        cdef const uint64_t *counts = cells + 2
+        cdef const uint64_t *counts = cells + 2  # The buckets start at cell 2.
         cdef double bound
         found = []
-        for i in range(n - 1):
+        for i in range(bucket_count - 1):
             bound = (fc_hist_floor(self.layout, i + 1) - 1) / <double>self.scale
             found.append((bound, counts[i]))
-        found.append((float("inf"), counts[n - 1]))
+        found.append((float("inf"), counts[bucket_count - 1]))
         return found
 
     def quantile(self, double q) -> float:

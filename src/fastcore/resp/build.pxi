@@ -6,6 +6,7 @@
 
 
 cdef inline int take_token(Reader reader, fc_resp_token *token) noexcept:
+    """Convert one token and add it to the reply being built. Return -1 only if the frame stack cannot grow."""
     cdef PyObject *value = NULL
     cdef uint8_t type = token.type
     if type == FC_RESP_BLOB or type == FC_RESP_SIMPLE or type == FC_RESP_BIG_NUMBER:
@@ -33,12 +34,12 @@ cdef inline int take_token(Reader reader, fc_resp_token *token) noexcept:
     elif type == FC_RESP_VERBATIM:
         if token.streamed:
             return begin_blob(reader, token)
-        value = make_text(reader, token.text.p + 4, token.text.n - 4)
+        value = make_text(reader, token.text.p + 4, token.text.n - 4)  # Skip the format, such as "txt:".
     elif type == FC_RESP_PART:
         if token.text.n:
             add_part(reader, token.text.p, token.text.n)
             return 0
-        value = end_blob(reader)
+        value = end_blob(reader)  # An empty part ends the string.
     else:  # FC_RESP_END, which terminates a streamed aggregate.
         close_aggregates(reader, token.closes)
         return 0
@@ -58,14 +59,14 @@ cdef inline void put_value(Reader reader, PyObject *value) noexcept:
         reader.result = value
         return
     frame = &reader.frames[reader.depth - 1]
-    if frame.container == NULL:
+    if frame.container == NULL:  # Creating the container failed, so its elements are dropped.
         Py_DECREF_raw(value)
     elif frame.type == FC_RESP_ARRAY:
         status = list_append(frame.container, value)
     elif frame.type == FC_RESP_SET:
         status = PySet_Add(frame.container, value)
         Py_DECREF_raw(value)
-    elif frame.key == NULL:
+    elif frame.key == NULL:  # In a map, keys and values alternate.
         frame.key = value
     else:
         status = PyDict_SetItem(frame.container, frame.key, value)
@@ -97,6 +98,10 @@ cdef inline size_t take_strings(Reader reader, fc_resp_token *tokens, size_t n) 
 
 
 cdef int open_aggregate(Reader reader, fc_resp_token *token) noexcept:
+    """Push a frame with an empty container for the aggregate that `token` begins.
+
+    Return -1 if the frame stack cannot grow. A frame of any kind of list has the type FC_RESP_ARRAY.
+    """
     cdef PyObject *container
     cdef Frame *frames
     cdef uint8_t type = token.type
@@ -128,6 +133,10 @@ cdef int open_aggregate(Reader reader, fc_resp_token *token) noexcept:
 
 
 cdef inline void close_aggregates(Reader reader, uint32_t levels) noexcept:
+    """Pop `levels` complete aggregates, and add each one to its parent.
+
+    Attributes are not part of the value. Those of the whole reply go to `reader.attributes`, and others are dropped.
+    """
     cdef PyObject *container
     while levels:
         levels -= 1
@@ -150,6 +159,7 @@ cdef inline PyObject *make_text(Reader reader, const char *p, size_t n) noexcept
 
 
 cdef PyObject *make_error(Reader reader, const char *p, size_t n) noexcept:
+    """Return a new reference to the `replyError` object for an error reply, or NULL after an exception."""
     cdef PyObject *message = PyUnicode_DecodeUTF8(p, n, "replace")
     cdef PyObject *error
     if message == NULL:
@@ -160,10 +170,10 @@ cdef PyObject *make_error(Reader reader, const char *p, size_t n) noexcept:
 
 # Each part of a large string is copied directly into the final bytes object, so every byte is copied only once.
 
-cdef int begin_blob(Reader reader, fc_resp_token *t) noexcept:
-    reader.blob_type = t.type
+cdef int begin_blob(Reader reader, fc_resp_token *token) noexcept:
+    reader.blob_type = token.type
     reader.blob_used = 0
-    cdef size_t size = t.count - t.text.n if t.count else 64  # A streamed string does not announce its size.
+    cdef size_t size = token.count - token.text.n if token.count else 64  # A streamed string does not announce its size.
     reader.blob = PyBytes_FromStringAndSize(NULL, size)
     if reader.blob == NULL:
         Py_DECREF_raw(store_error(reader))
@@ -171,6 +181,7 @@ cdef int begin_blob(Reader reader, fc_resp_token *t) noexcept:
 
 
 cdef void add_part(Reader reader, const char *p, size_t n) noexcept:
+    """Append `n` bytes to the string being collected, unless allocating it has failed."""
     cdef size_t size
     if reader.blob == NULL:
         return

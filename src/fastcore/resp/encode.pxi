@@ -57,6 +57,7 @@ cdef class Encoding:
         fc_resp_out_free(&self.out)
 
     cdef int put(self, value, int depth) except -1:
+        """Encode `value`, which is nested `depth` levels deep. The common exact types are tested first, for speed."""
         cdef Py_ssize_t n
         cdef const char *p
         cdef object kind = type(value)
@@ -146,25 +147,27 @@ cdef class Encoding:
         return depth + 1
 
     cdef int put_elements(self, char kind, values, int depth) except -1:
-        cdef Py_ssize_t n = len(values)
+        """Encode a collection as the RESP aggregate `kind`: an array, a set or a push."""
+        cdef Py_ssize_t announced = len(values)
         cdef Py_ssize_t written = 0
         depth = self.next_depth(depth)
-        fc_resp_put_aggregate(&self.out, kind, n)
+        fc_resp_put_aggregate(&self.out, kind, announced)
         for value in values:
             self.put(value, depth)
             written += 1
-        return self.check_count(n, written)
+        return self.check_count(announced, written)
 
     cdef int put_pairs(self, char kind, values, int depth) except -1:
-        cdef Py_ssize_t n = len(values)
+        """Encode a dict as the RESP aggregate `kind`: a map or attributes."""
+        cdef Py_ssize_t announced = len(values)
         cdef Py_ssize_t written = 0
         depth = self.next_depth(depth)
-        fc_resp_put_aggregate(&self.out, kind, n)
+        fc_resp_put_aggregate(&self.out, kind, announced)
         for key, value in values.items():
             self.put(key, depth)
             self.put(value, depth)
             written += 1
-        return self.check_count(n, written)
+        return self.check_count(announced, written)
 
     cdef int check_count(self, Py_ssize_t announced, Py_ssize_t written) except -1:
         # The collection's length was written before its elements. If a different number of elements followed, the

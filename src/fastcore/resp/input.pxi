@@ -29,10 +29,10 @@ cdef int input_append(Input *input, const char *p, size_t n, size_t spare) excep
     `spare` is the capacity in bytes that an empty buffer may keep, or 0 for no limit. A larger empty buffer is shrunk
     first.
     """
-    cdef size_t live = input.end - input.pos
+    cdef size_t unparsed = input.end - input.pos
     cdef size_t capacity
-    cdef char *fresh
-    if live == 0:
+    cdef char *new_buffer
+    if unparsed == 0:
         input_clear(input)
         if spare and input.capacity > spare and n <= spare:
             input_free(input)
@@ -40,24 +40,24 @@ cdef int input_append(Input *input, const char *p, size_t n, size_t spare) excep
         # Make space for the new bytes. Move the unparsed bytes to the front of the buffer only if that frees at least
         # as many bytes as it copies. Otherwise allocate a buffer of at least twice their size. Either way, the total
         # copying stays linear in the input size.
-        if input.held == NULL and input.pos >= live and input.capacity - live >= n:
-            memmove(input.own, input.own + input.pos, live)
+        if input.held == NULL and input.pos >= unparsed and input.capacity - unparsed >= n:
+            memmove(input.own, input.own + input.pos, unparsed)
         else:
             capacity = max(input.capacity, MIN_CAPACITY)
-            while capacity < live + max(n, live):
+            while capacity < unparsed + max(n, unparsed):
                 capacity *= 2
-            fresh = <char *>malloc(capacity)
-            if fresh == NULL:
+            new_buffer = <char *>malloc(capacity)
+            if new_buffer == NULL:
                 raise MemoryError
-            if live:
-                memcpy(fresh, input.data + input.pos, live)
+            if unparsed:
+                memcpy(new_buffer, input.data + input.pos, unparsed)
             free(input.own)
             Py_CLEAR(input.held)
-            input.own = fresh
+            input.own = new_buffer
             input.capacity = capacity
         input.data = input.own
         input.pos = 0
-        input.end = live
+        input.end = unparsed
     memcpy(input.own + input.end, p, n)
     input.end += n
     return 0

@@ -13,6 +13,7 @@ cdef object invalid_type_error(value):
 
 
 cdef int describe_number(fc_resp_arg *arg, value, list keepalive) except -1:
+    """Point `arg` at the `repr` of an int or a float. Text that does not fit in `arg` is added to `keepalive`."""
     cdef int overflow = 0
     cdef long long number
     cdef char *text
@@ -35,6 +36,7 @@ cdef int describe_number(fc_resp_arg *arg, value, list keepalive) except -1:
 
 
 cdef int describe_buffer(fc_resp_arg *arg, value, list keepalive) except -1:
+    """Point `arg` at the bytes of a bytearray or a memoryview. A view that is not contiguous is copied."""
     cdef Py_buffer view
     if isinstance(value, memoryview) and not value.c_contiguous:
         value = value.tobytes()
@@ -69,25 +71,26 @@ cdef int describe(fc_resp_arg *arg, value, list keepalive) except -1:
 
 
 cdef bytes pack_args(tuple args):
+    """Return one command as a RESP array of bulk strings. The arguments are measured first, to allocate once."""
     cdef fc_resp_arg[ARGS_INLINE] stack_args
     cdef fc_resp_arg *described = stack_args
-    cdef Py_ssize_t n = len(args)
+    cdef Py_ssize_t count = len(args)
     cdef Py_ssize_t i
     cdef list keepalive = []
-    cdef bytes out
-    if n > ARGS_INLINE:
-        described = <fc_resp_arg *>PyMem_Malloc(n * sizeof(fc_resp_arg))
+    cdef bytes packed
+    if count > ARGS_INLINE:
+        described = <fc_resp_arg *>PyMem_Malloc(count * sizeof(fc_resp_arg))
         if described == NULL:
             raise MemoryError
     try:
-        for i in range(n):
+        for i in range(count):
             describe(&described[i], args[i], keepalive)
-        out = <bytes>new_bytes(NULL, fc_resp_command_size(described, n))
-        fc_resp_command_write(PyBytes_AS_STRING(out), described, n)
+        packed = <bytes>new_bytes(NULL, fc_resp_command_size(described, count))
+        fc_resp_command_write(PyBytes_AS_STRING(packed), described, count)
     finally:
         if described != stack_args:
             PyMem_Free(described)
-    return out
+    return packed
 
 
 def pack(*args):

@@ -96,6 +96,7 @@ cdef class Reader:
             self.check_idle()
             if (<size_t>length >= KEEP_MIN and self.input.pos == self.input.end
                     and not self.parser.error):
+                # Nothing is buffered, so parse these immutable bytes in place instead of copying them.
                 input_clear(&self.input)
                 Py_INCREF(data)
                 self.input.held = <PyObject *>data
@@ -151,7 +152,7 @@ cdef class Reader:
         self.decode = decode and self.codec != NONE
         if not fc_resp_in_progress(&self.parser):
             self.attributes = None
-        while status == FC_RESP_FULL:
+        while status == FC_RESP_FULL:  # FULL means that the token array has filled up, and more tokens may follow.
             status = fc_resp_read(&self.parser, self.input.data + self.input.pos, self.input.end - self.input.pos,
                                   &used, tokens, TOKENS, &count)
             i = take_strings(self, tokens, count)
@@ -169,7 +170,7 @@ cdef class Reader:
         if status == FC_RESP_DONE:
             result = <object>self.result
             Py_CLEAR(self.result)
-            if self.error is not None:
+            if self.error is not None:  # A part of this reply could not be converted.
                 error = self.error
                 self.error = None
                 raise error
@@ -217,6 +218,7 @@ cdef class Reader:
         self.set_codec(encoding, errors)
 
     cdef int set_codec(self, encoding, errors) except -1:
+        """Store the encoding and the error handler as C strings. Raises LookupError if either is unknown."""
         cdef str name
         if errors is not None:
             codecs.lookup_error(errors)

@@ -67,6 +67,7 @@ cdef class RequestReader:
                     input_append(&self.input, <const char *>view.buf + used, view.len - used, MAXBUF)
             else:
                 input_append(&self.input, <const char *>view.buf, view.len, MAXBUF)
+                # `need` is the least input with which the incomplete command can be parsed any further.
                 if self.input.end - self.input.pos >= self.request.need:
                     self.input.pos += self.split(self.input.data + self.input.pos, self.input.end - self.input.pos,
                                                  commands)
@@ -95,7 +96,7 @@ cdef class RequestReader:
             used = fc_resp_request_parse(&self.request, p + at, n - at)
             if used < 0:
                 raise self.failure(commands)
-            if used == 0:
+            if used == 0:  # The next command is incomplete.
                 break
             at += used
             if self.request.argc == 0:

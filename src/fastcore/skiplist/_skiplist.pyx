@@ -24,6 +24,7 @@ class SkipListFullError(MemoryError):
 
 
 cdef int fail(int error, object bound) except -1:
+    """Raise the exception for an FC_SKIPLIST_* error code. `bound` is the list's memory limit in bytes."""
     if error == FC_SKIPLIST_EFULL:
         raise SkipListFullError(f"the skip list is full: its limit is {bound} bytes")
     message = fc_skiplist_strerror(error).decode()
@@ -104,16 +105,17 @@ cdef class SkipList:
     cdef PyObject *find(self, object key) except? NULL:
         cdef fc_slice key_slice
         cdef fc_skiplist_cursor cursor
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         return pair_of(&cursor.item).value if fc_skiplist_seek(&self.list, key_slice, FC_SKIPLIST_EQ, &cursor) else NULL
 
     cdef int store(self, object key, object value) except -1:
-        cdef fc_slice k
-        cdef fc_skiplist_item found
+        """Set the value of `key`, and return whether the key is new. The C list owns a reference to each object."""
+        cdef fc_slice key_slice
+        cdef fc_skiplist_item existing
         cdef Pair pair = Pair(<PyObject *>key, <PyObject *>value)
         cdef PyObject *old
-        self.codec.encode(key, True, &k)
-        cdef int inserted = fc_skiplist_insert(&self.list, k, fc_slice(<const char *>&pair, sizeof(pair)), &found)
+        self.codec.encode(key, infer_type=True, out=&key_slice)
+        cdef int inserted = fc_skiplist_insert(&self.list, key_slice, fc_slice(<const char *>&pair, sizeof(pair)), &existing)
         if inserted < 0:
             fail(inserted, self.list.max)
         Py_INCREF(value)
@@ -121,8 +123,8 @@ cdef class SkipList:
             Py_INCREF(key)
             self.changes += 1
         else:
-            old = pair_of(&found).value
-            pair_of(&found).value = <PyObject *>value
+            old = pair_of(&existing).value
+            pair_of(&existing).value = <PyObject *>value
             Py_XDECREF(old)
         return inserted
 
@@ -130,7 +132,7 @@ cdef class SkipList:
         """Remove `key` and return its value, or the `missing` sentinel."""
         cdef fc_slice key_slice
         cdef fc_skiplist_item removed
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         if not fc_skiplist_remove(&self.list, key_slice, &removed):
             return missing
         self.changes += 1
@@ -141,6 +143,7 @@ cdef class SkipList:
         return value
 
     cdef tuple take_end(self, bint last):
+        """Remove and return the first or the last (key, value), and release the list's references to both."""
         cdef fc_skiplist_item removed
         if not fc_skiplist_pop(&self.list, last, &removed):
             raise KeyError("cannot pop an item: the list is empty")
@@ -154,7 +157,7 @@ cdef class SkipList:
     cdef object near(self, object key, fc_skiplist_op op):
         cdef fc_slice key_slice
         cdef fc_skiplist_cursor cursor
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         return as_tuple(&cursor.item) if fc_skiplist_seek(&self.list, key_slice, op, &cursor) else None
 
     def __len__(self):
@@ -258,7 +261,7 @@ cdef class SkipList:
         self.list = empty
         self.changes += 1
         self.codec.reset_inferred_type()
-        release_list(&old)
+        release_list(&old)  # This comes last, because finalizers of the old items may use the list.
 
     def copy(self):
         """Return a shallow copy with the same `max_bytes`."""
@@ -304,18 +307,18 @@ cdef class SkipList:
             inclusive: Whether `lo` and `hi`, respectively, are included.
             reverse: Iterate in descending order.
         """
-        low, high = inclusive
-        return make_iterator(self, ITEMS, lo, hi, low, high, reverse)
+        include_lo, include_hi = inclusive
+        return make_iterator(self, ITEMS, lo, hi, include_lo, include_hi, reverse)
 
     def irange(self, lo=None, hi=None, *, inclusive=(True, True), reverse=False):
         """Iterate over the keys between `lo` and `hi`. See `range` for the arguments."""
-        low, high = inclusive
-        return make_iterator(self, KEYS, lo, hi, low, high, reverse)
+        include_lo, include_hi = inclusive
+        return make_iterator(self, KEYS, lo, hi, include_lo, include_hi, reverse)
 
     def rank(self, key):
         """Return the number of keys less than `key`, which is its index if it is present. O(log n)."""
         cdef fc_slice key_slice
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         return fc_skiplist_rank(&self.list, key_slice)
 
     def bisect_left(self, key):
@@ -414,19 +417,20 @@ cdef class _Iterator:
         return self
 
     cdef bint seek(self) except -1:
+        """Position the cursor on the item that follows `last`, or on the first one, and return whether it exists."""
         cdef fc_slice key_slice = fc_slice(NULL, 0)
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         if self.last is not missing:
-            self.list.codec.encode(self.last, False, &key_slice)
+            self.list.codec.encode(self.last, infer_type=False, out=&key_slice)
             op = seek_op(self.begin_inclusive and not self.started, self.reverse)
         self.changes = self.list.changes
         return fc_skiplist_seek(&self.list.list, key_slice, op, &self.c)
 
     def __next__(self):
         cdef bint found = False
-        if self.list is None:
+        if self.list is None:  # The iterator is exhausted.
             raise StopIteration
-        if not self.started or self.changes != self.list.changes:
+        if not self.started or self.changes != self.list.changes:  # Any change to the list invalidates the cursor.
             found = self.seek()
         elif self.reverse:
             found = fc_skiplist_prev(&self.list.list, &self.c)
@@ -448,20 +452,23 @@ cdef class _Iterator:
         return self.last, <object>pair.value
 
 
-cdef _Iterator make_iterator(SkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse):
+cdef _Iterator make_iterator(
+    SkipList list, int yield_kind, object lo, object hi, bint include_lo, bint include_hi, bint reverse
+):
+    """Return an iterator over the keys from `lo` to `hi`, either of which may be None for no bound."""
     cdef _Iterator self = _Iterator.__new__(_Iterator)
     cdef fc_slice key_slice
     begin, end = (hi, lo) if reverse else (lo, hi)
     self.list = list
     self.yield_kind = yield_kind
     self.reverse = reverse
-    self.begin_inclusive, self.inclusive = (high, low) if reverse else (low, high)
+    self.begin_inclusive, self.inclusive = (include_hi, include_lo) if reverse else (include_lo, include_hi)
     self.last = missing
     if begin is not None:
-        list.codec.encode(begin, False, &key_slice)
+        list.codec.encode(begin, infer_type=False, out=&key_slice)  # This only validates the key, so that a bad one raises now.
         self.last = begin
     if end is not None:
-        list.codec.encode(end, False, &key_slice)
+        list.codec.encode(end, infer_type=False, out=&key_slice)
         self.stop = key_slice.p[:key_slice.n]
     return self
 
@@ -477,14 +484,14 @@ cdef int traverse(PyObject *object_, Visit visit, void *arg) noexcept:
     """Report the keys and values to the garbage collector, which cannot see them in the C list."""
     cdef SkipList self = <SkipList>object_
     cdef fc_skiplist_cursor cursor
-    cdef int stopped = traverse_attributes(object_, visit, arg)
-    if stopped or self.list.size == 0:
-        return stopped
+    cdef int status = traverse_attributes(object_, visit, arg)
+    if status or self.list.size == 0:
+        return status
     cdef bint more = fc_skiplist_seek(&self.list, fc_slice(NULL, 0), FC_SKIPLIST_FIRST, &cursor)
     while more:
-        stopped = visit(pair_of(&cursor.item).key, arg) or visit(pair_of(&cursor.item).value, arg)
-        if stopped:
-            return stopped
+        status = visit(pair_of(&cursor.item).key, arg) or visit(pair_of(&cursor.item).value, arg)
+        if status:
+            return status
         more = fc_skiplist_next(&self.list, &cursor)
     return 0
 

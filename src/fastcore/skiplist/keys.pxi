@@ -77,9 +77,10 @@ cdef uint64_t word_of_float(object key) except? 1:
         number = PyLong_AsDouble(key)
         if fabs(number) >= EXACT and int(number) != key:
             raise OverflowError("cannot use this int as a float key because it would be rounded")
-    if number == 0:
+    if number == 0:  # -0.0 equals 0.0, so both must have the same encoding.
         number = 0.0
     memcpy(&bits, &number, 8)
+    # Setting the sign bit sorts positive numbers last. Inverting a negative number reverses its order.
     return fc_be64(~bits if bits & TOP else bits ^ TOP)
 
 
@@ -128,6 +129,7 @@ cdef class KeyCodec:
         return 0
 
     cdef int encode_kind(self, object key, int kind, fc_slice *out) except -1:
+        """Point `out` at the encoding of a key that is not a tuple. It is valid until the codec is used again."""
         cdef uint64_t word
         cdef Py_ssize_t size
         if kind == INT and PyLong_Check(key):
@@ -138,7 +140,7 @@ cdef class KeyCodec:
             try:
                 out.p = PyUnicode_AsUTF8AndSize(key, &size)
                 out.n = size
-            except UnicodeEncodeError:
+            except UnicodeEncodeError:  # The key contains a lone surrogate.
                 self.held = str.encode(key, "utf-8", "surrogatepass")
                 out[0] = slice_of(self.held)
             return 0
@@ -153,13 +155,14 @@ cdef class KeyCodec:
         return 0
 
     cdef int encode_tuple(self, tuple key, bint infer_type, fc_slice *out) except -1:
+        """Point `out` at the concatenated elements of `key`. With `infer_type`, remember the types of new positions."""
         cdef fc_slice part
         cdef int kind
         cdef Py_ssize_t i
         cdef Py_ssize_t known = len(self.shape)
         if self.shape_declared and len(key) > known:
             raise TypeError(f"the declared key type allows tuples of at most {known} elements, not {len(key)}")
-        more = []
+        new_kinds = []
         self.buffer.len = 0
         for i in range(len(key)):
             if i < known:
@@ -168,14 +171,14 @@ cdef class KeyCodec:
                 kind = kind_of(key[i])
                 if kind == TUPLE:
                     raise TypeError("a tuple key must not contain nested tuples")
-                more.append(kind)
+                new_kinds.append(kind)
             self.encode_kind(key[i], kind, &part)
             if kind == STR or kind == BYTES:
                 self.add_escaped(part.p, part.n)
             else:
                 self.add(part.p, part.n)
-        if infer_type and more:
-            self.shape.extend(more)
+        if infer_type and new_kinds:
+            self.shape.extend(new_kinds)
         out.p = self.buffer.p
         out.n = self.buffer.len
         return 0
@@ -186,6 +189,8 @@ cdef class KeyCodec:
         return 0
 
     cdef int add_escaped(self, const char *p, size_t n) except -1:
+        """Append a string with each zero byte escaped as 00 FF, and the terminator 00 00, so that a prefix sorts first.
+        """
         cdef const char *end = p + n
         cdef const char *zero
         while True:
@@ -198,9 +203,10 @@ cdef class KeyCodec:
             p = zero + 1
 
     cdef object decode(self, fc_slice encoded):
+        """Return the Python key that `encode` turned into `encoded`."""
         cdef uint64_t word
         cdef const char *end = encoded.p + encoded.n
-        cdef const char *p
+        cdef const char *terminator
         if self.kind == STR:
             return PyUnicode_DecodeUTF8(<char *>encoded.p, encoded.n, "surrogatepass")
         if self.kind == BYTES:
@@ -210,19 +216,19 @@ cdef class KeyCodec:
             return float_of_word(word) if self.kind == FLOAT else <int64_t>(fc_be64(word) ^ TOP)
         elements = []
         for kind in self.shape:
-            if encoded.p == end:
+            if encoded.p == end:  # This tuple is shorter than the longest one.
                 break
             if kind == INT or kind == FLOAT:
                 memcpy(&word, encoded.p, 8)
                 elements.append(float_of_word(word) if kind == FLOAT else <int64_t>(fc_be64(word) ^ TOP))
                 encoded.p += 8
                 continue
-            p = <const char *>memchr(encoded.p, 0, end - encoded.p)
-            while p[1] != 0:
-                p = <const char *>memchr(p + 2, 0, end - p - 2)
-            text = PyBytes_FromStringAndSize(encoded.p, p - encoded.p).replace(b"\0\xff", b"\0")
+            terminator = <const char *>memchr(encoded.p, 0, end - encoded.p)
+            while terminator[1] != 0:  # 00 FF is an escaped zero byte, and only 00 00 ends the element.
+                terminator = <const char *>memchr(terminator + 2, 0, end - terminator - 2)
+            text = PyBytes_FromStringAndSize(encoded.p, terminator - encoded.p).replace(b"\0\xff", b"\0")
             elements.append(text.decode("utf-8", "surrogatepass") if kind == STR else text)
-            encoded.p = p + 2
+            encoded.p = terminator + 2
         return tuple(elements)
 
     cdef void reset_inferred_type(self) noexcept:

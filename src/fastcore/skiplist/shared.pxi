@@ -98,7 +98,7 @@ cdef class SharedSkipList:
         deadline = time.monotonic() + timeout
         while True:
             self.check_open()
-            if self.writing == forks + 1:
+            if self.writing == forks + 1:  # The lock is this object's only if it was taken after the last fork.
                 return
             if self.lock_id in _held_write_locks:
                 raise RuntimeError(
@@ -135,6 +135,7 @@ cdef class SharedSkipList:
         self.close()
 
     cdef int read(self, fc_slice key, fc_skiplist_op op, fc_skiplist_cursor *c) except -1:
+        """Copy the item that `op` selects into `self.buffer`, which grows as needed, and return whether it exists."""
         self.check_open()
         cdef int found = fc_skiplist_read(&self.list, key, op, c, self.buffer.p, self.buffer.cap)
         while found == FC_SKIPLIST_ESPACE:
@@ -144,6 +145,7 @@ cdef class SharedSkipList:
         return found
 
     cdef int put(self, object key, const unsigned char[::1] value) except -1:
+        """Set the value of `key`, and return whether the key is new."""
         self.check_writer()
         if value is None:
             raise TypeError("value must be a bytes-like object, not None")
@@ -153,7 +155,7 @@ cdef class SharedSkipList:
             raise ValueError(f"a value of {value_slice.n} bytes exceeds the maximum of {FC_SKIPLIST_VALUE_MAX}")
         if value_slice.n:
             value_slice.p = <const char *>&value[0]
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         cdef int inserted = fc_skiplist_put(&self.list, key_slice, value_slice)
         if inserted < 0:
             fail(inserted, self.list.size)
@@ -162,7 +164,7 @@ cdef class SharedSkipList:
     cdef object near(self, object key, fc_skiplist_op op):
         cdef fc_slice key_slice
         cdef fc_skiplist_cursor cursor
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         return self.item(&cursor) if self.read(key_slice, op, &cursor) else None
 
     cdef tuple item(self, fc_skiplist_cursor *c):
@@ -210,7 +212,7 @@ cdef class SharedSkipList:
     def __delitem__(self, key):
         cdef fc_slice key_slice
         self.check_writer()
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         if not fc_skiplist_remove(&self.list, key_slice, NULL):
             raise KeyError(key)
 
@@ -219,7 +221,7 @@ cdef class SharedSkipList:
         cdef fc_slice key_slice
         cdef fc_skiplist_item removed
         self.check_writer()
-        self.codec.encode(key, False, &key_slice)
+        self.codec.encode(key, infer_type=False, out=&key_slice)
         if fc_skiplist_remove(&self.list, key_slice, &removed):
             return removed.value.p[:removed.value.n]
         if default is missing:
@@ -265,13 +267,13 @@ cdef class SharedSkipList:
 
     def range(self, lo=None, hi=None, *, inclusive=(True, True), reverse=False):
         """Iterate over the (key, value) pairs between `lo` and `hi`. See `SkipList.range` for the arguments."""
-        low, high = inclusive
-        return make_shared_iterator(self, ITEMS, lo, hi, low, high, reverse)
+        include_lo, include_hi = inclusive
+        return make_shared_iterator(self, ITEMS, lo, hi, include_lo, include_hi, reverse)
 
     def irange(self, lo=None, hi=None, *, inclusive=(True, True), reverse=False):
         """Iterate over the keys between `lo` and `hi`. See `SkipList.range` for the arguments."""
-        low, high = inclusive
-        return make_shared_iterator(self, KEYS, lo, hi, low, high, reverse)
+        include_lo, include_hi = inclusive
+        return make_shared_iterator(self, KEYS, lo, hi, include_lo, include_hi, reverse)
 
     def __iter__(self):
         return make_shared_iterator(self, KEYS, None, None, True, True, False)
@@ -335,6 +337,10 @@ cdef class _SharedIterator:
         return self
 
     cdef int step(self):
+        """Copy the next item into `buffer`.
+
+        Return 1, 0 at the end, or FC_SKIPLIST_ESPACE if the buffer is too small.
+        """
         if self.started:
             return fc_skiplist_read_next(&self.list.list, &self.c, self.reverse, self.buffer.p, self.buffer.cap)
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
@@ -369,8 +375,9 @@ cdef class _SharedIterator:
 
 
 cdef _SharedIterator make_shared_iterator(
-    SharedSkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse
+    SharedSkipList list, int yield_kind, object lo, object hi, bint include_lo, bint include_hi, bint reverse
 ):
+    """Return an iterator over the keys from `lo` to `hi`, either of which may be None for no bound."""
     cdef _SharedIterator self = _SharedIterator.__new__(_SharedIterator)
     cdef fc_slice key_slice
     list.check_open()
@@ -379,11 +386,11 @@ cdef _SharedIterator make_shared_iterator(
     self.list = list
     self.yield_kind = yield_kind
     self.reverse = reverse
-    self.begin_inclusive, self.inclusive = (high, low) if reverse else (low, high)
+    self.begin_inclusive, self.inclusive = (include_hi, include_lo) if reverse else (include_lo, include_hi)
     if begin is not None:
-        list.codec.encode(begin, False, &key_slice)
+        list.codec.encode(begin, infer_type=False, out=&key_slice)
         self.begin = key_slice.p[:key_slice.n]
     if end is not None:
-        list.codec.encode(end, False, &key_slice)
+        list.codec.encode(end, infer_type=False, out=&key_slice)
         self.stop = key_slice.p[:key_slice.n]
     return self

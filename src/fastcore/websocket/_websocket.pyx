@@ -90,6 +90,7 @@ cdef class FrameParser:
             PyBuffer_Release(&view)
 
     cdef list feed_bytes(self, const char *p, size_t n):
+        """Parse `n` bytes at `p`, and return the events that they complete."""
         cdef list events = []
         cdef fc_ws_parser *parser = &self.reader.parser
         cdef fc_ws_result result
@@ -108,7 +109,7 @@ cdef class FrameParser:
                     raise
                 # Skip an empty payload in the middle of a frame, which occurs when the decompressor needs more input.
                 if payload is not None and (payload or event.first or event.frame_last):
-                    event.first |= self.assemble
+                    event.first |= self.assemble  # An assembled message also includes its start.
                     events.append(message_event(&event, payload))
             elif result == FC_WS_CONTROL:
                 events.append(control_event(&event))
@@ -121,6 +122,7 @@ cdef class FrameParser:
         """Return the event's payload as str or bytes, or None if the message is incomplete or parsing failed."""
         cdef bint whole = ev.first and ev.last
         cdef object payload
+        # A payload that needs neither buffering nor decompression is unmasked directly into the result.
         if not ev.compressed and (whole or not self.assemble):
             if ev.opcode == FC_WS_TEXT and self.decode:
                 return self.take_str(ev) if whole else self.take_part(ev)
@@ -156,24 +158,29 @@ cdef class FrameParser:
     cdef str decoded(self, const char *p, size_t n, bint first, bint last):
         """Decode part of a validated text message, carrying an incomplete final character over to the next part."""
         cdef bytes joined
-        cdef size_t cut
+        cdef size_t incomplete_bytes
         if not first and self.carry:
             joined = self.carry + p[:n]
             p = PyBytes_AS_STRING(joined)
             n = PyBytes_GET_SIZE(joined)
-        cut = 0 if last else fc_utf8_incomplete_tail(p, n)
-        self.carry = p[n - cut:n] if cut else b""
-        return PyUnicode_DecodeUTF8(p, n - cut, NULL)
+        incomplete_bytes = 0 if last else fc_utf8_incomplete_tail(p, n)
+        self.carry = p[n - incomplete_bytes:n] if incomplete_bytes else b""
+        return PyUnicode_DecodeUTF8(p, n - incomplete_bytes, NULL)
 
     cdef object failure(self, list events):
+        """Return the exception for the parser's error, with the `events` that were parsed before it."""
         cdef fc_ws_error error = <fc_ws_error>self.reader.parser.error
-        cdef uint64_t at = self.reader.parser.error_at
+        cdef uint64_t offset_in_stream = self.reader.parser.error_at
         if error == FC_WS_NO_MEMORY:
             return MemoryError("no memory for a received WebSocket message")
-        failed = RemoteProtocolError(f"{fc_ws_error_text(error).decode()} (byte {at})", offset=at,
-                                     name=fc_ws_error_name(error).decode(), code=fc_ws_error_code(error))
-        failed.events = events
-        return failed
+        exception = RemoteProtocolError(
+            f"{fc_ws_error_text(error).decode()} (byte {offset_in_stream})",
+            offset=offset_in_stream,
+            name=fc_ws_error_name(error).decode(),
+            code=fc_ws_error_code(error),
+        )
+        exception.events = events
+        return exception
 
     def feed_eof(self):
         """Signal that the peer closed the connection.

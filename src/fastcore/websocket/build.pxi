@@ -91,7 +91,7 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
         data = Payload(payload)
         p = data.p
         n = data.n
-    if not 0 <= opcode <= FC_WS_PONG or FC_WS_BINARY < opcode < FC_WS_CLOSE:
+    if not 0 <= opcode <= FC_WS_PONG or FC_WS_BINARY < opcode < FC_WS_CLOSE:  # Opcodes 3 to 7 are reserved.
         raise local_error(f"{opcode} is not a valid WebSocket opcode", "bad_opcode")
     if opcode >= FC_WS_CLOSE:
         check_control(n, fin)
@@ -110,6 +110,7 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
 
 
 cdef uint32_t key_of(object mask) except? 0:
+    """Return a 4-byte masking key as a word that has the same bytes in memory, regardless of endianness."""
     cdef uint32_t key
     if not isinstance(mask, (bytes, bytearray, memoryview)):
         raise TypeError(f"mask must be a bool, None or 4 bytes, not {type(mask).__name__}")
@@ -265,7 +266,7 @@ cdef class Encoder:
                 raise local_error("a text message must be valid UTF-8", "bad_text")
         if self.client:
             next_mask_key(&o.key)
-        if first:
+        if first:  # The first fragment decides for the whole message, whose size is unknown if more fragments follow.
             compressed = self.deflater != NULL and compress and (o.n >= self.compress_min or not last)
         o.byte0 = opcode if first else FC_WS_CONTINUATION
         if last:
@@ -279,25 +280,28 @@ cdef class Encoder:
         return data if payload is None else payload
 
     cdef bytes make_frame(self, int opcode, object data, bint first, bint last, bint compress):
+        """Return one data frame. A MemoryError closes the encoder, whose state already counts the frame as sent."""
         cdef Outgoing outgoing
-        cdef bytes result
+        cdef bytes encoded
         keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)
         try:
-            result = frame(outgoing.byte0, outgoing.p, outgoing.n, &outgoing.key if self.client else NULL)
+            encoded = frame(outgoing.byte0, outgoing.p, outgoing.n, &outgoing.key if self.client else NULL)
         except MemoryError:
             self.closed = True
             raise
         if self.compressed.cap > SCRATCH_RETAIN_BYTES:
             fc_grow_reset(&self.compressed, 0)
-        return result
+        return encoded
 
     cdef int add_frame(self, fc_grow *out, int opcode, object data, bint first, bint last, bint compress) except -1:
-        cdef Outgoing o
-        keepalive = self.prepare(&o, opcode, data, first, last, compress)
-        if not fc_grow_reserve(out, fc_ws_head_size(o.n, self.client) + o.n):
+        """Append one data frame to `out`. A MemoryError closes the encoder, as in `make_frame`."""
+        cdef Outgoing outgoing
+        keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)
+        if not fc_grow_reserve(out, fc_ws_head_size(outgoing.n, self.client) + outgoing.n):
             self.closed = True
             raise MemoryError
-        out.len += fc_ws_frame_write(out.p + out.len, o.byte0, o.p, o.n, &o.key if self.client else NULL, LEVEL)
+        cdef const uint32_t *mask_key = &outgoing.key if self.client else NULL
+        out.len += fc_ws_frame_write(out.p + out.len, outgoing.byte0, outgoing.p, outgoing.n, mask_key, LEVEL)
         return 0
 
     def text(self, data, *, bint compress=True):
@@ -316,9 +320,11 @@ cdef class Encoder:
         The message is text if its first fragment is a str, and binary otherwise. Later bytes-like fragments of a text
         message are not validated as UTF-8. Only control frames may be sent between fragments.
         """
-        if self.open == 0:
-            return self.make_frame(FC_WS_TEXT if isinstance(data, str) else FC_WS_BINARY, data, True, last, compress)
-        return self.make_frame(self.open, data, False, last, compress)
+        cdef int opcode
+        if self.open == 0:  # `open` is the opcode of the unfinished message, or 0 if there is none.
+            opcode = FC_WS_TEXT if isinstance(data, str) else FC_WS_BINARY
+            return self.make_frame(opcode, data, first=True, last=last, compress=compress)
+        return self.make_frame(self.open, data, first=False, last=last, compress=compress)
 
     def batch(self, messages, *, bint compress=True):
         """Encode several messages into one bytes object: str as text, and bytes-like objects as binary.
@@ -327,10 +333,12 @@ cdef class Encoder:
         context is reset.
         """
         cdef fc_grow out
+        cdef int opcode
         fc_grow_init(&out, FRAME_MAX)
         try:
             for data in messages:
-                self.add_frame(&out, FC_WS_TEXT if isinstance(data, str) else FC_WS_BINARY, data, True, True, compress)
+                opcode = FC_WS_TEXT if isinstance(data, str) else FC_WS_BINARY
+                self.add_frame(&out, opcode, data, first=True, last=True, compress=compress)
             return PyBytes_FromStringAndSize(out.p, out.len)
         except BaseException:
             if self.deflater != NULL and not self.open:
@@ -347,8 +355,8 @@ cdef class Encoder:
         """
         cdef bytes result
         if self.client:
-            return self.make_frame(message.opcode, message.payload, True, True, compress)
-        self.check_send(True)
+            return self.make_frame(message.opcode, message.payload, first=True, last=True, compress=compress)
+        self.check_send(first=True)
         result = message.frame(self.deflate if compress else None)
         if self.deflater != NULL and PyBytes_AS_STRING(result)[0] & FC_WS_RSV1:
             fc_deflater_reset(self.deflater)
@@ -357,8 +365,8 @@ cdef class Encoder:
     cdef bytes control(self, int opcode, object data):
         cdef uint32_t key = 0
         cdef Payload payload = Payload(data)
-        self.check_send(False)
-        check_control(payload.n, True)
+        self.check_send(first=False)
+        check_control(payload.n, fin=True)
         if self.client:
             next_mask_key(&key)
         return frame(opcode | FC_WS_FIN, payload.p, payload.n, &key if self.client else NULL)
@@ -460,16 +468,17 @@ cdef class PreparedMessage:
         return result
 
     cdef bytes compressed(self, int bits):
+        """Return the frame compressed with a window of `bits`, or the plain frame if that is not larger."""
         cdef fc_grow out
         cdef Compressor shared = shared_compressor(bits, self.level, self.mem_level)
-        cdef size_t n = PyBytes_GET_SIZE(self.payload)
+        cdef size_t plain_size = PyBytes_GET_SIZE(self.payload)
         fc_grow_init(&out, FRAME_MAX)
         try:
-            if fc_deflater_run(shared.deflater, self.payload, n, True, &out) != FC_DEFLATE_OK:
+            if fc_deflater_run(shared.deflater, self.payload, plain_size, True, &out) != FC_DEFLATE_OK:
                 # Discard the cached compressors, because the failed one may be left in the middle of a stream.
                 COMPRESSORS.clear()
                 raise MemoryError
-            if out.len >= n:
+            if out.len >= plain_size:
                 return self.frame()
             return frame(self.opcode | FC_WS_FIN | FC_WS_RSV1, out.p, out.len, NULL)
         finally:

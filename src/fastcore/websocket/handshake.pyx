@@ -208,8 +208,10 @@ cdef dict read_fields(object headers):
 
 
 cdef bint has_upgrade(dict fields) except -1:
+    """Return whether the Upgrade header lists "websocket" and the Connection header lists "upgrade"."""
     for name, token in ((b"upgrade", b"websocket"), (b"connection", b"upgrade")):
         value = fields.get(name, b"").lower()
+        # The commas around the value let one pattern find the token anywhere in the list.
         if value != token and not re.search(rb",[ \t]*%s[ \t]*," % token, b",%s," % value):
             return False
     return True
@@ -279,17 +281,17 @@ cdef dict read_parameters(bytes extension):
     return parameters if extension_name == DEFLATE else None
 
 
-cdef bytes write_parameters(fc_deflate_params p, bint needs_server_bits):
+cdef bytes write_parameters(fc_deflate_params params, bint needs_server_bits):
     """Return the permessage-deflate element of a Sec-WebSocket-Extensions header (RFC 7692, section 7.1)."""
     text = DEFLATE
-    if p.server_no_context_takeover:
+    if params.server_no_context_takeover:
         text += b"; server_no_context_takeover"
-    if p.client_no_context_takeover:
+    if params.client_no_context_takeover:
         text += b"; client_no_context_takeover"
-    if needs_server_bits or p.server_max_window_bits < 15:
-        text += b"; server_max_window_bits=%d" % p.server_max_window_bits
-    if p.client_max_window_bits < 15:
-        text += b"; client_max_window_bits=%d" % p.client_max_window_bits
+    if needs_server_bits or params.server_max_window_bits < 15:
+        text += b"; server_max_window_bits=%d" % params.server_max_window_bits
+    if params.client_max_window_bits < 15:
+        text += b"; client_max_window_bits=%d" % params.client_max_window_bits
     return text
 
 
@@ -300,7 +302,7 @@ cdef Deflate combine(fc_deflate_params own, dict peer):
         own.server_no_context_takeover or b"server_no_context_takeover" in peer,
         own.client_no_context_takeover or b"client_no_context_takeover" in peer,
         min(own.server_max_window_bits, peer.get(b"server_max_window_bits", 15)),
-        min(own.client_max_window_bits, peer.get(b"client_max_window_bits") or 15),
+        min(own.client_max_window_bits, peer.get(b"client_max_window_bits") or 15),  # It may have no value.
     )
     return agreed
 
@@ -375,7 +377,7 @@ def server_handshake(str method not None, headers, *, str http_version not None=
             # The server may limit the client's window only if the offer allows it (RFC 7692 7.1.2.2).
             if b"client_max_window_bits" not in offer:
                 agreed.params.client_max_window_bits = 15
-            text = write_parameters(agreed.params, b"server_max_window_bits" in offer)
+            text = write_parameters(agreed.params, needs_server_bits=b"server_max_window_bits" in offer)
             response.append((b"Sec-WebSocket-Extensions", text))
             break
     return _new_handshake(response, common[0].decode() if common else None, agreed)
@@ -399,7 +401,8 @@ def client_headers(key, *, protocols=(), Deflate deflate=None):
         fields.append((b"Sec-WebSocket-Protocol", b", ".join(names)))
     if deflate is not None:
         any_window = b"; client_max_window_bits" if deflate.params.client_max_window_bits == 15 else b""
-        fields.append((b"Sec-WebSocket-Extensions", write_parameters(deflate.params, False) + any_window))
+        offer = write_parameters(deflate.params, needs_server_bits=False) + any_window
+        fields.append((b"Sec-WebSocket-Extensions", offer))
     return fields
 
 
@@ -415,23 +418,23 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     accept = accept_key(key)
     fields = read_fields(headers)
     if status != 101:
-        raise handshake_error("bad_status", False)
+        raise handshake_error("bad_status", has_response=False)
     if not has_upgrade(fields):
-        raise handshake_error("no_upgrade", False)
+        raise handshake_error("no_upgrade", has_response=False)
     if fields.get(b"sec-websocket-accept") != accept:
-        raise handshake_error("bad_accept", False)
+        raise handshake_error("bad_accept", has_response=False)
     protocol = fields.get(b"sec-websocket-protocol")
     if protocol is not None:
         protocol = protocol.strip(b" \t")
         if protocol not in offered:
-            raise handshake_error("bad_protocols", False)
+            raise handshake_error("bad_protocols", has_response=False)
     agreed = None
     extensions = read_extensions(fields)
     if extensions is None or len(extensions) > 1:
-        raise handshake_error("bad_extensions", False)
+        raise handshake_error("bad_extensions", has_response=False)
     if extensions:
         response = read_parameters(extensions[0])
         if response is None or deflate is None or not satisfies(response, deflate.params):
-            raise handshake_error("bad_extensions", False)
+            raise handshake_error("bad_extensions", has_response=False)
         agreed = combine(deflate.params, response)
     return _new_handshake([], protocol and protocol.decode(), agreed)

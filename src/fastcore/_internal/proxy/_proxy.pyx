@@ -167,7 +167,8 @@ cdef class Proxy:
                  connections=65536, header_timeout=10.0, idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0,
                  drain_idle=1.0, http2=False, spool=None):
         cdef fc_proxy_settings settings
-        cdef bytes name_bytes = name.encode("ascii"), text
+        cdef bytes name_bytes = name.encode("ascii")
+        cdef bytes text
         cdef fc_net *nets
         cdef uint32_t i
         trusted = list(trusted)
