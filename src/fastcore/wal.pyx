@@ -142,6 +142,7 @@ cdef class Core:
     """Owns the C log, which is freed once no Log, iterator or waiter references it."""
 
     cdef fc_wal *use(self) except NULL:
+        """Return the C log, or raise the reason why it cannot be used."""
         if self.w == NULL:
             raise ValueError("the log has not been opened")
         if self.generation != generation:

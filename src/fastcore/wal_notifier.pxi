@@ -53,6 +53,7 @@ cdef class HubNotifier:
         waiter.queued = True
 
     cdef void remove(self, Waiter waiter) noexcept:
+        """Unlink `waiter`. After the last one, stop watching the eventfd so that an idle event loop can exit."""
         if waiter.before is None:
             self.head = waiter.after
         else:

@@ -216,7 +216,7 @@ class LineWriter(io.BufferedIOBase):
         self._size = 0  # The size of the file once the buffered lines are written.
 
     def write(self, data):
-        """Write the complete lines in `data`, and keep an incomplete last line for the next call."""
+        # Write the complete lines in `data`, and keep an incomplete last line for the next call.
         if self.closed:
             raise ValueError("write to closed file")
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))

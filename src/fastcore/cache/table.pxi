@@ -249,6 +249,7 @@ cdef inline void order_unlink(Table *table, uint32_t i) noexcept:
 
 
 cdef inline void order_append(Table *table, uint32_t i) noexcept:
+    """Append entry `i` to the list in insertion order, which iterators follow."""
     cdef Entry *entries = table.entries
     cdef uint32_t last = entries[END].before
     if table.cursors != NULL:

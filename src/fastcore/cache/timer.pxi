@@ -96,7 +96,7 @@ cdef class Timer:
         return self.timer() if frozen is None else frozen.value
 
     def __enter__(self):
-        """Freeze the time for the calling thread and return it. A nested block keeps the time of the outer one."""
+        # Freeze the time for the calling thread and return it. A nested block keeps the time of the outer one.
         cdef _FrozenTime frozen = self.find_frozen()
         if frozen is None:
             frozen = _FrozenTime.__new__(_FrozenTime)
@@ -109,7 +109,7 @@ cdef class Timer:
         return frozen.value
 
     def __exit__(self, *exc):
-        """Leave a block. Leaving the outermost one unlinks the thread's frozen time from the list."""
+        # Leaving the outermost block unlinks the thread's frozen time from the list.
         cdef _FrozenTime frozen = self.find_frozen()
         cdef _FrozenTime previous = self.frozen
         if frozen is None:   # A generator can enter the block in one thread and leave it in another.

@@ -25,6 +25,7 @@ cdef class WriteBatch(Exclusive):
         return &self.c
 
     cdef Writer target(self, object keyspace):
+        """Return the keyspace that an operation applies to: `keyspace`, or by default the batch's own."""
         if keyspace is None:
             return self.writer
         if not isinstance(keyspace, Writer):

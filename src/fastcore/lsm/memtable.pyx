@@ -252,6 +252,6 @@ cdef class MemtableScan:
         if view.valid:
             key = PyBytes_FromStringAndSize(view.key.p, view.key.n)
             return key, PyBytes_FromStringAndSize(view.value.p, view.value.n)
-        if view.error != 0:
+        if view.error != 0:  # A memtable does no I/O, so only an allocation can fail.
             raise MemoryError
         raise StopIteration

@@ -173,7 +173,8 @@ cdef PyObject *make_error(Reader reader, const char *p, size_t n) noexcept:
 cdef int begin_blob(Reader reader, fc_resp_token *token) noexcept:
     reader.blob_type = token.type
     reader.blob_used = 0
-    cdef size_t size = token.count - token.text.n if token.count else 64  # A streamed string does not announce its size.
+    # A streamed string does not announce its size.
+    cdef size_t size = token.count - token.text.n if token.count else 64
     reader.blob = PyBytes_FromStringAndSize(NULL, size)
     if reader.blob == NULL:
         Py_DECREF_raw(store_error(reader))

@@ -115,7 +115,8 @@ cdef class SkipList:
         cdef Pair pair = Pair(<PyObject *>key, <PyObject *>value)
         cdef PyObject *old
         self.codec.encode(key, infer_type=True, out=&key_slice)
-        cdef int inserted = fc_skiplist_insert(&self.list, key_slice, fc_slice(<const char *>&pair, sizeof(pair)), &existing)
+        cdef fc_slice payload = fc_slice(<const char *>&pair, sizeof(pair))
+        cdef int inserted = fc_skiplist_insert(&self.list, key_slice, payload, &existing)
         if inserted < 0:
             fail(inserted, self.list.max)
         Py_INCREF(value)
@@ -465,7 +466,7 @@ cdef _Iterator make_iterator(
     self.begin_inclusive, self.inclusive = (include_hi, include_lo) if reverse else (include_lo, include_hi)
     self.last = missing
     if begin is not None:
-        list.codec.encode(begin, infer_type=False, out=&key_slice)  # This only validates the key, so that a bad one raises now.
+        list.codec.encode(begin, infer_type=False, out=&key_slice)  # This only validates the key.
         self.last = begin
     if end is not None:
         list.codec.encode(end, infer_type=False, out=&key_slice)

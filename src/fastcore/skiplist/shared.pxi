@@ -356,7 +356,7 @@ cdef class _SharedIterator:
             raise StopIteration
         self.list.check_open()
         found = self.step()
-        while found == FC_SKIPLIST_ESPACE:
+        while found == FC_SKIPLIST_ESPACE:  # The writer may replace the item with a larger one between attempts.
             if not fc_grow_reserve(&self.buffer, self.c.need):
                 raise MemoryError
             found = self.step()
