@@ -76,7 +76,7 @@ static bool is_complete(const fc_command *c, const fc_command *spec, uint32_t ar
 }
 
 /* Returns the error with which a script's command is refused, or NULL. `c` and `spec` are NULL if it is unknown. */
-static const char *find_refusal(scripts *x, const fc_command *c, const fc_command *spec, const fc_slice *args,
+static const char *find_refusal(scripts *engine, const fc_command *c, const fc_command *spec, const fc_slice *args,
                                 uint32_t argc)
 {
     if (!c || !spec)
@@ -85,12 +85,12 @@ static const char *find_refusal(scripts *x, const fc_command *c, const fc_comman
         return "ERR Wrong number of args calling Redis command from script";
     if (spec->flags & FC_COMMAND_NOSCRIPT)
         return "ERR This Redis command is not allowed from script";
-    const char *denial = x->s->access->authorize(x->client, args, argc, IN_SCRIPT);
+    const char *denial = engine->s->access->authorize(engine->client, args, argc, IN_SCRIPT);
     if (denial)
         return denial;
-    if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c))
+    if ((engine->flags & SCRIPT_NO_WRITES) && counts_as_write(c))
         return "ERR Write commands are not allowed from read-only scripts.";
-    return as_server_command(c) ? NULL : find_placement_error(x, c, args, argc);
+    return as_server_command(c) ? NULL : find_placement_error(engine, c, args, argc);
 }
 
 /* Executes one command of a script, and leaves its reply or its refusal in engine->reply. */
