@@ -35,6 +35,16 @@ static const topology *choose_topology(const fc_kv_settings *settings)
     return settings->replicated ? &kvs_replicated : &kvs_sharded;
 }
 
+static bool init_replay_client(server *s)
+{
+    s->replay_client = kvs_client_new(s);
+    if (!s->replay_client)
+        return false;
+    s->replay_client->conn.dead = true;
+    s->replay_client->is_broadcasting = true;
+    return true;
+}
+
 static bool init_buffer_and_seeds(server *s)
 {
     s->connections.in = malloc(CLIENT_READ_BYTES);
@@ -68,7 +78,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     RUN_HOOK(init, s);
     kvs_update_active_features(s);
     kvs_update_timing(s);
-    if (init_buffer_and_seeds(s))
+    if (init_replay_client(s) && init_buffer_and_seeds(s))
         return s;
     fc_kvserver_free(s);
     return NULL;
@@ -210,6 +220,7 @@ void fc_kvserver_free(fc_kvserver *s)
         s->batches.spares = b->next;
         kvs_batch_free(b);
     }
+    free(s->replay_client);
     free(s->args);
     free(s->connections.in);
     free(s);

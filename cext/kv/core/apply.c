@@ -335,16 +335,10 @@ static void replay_broadcast(server *s, const server_command *handler, const fc_
 {
     if (!s->loop)
         return;
-    client *stand_in = kvs_client_new(s);
-    if (!stand_in) /* Skipping the command would make this node differ from the others. */
-        fc_out_of_memory(0);
-    stand_in->conn.dead = true;
-    stand_in->is_broadcasting = true;
+    /* No client waits for the reply, so it is discarded. */
     size_t out_length = s->out.n;
     bool out_failed = s->out.failed;
-    handler->run(stand_in, args, argc);
-    free(stand_in);
-    /* Discard the reply, but keep what server.out already held for another client. */
+    handler->run(s->replay_client, args, argc);
     s->out.n = out_length;
     s->out.failed = out_failed;
 }

@@ -65,7 +65,7 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
     unsigned long long idle_s = (now - c->info.last_input_ms) / 1000;
     int queued_count = c->multi.commands ? (int)c->multi.commands->count : -1;
     size_t queued_bytes = c->multi.commands ? batch_bytes(c->multi.commands) : 0;
-    size_t total_bytes = sizeof *c + c->in.cap + c->conn.out.bytes;
+    size_t total_bytes = kvs_client_bytes() + c->in.cap + c->conn.out.bytes;
     const char *last_command = c->info.last_command ? c->info.last_command->name : "NULL";
     int length = snprintf(
         to, CLIENT_LINE_MAX,

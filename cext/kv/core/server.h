@@ -148,7 +148,9 @@ struct fc_kvserver {
     char node[41];       /* The node's name: 40 hex digits that never change. */
 
     connection_list connections;
-    client *current; /* The client whose command is running. */
+    client *current;       /* The client whose command is running. */
+    client *replay_client; /* Runs the CMD_BROADCAST commands of replayed entries. It has neither a user nor a
+                              connection. */
 
     fc_resp_out out; /* Replies to the current client that have not been sent yet. */
     /* The arguments of the command that is being examined. Decoding any other command overwrites them, and may move the

@@ -51,6 +51,8 @@ static void send_line(server *s, fc_slice line)
 {
     kvs_registry_push(s, MONITORS, ALL_COMMANDS, line);
     const registry_entry *monitors = kvs_registry_find(s, MONITORS, ALL_COMMANDS);
+    if (!monitors)
+        return;
     for (const remote_clients *r = monitors->remote; r; r = r->next)
         s->topology->send_to_monitors(s, r->node, line);
 }
