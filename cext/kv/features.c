@@ -6,6 +6,7 @@
  *     key_event    transaction notices a new key before a subscriber is told
  *     key_missed   scripting postpones the event until the script is committed; notifications publishes it
  *     open         config reads the ACL file before leaderless creates its directory
+ *     free         cluster closes the connections to the peers before leaderless closes its store
  *
  * Commands are also looked up in this order, so the frequent ones come first. */
 #include "kv/assembly.h"

@@ -5,7 +5,8 @@
  *
  * A request is one item or, for a transaction, an ITEM_TRANSACTION and the `count` items after it. Each request of a
  * shard's batch counts once in its client's `pending`, which keeps that client allocated, and is completed exactly
- * once: executed, rejected, or dropped because the client has left.
+ * once: executed, rejected, or dropped because the client has left. The exception is a batch that a follower has sent
+ * (`origin`): that follower completes its requests, and its items' clients are `stand_ins`, which the batch owns.
  *
  * Executing a batch must change the keyspace exactly as replaying its `entry` does, because other replicas and a
  * restart have only those bytes. */
@@ -62,7 +63,8 @@ typedef struct script_result {
  *     NEW --> its scripts run --> EFFECTS --> proposed    with scripts
  *     NEW --> FORWARDED --> EFFECTS, already proposed     with scripts, on a follower in replicated mode
  *
- * After a failover, or a refusal by the log, the requests that have not completed are NEW again. */
+ * HAS_ROOM is skipped unless the batch adds data under an eviction policy. After a failover, or a refusal by the log,
+ * the requests that have not completed are NEW again. */
 typedef enum batch_state {
     BATCH_NEW,       /* Holds requests as the clients sent them. */
     BATCH_HAS_ROOM,  /* Keys have been evicted for it, if it needed that. */

@@ -2,11 +2,12 @@
  *
  *     open        It is in server.connections. Its requests run in order whenever `held` is 0.
  *     closing     Further requests are discarded. The replies to earlier ones are still sent. It may skip this stage.
- *     conn.dead   It has left server.connections and all registries. Its pending writes still run, without replies.
+ *     conn.dead   It has left server.connections and all registries. Its pending writes run without replies, unless a
+ *                 failover drops them first.
  *     closed      The event loop no longer refers to it. It is freed once `pending` is 0 and `resume` is not queued.
  *
  * Closing a client therefore never frees it at once, whereas kvs_client_complete_pending may. An internal client has
- * no connection, and starts as closed.
+ * no connection, and starts as closed. So does a stand-in, which only its batch may free (batch.stand_ins).
  *
  * Replies leave in the order of their requests. If one cannot be sent, the connection is closed, because the client
  * would pair all later replies with the wrong requests. */
@@ -138,7 +139,7 @@ struct client {
     fc_resp_request request; /* A request that must wait stays in the input, and is parsed again later. */
     fc_grow in;              /* Input buffer. Unprocessed requests start at in_at. */
     size_t in_at;
-    principal *user; /* Never NULL. The default user until the client authenticates. */
+    principal *user; /* The default user until the client authenticates. NULL only in server.replay_client. */
     fc_task resume;  /* Flushes output and continues with buffered requests. */
     reply_queue replies;
     /* Its requests that are in batches, or that topology.intercept has taken. While there are any, a later request must

@@ -65,7 +65,8 @@ typedef struct feature {
     void (*after_command)(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
     /* A write has been added to a batch that is not in the log yet. */
     void (*after_enqueue)(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc);
-    /* A keyspace command is about to run for a client of this node. Scripts and replayed entries do not call it. */
+    /* A keyspace command is about to run in one shard for a client of this node. It may be called more than once for a
+     * request. The commands of scripts, replayed entries, and a pop that blocks at once do not call it. */
     void (*before_apply)(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
     /* A script or a transaction runs a command. */
     void (*nested_command)(client *c, uint8_t db, bool from_script, const fc_slice *args, uint32_t argc);

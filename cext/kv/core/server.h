@@ -46,7 +46,7 @@ enum { CLASS_NORMAL, CLASS_REPLICA, CLASS_PUBSUB, CLIENT_CLASSES };
 typedef struct connection_list {
     struct fc_listener *listeners;
     client *first, *last; /* The clients whose connections are open, oldest first. */
-    client *held_first;   /* Exactly the clients with HELD_RETRY, linked by client.next_held. */
+    client *held_first;   /* Those of them that have HELD_RETRY, linked by client.next_held. */
     uint64_t next_id;
     char *in;             /* Read buffer shared by the clients that have no buffered input. */
     fc_budget logins;     /* The clients that have not authenticated, by address. */

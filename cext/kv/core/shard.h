@@ -3,10 +3,12 @@
  * A standalone node has one shard. A cluster node has one for each Raft group that it is a member of: group 0 stores
  * the cluster metadata, and every other group stores a range of hash slots.
  *
- * A batch moves through the shard's lists from left to right, and is on exactly one of them:
+ * A pending batch is on exactly one of the shard's lists, and moves from left to right:
  *
  *     open_batch --> queued --> proposed --> executed and recycled
  *                    reads ----------------> executed and recycled
+ *
+ * It skips `queued` if nothing delays it, and `proposed` if it need not wait for a commit.
  *
  * `proposed`, `queued` and `open_batch`, in this order, hold the requests in the order in which they will take effect.
  * Only a change of leader, or a refusal by the log, moves a batch back to `queued`. */
@@ -58,8 +60,9 @@ struct shard {
     /* Batches that are closed to new commands, oldest first. They wait for a script, for room in the log or for a
      * leader. Only the first one can have running scripts. */
     batch *queued;
-    /* Batches that the log has accepted, oldest first. They are executed strictly in this order, so one that is ready
-     * waits for those before it. `proposed_end` points to the NULL that ends the list. */
+    /* Batches that the log has accepted, or that a follower has sent to its leader, oldest first. They are executed
+     * strictly in this order, so one that is ready waits for those before it. `proposed_end` points to the NULL that
+     * ends the list. */
     batch *proposed, **proposed_end;
     read_queue reads;
     /* The position of the newest submitted batch. A read that is queued behind it runs once that is committed. */

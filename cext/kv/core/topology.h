@@ -68,7 +68,8 @@ typedef struct topology {
     shard *(*shard_of_slot)(const server *s, uint32_t slot);
     /* Decides how to execute a command in shard `sh`, which is NULL if this node has no replica of it. */
     exec_mode (*exec_mode)(const server *s, const shard *sh, bool writes, fc_kv_read read);
-    /* Returns the error for EXEC_REDIRECT, which is valid until the next call. */
+    /* Returns the error for EXEC_REDIRECT, which is valid until the next call. NULL if `exec_mode` never returns that.
+     */
     const char *(*redirect_error)(server *s, uint32_t slot);
     /* Optional. Returns the error for SELECT with this argument, or NULL. */
     const char *(*select_error)(fc_slice number);
