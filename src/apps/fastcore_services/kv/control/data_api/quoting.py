@@ -35,8 +35,10 @@ def unescape_pattern(text: str) -> bytes:
 
 def _decode_escape(match: re.Match[bytes]) -> bytes:
     checkpoint()
-    hex_digits, character = match.group(1, 2)
-    return bytes([int(hex_digits, 16)]) if hex_digits else character
+    hex_digits = match[1]
+    if hex_digits:
+        return bytes([int(hex_digits, 16)])
+    return match[2]  # The escaped backslash.
 
 
 def _decode_pattern_escape(match: re.Match[bytes]) -> bytes:

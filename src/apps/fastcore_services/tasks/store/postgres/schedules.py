@@ -23,8 +23,8 @@ SELECT name, schedule, last FROM fastcore.schedules
 WHERE %s OR name = ANY(%s::text[]) OR strpos(schedule, '"declarations":') > 0 ORDER BY name
 """
 
-# Compare-and-swap on several rows. A null `was` creates a schedule, and a null `schedule` deletes one. Nothing changes
-# unless all existing rows are as expected. Returns whether every change was made.
+# Compare-and-swap on several rows. A null `expected` creates a schedule, and a null `schedule` deletes one. Nothing
+# changes unless all existing rows are as expected. Returns whether every change was made.
 SWAP = """
 WITH change AS (
     SELECT * FROM json_to_recordset(%s::json)
