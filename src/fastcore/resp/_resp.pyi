@@ -150,8 +150,6 @@ def pack_many(commands: Iterable[tuple[_Argument, ...] | list[_Argument]], /) ->
 class SimpleString(bytes):
     """Bytes that `encode` writes as a RESP simple string, such as "+OK". They must not contain CR or LF."""
 
-    def __new__(cls, data: Buffer = b"") -> Self: ...
-
 @disjoint_base
 class Verbatim(bytes):
     """Bytes that `encode` writes as a RESP3 verbatim string, or as a bulk string in RESP2.
@@ -165,8 +163,6 @@ class Verbatim(bytes):
 @disjoint_base
 class BigNumber(int):
     """An int that `encode` writes as a RESP3 big number even if it fits in 64 bits, or as a bulk string in RESP2."""
-
-    def __new__(cls, value: int | str | bytes = 0) -> Self: ...
 
 class WithAttributes:
     """A value that `encode` precedes with a RESP3 attribute map. In RESP2, the attributes are omitted."""

@@ -4,9 +4,6 @@
 class SimpleString(bytes):
     """Bytes that `encode` writes as a RESP simple string, such as "+OK". They must not contain CR or LF."""
 
-    def __new__(cls, data=b""):
-        return super().__new__(cls, data)
-
 
 class Verbatim(bytes):
     """Bytes that `encode` writes as a RESP3 verbatim string, or as a bulk string in RESP2.
@@ -26,9 +23,6 @@ class Verbatim(bytes):
 
 class BigNumber(int):
     """An int that `encode` writes as a RESP3 big number even if it fits in 64 bits, or as a bulk string in RESP2."""
-
-    def __new__(cls, value=0):
-        return super().__new__(cls, value)
 
 
 class WithAttributes:

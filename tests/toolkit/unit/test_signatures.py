@@ -16,6 +16,7 @@ import fastcore
 from tests.support.processes import ROOT
 
 IMMUTABLE_TYPE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE, which a `cdef class` has.
+WITHOUT_SIGNATURE = (BaseException, bytes, int)  # Our subclasses inherit these constructors, which report none.
 
 
 def public_modules(package: ModuleType) -> Iterator[ModuleType]:
@@ -32,8 +33,7 @@ def public_classes() -> dict[str, type]:
         defined = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
         for name in getattr(module, "__all__", defined):
             value = getattr(module, name)
-            # Like the built-in exceptions, most of ours have no constructor of their own.
-            if isinstance(value, type) and not issubclass(value, BaseException) and not name.startswith("_"):
+            if isinstance(value, type) and not issubclass(value, WITHOUT_SIGNATURE) and not name.startswith("_"):
                 classes[f"{value.__module__}.{name}"] = value
     return classes
 
