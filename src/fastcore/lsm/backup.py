@@ -427,8 +427,9 @@ def purge(path: StrPath, *, keep: int) -> list[int]:
     if keep < 1:
         raise ValueError(f"keep must be at least 1, not {keep}; to delete all backups, remove the directory")
     root = Path(path)
-    numbers = _backup_numbers(root)
+    _backup_numbers(root)  # This refuses a missing or foreign directory, before the lock file is created in it.
     with _locked(root):
+        numbers = _backup_numbers(root)  # Another backup may have finished meanwhile.
         removed = numbers[:-keep]
         # Read the metadata first, so that nothing is removed if a backup that should be kept is damaged.
         kept = [_read_metadata(root, number) for number in numbers[-keep:]]

@@ -128,6 +128,22 @@ def test_purge_removes_old_backups_and_unreferenced_files(store, root, tmp_path)
         purge(root, keep=0)
 
 
+def test_purge_keeps_the_tables_of_a_backup_that_ends_just_before_it_takes_the_lock(store, root, tmp_path, monkeypatch):
+    fill(store, 0, 500)
+    backup(store, root)
+    fill(store, 500, 1000)
+
+    def lock_after_backup(path):
+        monkeypatch.undo()
+        backup(store, root)
+        return backup_module._locked(path)
+
+    monkeypatch.setattr(backup_module, "_locked", lock_after_backup)
+    purge(root, keep=2)
+    restore(root, tmp_path / "new", 2)
+    assert len(content(tmp_path / "new")["default"]) == 1000
+
+
 @pytest.mark.parametrize("at", range(1, 14))
 def test_interrupted_backup_does_not_affect_earlier_or_later_backups(store, root, tmp_path, at, monkeypatch):
     fill(store, 0, 800)
