@@ -23,7 +23,7 @@ fc_kv_replay *fc_kv_replay_new(uint32_t group)
     fc_kv_replay *replay = calloc(1, sizeof *replay);
     if (!replay)
         return NULL;
-    replay->s = kvs_server_new(NULL, &(fc_kv_settings){.output_bytes = REPLY_BYTES_MAX});
+    replay->s = kvs_server_new(/* disk */ NULL, &(fc_kv_settings){.output_bytes = REPLY_BYTES_MAX});
     if (replay->s)
         replay->sh = kvs_shard_get_or_create(replay->s, group);
     if (replay->sh)
@@ -84,7 +84,7 @@ static int load_blocks(snapshot_reader *reader, fc_keyspace *k, fc_kv_snapshot_r
             return 0;
         }
         report_damage(report, start, (int64_t)reader->header.bytes);
-        fc_keyspace_load_gap(k);
+        fc_keyspace_load_gap(k); /* This leaves out a large value that may have continued in the lost block. */
     }
 }
 
@@ -98,9 +98,11 @@ int fc_kv_replay_load(fc_kv_replay *replay, fc_disk *disk, const char *name, fc_
     *report = (fc_kv_snapshot_report){.applied = header->applied, .keys = header->keys, .term = header->raft.term};
     /* Read the blocks even if the snapshot header is corrupt. The first block's checksum covers the header, so the
      * damage is reported there. */
-    header->bytes = SNAPSHOT_HEADER_BYTES;
+    header->bytes = SNAPSHOT_HEADER_BYTES; /* This is the reader's file offset. */
     if (error == 0 || error == -EILSEQ)
         error = load_blocks(&reader, replay->sh->keyspace, report);
+    /* If the damage begins at the start of the file, the header cannot be trusted. The number of applied writes is then
+     * taken from the keyspace. */
     bool may_have_damaged_header = report->lost_bytes && !report->damaged_at;
     if (may_have_damaged_header)
         *header = (snapshot_header){.applied = fc_keyspace_index(replay->sh->keyspace)};
@@ -124,11 +126,9 @@ fc_slice fc_kv_replay_metadata(fc_kv_replay *replay)
     return value;
 }
 
-/* Writes the keyspace to `disk` as a snapshot at `position`. Unless `voter` is 0, it is that of a Raft group whose only
- * member is that node. Returns 0 or -errno. */
 int fc_kv_replay_save(fc_kv_replay *replay, fc_disk *disk, uint64_t position, uint64_t voter)
 {
-    fc_raft_snapshot_meta raft = {.index = position, .term = 1, .members = {1, {{voter, FC_RAFT_VOTER}}}};
+    fc_raft_snapshot_meta raft = {.index = position, .term = 1, .members = {.len = 1, .all = {{voter, FC_RAFT_VOTER}}}};
     replay->s->disk = disk;
     replay->sh->committed = position;
     replay->sh->snapshot.raft = voter ? raft : (fc_raft_snapshot_meta){0};

@@ -40,7 +40,7 @@ static bool init_replay_client(server *s)
     s->replay_client = kvs_client_new(s);
     if (!s->replay_client)
         return false;
-    s->replay_client->conn.dead = true;
+    s->replay_client->conn.dead = true; /* It has no connection, so nothing must be sent to it. */
     s->replay_client->is_broadcasting = true;
     return true;
 }
@@ -68,11 +68,12 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     s->memory_capacity = kvs_memory_capacity(settings->cgroup_bytes);
     if (s->settings.output_bytes > s->memory_capacity / 2) /* A reply is held twice while it is queued. */
         s->settings.output_bytes = s->memory_capacity / 2;
-    s->connections.output_limits[CLASS_PUBSUB] = (output_limit){32 << 20, 8 << 20, 60}; /* The defaults of Redis. */
+    s->connections.output_limits[CLASS_PUBSUB] =
+        (output_limit){.hard = 32 << 20, .soft = 8 << 20, .soft_s = 60}; /* The defaults of Redis. */
     s->housekeeping.fn = kvs_on_housekeeping;
     /* The limit applies to each reply. The extra space holds the unsent replies that precede it: those of the pipeline
      * that is being read, and those of a batch that is applied meanwhile. */
-    s->out = fc_resp_out_growing(s->settings.output_bytes + 2 * OUT_FLUSH_BYTES, 2);
+    s->out = fc_resp_out_growing(s->settings.output_bytes + 2 * OUT_FLUSH_BYTES, /* protocol */ 2);
     s->get = fc_command_find((fc_slice){"get", 3});
     s->connections.keepalive_s = KEEPALIVE_S;
     RUN_HOOK(init, s);
@@ -84,8 +85,6 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     return NULL;
 }
 
-/* Creates a server and loads its data directory. Returns 0 and sets *out, or returns an error that `diagnostic`
- * describes. */
 int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *diagnostic, fc_kvserver **out)
 {
     server *s = kvs_server_new(disk, settings);

@@ -31,10 +31,11 @@ static bool check_type(fc_slice type, fc_resp_out *out)
 /* Returns whether the client matches the validated arguments of CLIENT LIST. */
 static bool is_listed(const client *c, const fc_slice *args, uint32_t argc)
 {
-    if (argc == 2)
+    if (argc == 2) /* There is no filter. */
         return true;
     if (arg_is(args[2], "type"))
         return is_type(c, args[3]);
+    /* The only other filter is ID, which a list of IDs follows. */
     for (uint32_t i = 3; i < argc; i++) {
         int64_t id;
         if (arg_number(args[i], &id) && (uint64_t)id == c->id)
@@ -63,7 +64,7 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
         }
     }
     fc_grow text;
-    fc_grow_init(&text, SIZE_MAX / 2);
+    fc_grow_init(&text, UNLIMITED_BYTES);
     for (client *other = c->s->connections.first; other; other = other->next)
         if (is_listed(other, args, argc) && fc_grow_reserve(&text, CLIENT_LINE_MAX))
             text.len += kvs_client_describe(other, text.p + text.len);
@@ -115,7 +116,7 @@ static filter_result apply_kill_filter(server *s, client *other, fc_slice name, 
     if (arg_is(name, "user")) {
         const acl_user *user = kvs_acl_find_user(s, value);
         if (!user) {
-            kvs_reply_error(&s->out, "ERR No such user '%.*s'", (int)(value.n < 128 ? value.n : 128), value.p);
+            kvs_reply_error(&s->out, "ERR No such user '%.*s'", quoted_length(value), value.p);
             return FILTER_INVALID;
         }
         return match_if(other->user == &user->principal);
@@ -141,7 +142,7 @@ static filter_result apply_kill_filters(server *s, client *other, const fc_slice
         if (result == FILTER_EXCLUDES)
             matches_all = false;
     }
-    if (argc % 2) {
+    if (argc % 2) { /* The last filter has no value. */
         PUT_ERROR(&s->out, "ERR syntax error");
         return FILTER_INVALID;
     }
@@ -196,6 +197,7 @@ static void client_unblock(client *c, const fc_slice *args, uint32_t argc)
         return;
     }
     client *other = kvs_client_find(c->s, (uint64_t)id);
+    /* It is too late to unblock a client whose retry is already in the log and will probably find data. */
     bool blocked = other && other->blocked && !kvs_is_being_served(other);
     if (blocked)
         other->s->blocking->unblock(other, with_error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
@@ -268,7 +270,7 @@ static void client_pause(client *c, const fc_slice *args, uint32_t argc)
     } else if (argc == 4 && !only_writes && !arg_is(args[3], "all")) {
         PUT_ERROR(&s->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
     } else {
-        kvs_pause(s, (uint64_t)ms, !only_writes);
+        kvs_pause(s, (uint64_t)ms, /* all */ !only_writes);
         PUT_OK(&s->out);
     }
 }

@@ -39,8 +39,7 @@ static bool apply_hello_options(client *c, const fc_slice *args, uint32_t argc)
                 return false;
             i += 2;
         } else {
-            kvs_reply_error(&c->s->out, "ERR Syntax error in HELLO option '%.*s'",
-                            (int)(option.n < 128 ? option.n : 128), option.p);
+            kvs_reply_error(&c->s->out, "ERR Syntax error in HELLO option '%.*s'", quoted_length(option), option.p);
             return false;
         }
     }
@@ -119,8 +118,8 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     c->no_evict = false;
     c->no_touch = false;
     c->readonly = false;
-    c->read = -1; /* This unsets the levels of CONSISTENCY. */
-    c->write = -1;
+    c->read = LEVEL_UNSET;
+    c->write = LEVEL_UNSET;
     kvs_acl_reset_client(c);
     kvs_client_update_limits(c);
     free(c->info.name);

@@ -30,7 +30,8 @@ static void append_bytes(info_buffer *info, const char *name, uint64_t bytes)
     static const char units[] = "BKMGTP";
     double scaled = (double)bytes;
     int unit = 0;
-    for (; scaled >= 1024 && unit < 5; unit++)
+    const int largest_unit = (int)strlen(units) - 1;
+    for (; scaled >= 1024 && unit < largest_unit; unit++)
         scaled /= 1024;
     kvs_info_append(info, "%s:%llu\r\n%s_human:%.2f%c\r\n", name, (unsigned long long)bytes, name, scaled, units[unit]);
 }
@@ -92,6 +93,7 @@ static void append_clients(server *s, info_buffer *info)
     append_number(info, "tracking_clients", kvs_tracking_client_count(s));
 }
 
+/* Appends the section "Memory". Fields that have no counterpart here get constant values. */
 static void append_memory(server *s, info_buffer *info)
 {
     memory_usage usage = kvs_memory_usage(s);

@@ -24,6 +24,7 @@ int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, 
         return 0;
     }
     if (FC_UNLIKELY(command == &kvs_change_command)) {
+        /* The core only declares this command, so a copy of it gets the feature's implementation. */
         fc_command change = kvs_change_command;
         change.run = s->configuration->apply_change;
         return fc_keyspace_run(sh->keyspace, &change, args, argc, call, &s->out);
@@ -34,6 +35,7 @@ int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, 
 /* Returns the execution context of an item. A logged item takes the next write index. */
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
+    /* Without a log entry there is no recorded time or seed, so the item runs like a direct read. */
     if (!b->entry.len)
         return kvs_shard_call(sh);
     if (it->logged)
@@ -91,10 +93,12 @@ static void run_result(shard *sh, const batch *b, const item *it)
     const char *records = b->unlogged.p + result.messages;
     const char *end = b->unlogged.p + result.reply;
     run_records(sh, it->client, records, end, /* wants_reads */ true);
+    /* The writes were encoded by a trial, so only a lack of memory can make them fail to decode. */
     if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
         fc_out_of_memory(0);
     run_records(sh, it->client, records, end, /* wants_reads */ false);
     size_t from = s->out.n;
+    /* The reply ends where the script_result is stored. */
     fc_resp_put_raw(&s->out, b->unlogged.p + result.reply, it->at - result.reply);
     count_if_error(s, it->command, from);
 }
@@ -104,7 +108,7 @@ static bool is_plain_read(const item *it) { return it->kind == ITEM_COMMAND && !
 /* In a transaction, a command does not block. One with a destination key, such as BLMOVE, replies like LMOVE. */
 static void put_nothing_found(fc_resp_out *out, const fc_command *command)
 {
-    bool has_destination = command->keys[1].flags;
+    bool has_destination = command->keys[1].flags != 0; /* Only such a command has a second key specification. */
     if (has_destination)
         fc_resp_put_null(out);
     else
@@ -122,6 +126,7 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
     call.waited = it->kind == ITEM_RETRY;
     call.db = it->db;
     call.no_touch = c->no_touch;
+    /* The commands of a transaction were checked against the memory limit when they were queued. */
     if (in_transaction)
         call.memory = admitted_limits(call.memory);
     RUN_REQUEST_HOOK(s, before_apply, c, it->command, args, argc);
@@ -135,7 +140,7 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
         bool succeeded = s->out.n > from && s->out.p[from] != FC_RESP_ERROR;
         s->configuration->change_applied(s, args, succeeded);
     } else if (it->kind == ITEM_RETRY) {
-        s->blocking->retry_done(c, !would_block);
+        s->blocking->retry_done(c, /* served */ !would_block);
     } else if (would_block && in_transaction) {
         put_nothing_found(&s->out, it->command);
     } else if (would_block && !c->conn.dead) {
@@ -150,21 +155,24 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     client *c = it->client;
     if (FC_UNLIKELY(it->kind == ITEM_RESULT)) {
         run_result(sh, b, it);
-        c->s->blocking->retry_done(c, true); /* If the client is blocked, this was the error for its retry. */
+        /* If the client is blocked, this result was the error for its retry. */
+        c->s->blocking->retry_done(c, /* served */ true);
         return;
     }
     if (FC_UNLIKELY(it->kind == ITEM_BARRIER)) {
         c->pipeline.caught_up = true;
         return;
     }
-    /* A write that is in the log runs even without permission, because the other replicas run it too. */
+    /* The users may have changed since the permissions of this batch were checked. A write that is in the log runs even
+     * without permission, because the other replicas run it too. */
     if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && s->access->is_outdated(s, b, it)) {
         PUT_ERROR(&s->out, PERMISSION_REVOKED);
-        c->s->blocking->retry_done(c, true);
+        c->s->blocking->retry_done(c, /* served */ true);
         return;
     }
-    if (FC_UNLIKELY(s->out.failed || (c->conn.dead && !c->call)) && is_plain_read(it))
-        return; /* The reply would be discarded. */
+    bool discards_reply = s->out.failed || (c->conn.dead && !c->call);
+    if (FC_UNLIKELY(discards_reply) && is_plain_read(it))
+        return;
     uint32_t argc;
     fc_slice *args = kvs_batch_args(s, b, it, &argc);
     size_t from = s->out.n;
@@ -176,14 +184,14 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     }
     const server_command *handler = as_server_command(it->command);
     c->is_broadcasting = it->logged;
+    /* A broadcast command affects every node, so it runs even if its client has left. */
     if (!c->conn.dead || (handler->flags & CMD_BROADCAST))
         kvs_run_handler(c, handler, args, argc);
     c->is_broadcasting = false;
     count_if_error(s, it->command, from);
 }
 
-/* Returns whether the watched keys encoded at *p still have their recorded versions. Advances *p past all of them, even
- * after a changed one, or sets it to NULL if the data is malformed. */
+/* The loop continues after a changed key, because *p must end up past all of the watched keys. */
 bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms)
 {
     uint32_t count = 0;
@@ -232,6 +240,7 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
 
 void kvs_batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, b, b->items); }
 
+/* Replies with the error that the topology chooses for a rejected request, or closes the client if it chooses none. */
 static void put_rejection(server *s, const batch *b, const item *it, const char *reason)
 {
     reason = s->topology->rejection(s, b, it, reason);
@@ -244,15 +253,17 @@ static void put_rejection(server *s, const batch *b, const item *it, const char 
 /* Fails one request of a rejected batch. A server command that does not depend on the log still runs. */
 static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
 {
-    if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
+    /* A barrier has no reply. Its request is dispatched again, and then queues a new barrier if there is a leader. */
+    if (it->kind == ITEM_BARRIER)
         return;
     const server_command *handler = it->kind == ITEM_RESULT ? NULL : as_server_command(it->command);
     if (handler && !is_broadcast(sh->s, handler)) /* It was in the batch only to keep its order. */
-        run_item(sh, b, it, false);
+        run_item(sh, b, it, /* in_transaction */ false);
     else
         put_rejection(sh->s, b, it, reason);
+    /* The error also ends the wait of a blocked client. A result may stand for a retry that was refused earlier. */
     if (it->kind == ITEM_RETRY || it->kind == ITEM_RESULT)
-        sh->s->blocking->retry_done(it->client, true);
+        sh->s->blocking->retry_done(it->client, /* served */ true);
 }
 
 /* Executes or rejects one request, and puts its reply in the order of the client's requests. */
@@ -266,18 +277,30 @@ static inline void process_request(shard *sh, const batch *b, const item *it, bo
     else if (it->kind == ITEM_TRANSACTION)
         run_transaction(sh, b, it);
     else
-        run_item(sh, b, it, false);
+        run_item(sh, b, it, /* in_transaction */ false);
+    /* A command on several shards has a single reply, which only its last part leaves in server.out. */
     if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !s->topology->finish_part(c, from))
         return;
     kvs_client_finish_reply(c, from);
     kvs_client_order_reply(c, it->reply_seq, from);
 }
 
+/* login.at_ms holds the time of a login only until that is confirmed or revoked, and then one of these two states. */
+static inline bool is_login_confirmed(const client *c) { return c->login.at_ms == LOGIN_CONFIRMED; }
+static inline bool is_login_revoked(const client *c) { return c->login.at_ms == LOGIN_REVOKED; }
+static inline void confirm_login(client *c) { c->login.at_ms = LOGIN_CONFIRMED; }
+
+/* Returns whether the replies from offset `begin` of server.out may wait for another one before they are sent. */
+static inline bool has_room_for_reply(const server *s, size_t begin)
+{
+    return s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed;
+}
+
 /* Executes or rejects every item of a batch. Consecutive replies to one client are sent together. */
 static void process_items(shard *sh, const batch *b, bool rejected, const char *reason)
 {
     server *s = sh->s;
-    client *interrupted = s->current;
+    client *interrupted = s->current; /* A batch can run in the middle of some client's request. */
     uint32_t replied = 0;
     kvs_start_timing(s);
     uint32_t i = b->first;
@@ -285,9 +308,10 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
         client *c = b->items[i].client;
         s->current = c;
         s->out.protocol = c->protocol;
-        /* The batch shows that this node has caught up since the client's login. */
-        if (FC_UNLIKELY(c->login.at_ms != LOGIN_CONFIRMED) && !rejected && c->login.at_ms != LOGIN_REVOKED)
-            c->login.at_ms = LOGIN_CONFIRMED;
+        /* The client may have logged in while this node's users were stale. A batch that is executed shows that the
+         * node has caught up with the leader since then, so a login that has not been revoked by now is valid. */
+        if (FC_UNLIKELY(!is_login_confirmed(c)) && !rejected && !is_login_revoked(c))
+            confirm_login(c);
 
         /* Process this client's consecutive requests, until their replies are large enough to be sent. */
         uint32_t completed = 0;
@@ -297,16 +321,19 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
             process_request(sh, b, it, rejected, reason);
             i += 1 + it->count; /* This skips the commands of a transaction, which ran with it. */
             completed++;
-        } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
+        } while (i < b->count && b->items[i].client == c && has_room_for_reply(s, begin));
         kvs_client_deliver(c, begin);
         replied += completed;
 
-        bool recheck = c->login.recheck && !c->conn.dead; /* Completion may free a closed client. */
+        /* If the user changed while these requests were pending, they may have blocked or subscribed without
+         * permission. The flag is read first, because the completion may free a closed client. */
+        bool recheck = c->login.recheck && !c->conn.dead;
         kvs_client_complete_pending(c, completed);
         if (FC_UNLIKELY(recheck))
             s->access->enforce(c);
     }
-    kvs_record_latency(s, b->read_ns, b->read_ns ? replied : 0);
+    bool is_timed = b->read_ns != 0; /* A batch of only internal calls and retries has no start time. */
+    kvs_record_latency(s, b->read_ns, is_timed ? replied : 0);
     s->current = interrupted;
     if (interrupted)
         s->out.protocol = interrupted->protocol;
@@ -333,7 +360,7 @@ void kvs_batch_reject(shard *sh, batch *b, const char *reason) { process_items(s
 /* Executes a logged server command (CMD_BROADCAST) without a client, unless the log is being replayed offline. */
 static void replay_broadcast(server *s, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
-    if (!s->loop)
+    if (!s->loop) /* An offline replay has no event loop. */
         return;
     /* No client waits for the reply, so it is discarded. */
     size_t out_length = s->out.n;
@@ -404,12 +431,12 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
         if (!p)
             return -1;
         /* In place of an argument count, the entry may have one of three markers (batch.h). */
-        if (argc == ENTRY_RESULTS)
+        if (argc == ENTRY_RESULTS) /* The rest is only for the follower that forwarded the scripts. */
             break;
         if (argc == ENTRY_LIMITS) {
             if (end - p < (ptrdiff_t)ENTRY_LIMITS_BYTES)
                 return -1;
-            memory = (fc_memory_limits){fc_get64(p), fc_get64(p + 8)};
+            memory = (fc_memory_limits){.soft = fc_get64(p), .hard = fc_get64(p + sizeof(uint64_t))};
             p += ENTRY_LIMITS_BYTES;
             continue;
         }
@@ -427,7 +454,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
         fc_slice *args = kvs_args_unpack(sh->s, &p, end, argc);
         if (!args)
             return -1;
-        fc_call call = entry_call(entry, at, 0);
+        fc_call call = entry_call(entry, at, /* index */ 0); /* replay_command assigns the write index. */
         call.waited = waited;
         call.db = db;
         call.memory = memory;
@@ -455,8 +482,6 @@ int kvs_batch_replay(shard *sh, fc_slice entry)
     return 0;
 }
 
-/* Applies a log entry. Meanwhile its ID is in settings.progress, so that an entry that crashes the server can be
- * identified. Returns 0, or -1 if it is malformed. */
 int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
 {
     volatile fc_kv_entry_id *progress = sh->s->settings.progress;

@@ -44,8 +44,7 @@ fc_slice *kvs_reserve_args(server *s, uint32_t argc)
     return s->args;
 }
 
-/* Appends a command's arguments in the log entry format: their number together with the database, then each one's
- * length and bytes. Returns false if memory is exhausted. */
+/* The format is the number of arguments together with the database, and then each one's length and bytes. */
 bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 {
     size_t bytes_max = FC_VARINT64_MAX;
@@ -62,11 +61,9 @@ bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
     return true;
 }
 
-/* Decodes `argc` arguments at *p into server.args, and advances *p. Returns NULL if they are malformed or memory is
- * exhausted. */
 fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc)
 {
-    if (argc > (size_t)(end - *p)) /* Each argument has at least one byte, so a false count allocates nothing. */
+    if (argc > (size_t)(end - *p)) /* Each argument takes a byte or more, so the count is corrupt. */
         return NULL;
     fc_slice *args = kvs_reserve_args(s, argc);
     if (!args)
@@ -82,8 +79,6 @@ fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t a
     return args;
 }
 
-/* Starts the batch's log entry with the current time and a random seed, unless it is already started. Returns false if
- * memory is exhausted. */
 bool kvs_batch_begin_entry(server *s, batch *b)
 {
     if (b->entry.len)
@@ -96,8 +91,7 @@ bool kvs_batch_begin_entry(server *s, batch *b)
     return true;
 }
 
-/* Records the shard's soft and hard memory limits in the batch's log entry, so that all replicas enforce the same ones.
- * Returns false if memory is exhausted. */
+/* The limits are in the log entry so that all replicas enforce the same ones. */
 bool kvs_batch_add_limits(batch *b, const shard *sh)
 {
     if (b->memory.hard) /* The entry already has its limits. */
@@ -131,6 +125,7 @@ static bool begin_item(batch *b, client *c, const fc_command *command, item_kind
     *it = (item){.client = c,
                  .command = command,
                  .at = (uint32_t)(*to)->len,
+                 /* kvs_shard_on_enqueued advances last_seq to this number. */
                  .reply_seq = c->replies.last_seq + 1,
                  .kind = (uint8_t)kind,
                  .db = client_db(c),
@@ -153,32 +148,35 @@ static bool amplifies(const fc_command *command, const fc_slice *args)
     return command && (command->flags & FC_COMMAND_AMPLIFIES);
 }
 
-/* Returns whether a write combines so many keys that its cost can be a large multiple of the size of the data. Every
- * replica executes a logged write, so the leader tries such a write alone first. If that stalls it for long enough to
- * be replaced, the write never reaches the log. */
+/* Returns whether a write, such as ZUNIONSTORE, combines at least MANY_KEYS keys. Its cost can then be a large multiple
+ * of the size of the data. */
 static bool combines_many_keys(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t key_positions[MANY_KEYS];
     if (!amplifies(command, args))
         return false;
-    uint32_t name_at = is_wrapper(command) ? WRAPPED_AT : 0;
-    command = kvs_command_find(args[name_at]);
-    if (command->flags & FC_COMMAND_BLOCKS)
+    uint32_t name_at = is_wrapper(command) ? WRAPPED_AT : 0; /* With ONCE, the wrapped command is examined. */
+    const fc_command *write = kvs_command_find(args[name_at]);
+    /* The only blocking command that amplifies is XREADGROUP, which reads its streams one by one and combines none. */
+    if (write->flags & FC_COMMAND_BLOCKS)
         return false;
-    return fc_command_keys(command, args + name_at, argc - name_at, key_positions, MANY_KEYS) >= MANY_KEYS;
+    int key_count = fc_command_keys(write, args + name_at, argc - name_at, key_positions, MANY_KEYS);
+    return key_count >= MANY_KEYS;
 }
 
-/* Appends a client's command to the batch. A script or a very expensive write makes the batch need a trial, which runs
- * it before it is logged. Returns false, without adding the command, if memory is exhausted. */
+/* A script or a very expensive write makes the batch need a trial, which runs it before it is logged. */
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
     if (!begin_item(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
         return false;
+    /* A barrier only makes its command wait, and does not run it. */
     if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER) {
         b->items[b->count].script = true;
         b->needs_trial = true;
     }
+    /* Every replica executes a logged write, so the leader tries an expensive one alone first. If that stalls the
+     * leader for so long that it is replaced, the write never reaches the log. */
     if (FC_UNLIKELY(argc > MANY_KEYS) && c->s->topology->tries_expensive_writes &&
         combines_many_keys(command, args, argc))
         b->needs_trial = true;
@@ -258,8 +256,8 @@ script_result kvs_batch_result(const batch *b, const item *it)
     return result;
 }
 
-/* Appends another attempt at a blocked command, whose arguments kvs_args_pack has encoded. The argument count is
- * encoded again with ENTRY_WAITED, so that replicas also see a retry. Returns false if memory is exhausted. */
+/* Encodes the argument count again with ENTRY_WAITED, so that replicas also see a retry. Returns false if memory is
+ * exhausted. */
 bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
 {
     const char *end = encoded.p + encoded.n;
@@ -328,6 +326,7 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
                           .kind = ITEM_TRANSACTION,
                           .logged = has_writes};
     b->count++;
+    /* The head in the log has the marker, the watched keys, and the number of writes that follow. */
     bool has_head = add_varint(to, ENTRY_TRANSACTION) && add_varint(to, watched_count) &&
                     fc_grow_add(to, watched.p, watched.n) && add_varint(to, write_count);
     if (!has_head || !add_queued_commands(b, commands, has_writes)) {
@@ -350,8 +349,9 @@ static uint32_t end_of_logged_request(server *s, const batch *b, const item *req
     return end_of(s, b, last);
 }
 
-/* Removes the requests that `removes` selects, and their bytes of the entry. Unless `error_at` is 0, each is replaced
- * with the result at that offset. Both the items and the entry are compacted in place. */
+/* Removes the requests that `removes` selects, and their bytes of the entry. Both the items and the entry are compacted
+ * in place. `error_at` is the offset in batch.unlogged of an error result that replaces each of them. If it is 0, they
+ * get no reply, and their clients are closed. */
 static void remove_requests(shard *sh, batch *b, request_filter *removes, size_t error_at)
 {
     uint32_t kept_count = b->first;
@@ -370,6 +370,7 @@ static void remove_requests(shard *sh, batch *b, request_filter *removes, size_t
             }
             continue;
         }
+        /* Move down the kept bytes that precede this request, and then skip over its own. */
         if (request->logged) {
             uint32_t end = end_of_logged_request(sh->s, b, request);
             char *unmoved = b->entry.p + unmoved_at;
@@ -408,18 +409,18 @@ void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const c
     script_result result = {.slot = NO_SLOT, .messages = (uint32_t)b->unlogged.len};
     if (!add_reply(b, &result, (fc_slice){reply, (size_t)n}))
         fc_out_of_memory(0);
+    /* add_reply has stored `result` after the reply, at the end of the buffer. */
     size_t result_at = b->unlogged.len - sizeof result;
     remove_requests(sh, b, fails, result_at);
 }
 
-/* Returns whether a request, or any command of a transaction, has a cost that its arguments do not bound: a script, or
- * a write such as ZUNIONSTORE. */
 bool kvs_is_expensive(shard *sh, const batch *b, const item *request)
 {
     for (const item *it = request; it <= request + request->count; it++) {
         uint32_t argc;
         if (it->script)
             return true;
+        /* Only writes count. The item of a transaction or of a result has no arguments to examine. */
         if (!it->logged || it->kind == ITEM_TRANSACTION || it->kind == ITEM_RESULT)
             continue;
         const fc_slice *args = kvs_batch_args(sh->s, b, it, &argc);
@@ -437,7 +438,7 @@ static void clear(batch *b)
     while (b->stand_ins) {
         client *c = b->stand_ins;
         b->stand_ins = c->next;
-        kvs_client_complete_pending(c, 0); /* This frees it. */
+        kvs_client_complete_pending(c, /* count */ 0); /* A stand-in has nothing pending, so this frees it. */
     }
     fc_grow_reset(&b->entry, RETAINED_BYTES);
     fc_grow_reset(&b->unlogged, RETAINED_BYTES);
@@ -454,6 +455,7 @@ batch *kvs_batch_new(void)
 {
     batch *b = calloc(1, sizeof *b);
     if (b) {
+        /* This is the weakest level of a logged write. Commands that need a stricter one replace it. */
         b->write = FC_KV_QUORUM;
         fc_grow_init(&b->entry, UINT32_MAX);
         fc_grow_init(&b->unlogged, UINT32_MAX);
@@ -506,6 +508,7 @@ fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *ar
     const char *end = from->p + from->len;
     uint8_t db;
     p = entry_get_count(p, end, argc, &db);
+    /* This bit marks a retry, and is not part of the count. */
     *argc &= ~ENTRY_WAITED;
     return kvs_args_unpack(s, &p, end, *argc);
 }

@@ -155,7 +155,8 @@ static inline const char *entry_get_count(const char *p, const char *end, uint32
     p = fc_get_varint(p, end, &both);
     *count = (uint32_t)both;
     *db = (uint8_t)(both >> 32);
-    return both >> 32 <= FC_SYSTEM_DB ? p : NULL;
+    bool is_valid_db = (both >> 32) <= FC_SYSTEM_DB;
+    return is_valid_db ? p : NULL;
 }
 
 /* Returns whether the command must be written to the log. */

@@ -89,7 +89,8 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
         soft--;
 
     uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, used);
-    uint64_t hard_room = unused >> smaller(1 + busy_shards, SHARE_SHIFT_MAX);
+    uint64_t halvings = smaller(1 + busy_shards, SHARE_SHIFT_MAX);
+    uint64_t hard_room = unused >> halvings;
     return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1, .hard = 1 + own.logical_bytes + hard_room};
 }
 

@@ -60,6 +60,7 @@ void kvs_client_update_limits(client *c)
     c->request.limits = (fc_resp_request_limits){
         .args_max = c->authenticated ? INT32_MAX : UNAUTHENTICATED_ARGS_MAX,
         .bulk_max = request_max < bulk_max ? request_max : bulk_max,
+        /* Before authentication, a whole request is also limited to INLINE_MAX. */
         .bytes_max = c->authenticated || request_max < INLINE_MAX ? request_max : INLINE_MAX,
         .inline_max = INLINE_MAX,
     };
@@ -80,9 +81,9 @@ client *kvs_client_new(server *s)
         return NULL;
     c->s = s;
     c->protocol = 2;
-    c->replies.next_seq = 1;
-    c->read = -1; /* The connection has chosen no consistency levels, so the server's apply. */
-    c->write = -1;
+    c->replies.next_seq = 1; /* The first request gets the number last_seq + 1. */
+    c->read = LEVEL_UNSET;
+    c->write = LEVEL_UNSET;
     return c;
 }
 
@@ -126,8 +127,7 @@ static void unlink_client(connection_list *list, client *c)
         list->last = c->prev;
 }
 
-/* Closes the connection now, without sending its queued output. The client stays allocated for as long as batches or
- * the event loop refer to it. */
+/* The client stays allocated for as long as batches or the event loop refer to it. */
 void kvs_client_close(client *c)
 {
     server *s = c->s;
@@ -150,8 +150,7 @@ void kvs_client_close_after_reply(client *c)
     fc_loop_later(c->s->loop, &c->resume);
 }
 
-/* Records that `count` pending requests have been replied to. After the last one, the client's later requests may run
- * or, if it has disconnected, it may be freed. */
+/* After the last pending request, the client's later requests may run or, if it has disconnected, it may be freed. */
 void kvs_client_complete_pending(client *c, uint32_t count)
 {
     c->pending -= count;
@@ -165,12 +164,14 @@ void kvs_client_complete_pending(client *c, uint32_t count)
         return;
     }
     kvs_client_release(c, HELD_ORDER);
-    if (c->closing || c->read_eof)
+    if (c->closing || c->read_eof) /* on_resume can close the connection, now that all replies are ready. */
         fc_loop_later(c->s->loop, &c->resume);
 }
 
 void kvs_client_hold(client *c, uint8_t reason)
 {
+    /* Only the server knows when a retry may succeed, so it keeps a list of these clients
+     * (kvs_clients_release_held). */
     if (reason == HELD_RETRY && !(c->held & HELD_RETRY)) {
         c->next_held = c->s->connections.held_first;
         c->s->connections.held_first = c;

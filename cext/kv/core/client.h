@@ -82,6 +82,7 @@ typedef struct login {
     bool recheck;               /* The user changed while requests were pending, which may yet block or subscribe. */
 } login;
 
+#define LEVEL_UNSET (-1) /* client.read or client.write of a connection that has not chosen that consistency level. */
 #define NO_SLOT UINT32_MAX
 #define CLIENT_READ_BYTES 65536u /* Size of one read from a socket. */
 #define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */

@@ -40,6 +40,7 @@ static bool exceeds_output_limit(client *c)
     const output_limit *limit = &s->connections.output_limits[subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
     uint64_t bytes = c->conn.out.bytes;
     uint64_t now_ms = fc_loop_now_ms(s->loop);
+    /* As in Redis, the soft limit may be exceeded for soft_s seconds in a row, and the hard limit never. */
     if (!limit->soft || bytes < limit->soft)
         c->replies.over_soft_limit_ms = 0;
     else if (!c->replies.over_soft_limit_ms)
@@ -60,7 +61,7 @@ bool kvs_client_flush(client *c)
         kvs_client_close(c);
         return false;
     }
-    if (!c->conn.out.len)
+    if (!c->conn.out.len) /* An idle connection keeps no output buffer. */
         kvs_client_drop_tail(c);
     if (FC_UNLIKELY(exceeds_output_limit(c))) {
         s->stats.too_slow++;
@@ -109,8 +110,6 @@ void kvs_client_deliver(client *c, size_t begin)
         kvs_client_flush(c);
 }
 
-/* Sends out-of-band data, such as a Pub/Sub message, after the replies that have been produced so far. It never closes
- * the client at once, so the caller may be iterating over a registry. */
 void kvs_client_push(client *c, const char *p, size_t n)
 {
     if (c->conn.dead || c->closing)
@@ -127,15 +126,14 @@ void kvs_client_push(client *c, const char *p, size_t n)
     }
 }
 
-/* Finalizes the reply at offset `from` of server.out: replaces it with an error if it is too large, and drops it if
- * CLIENT REPLY has turned replies off. */
 void kvs_client_finish_reply(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
     if (FC_UNLIKELY(out->failed || out->n - from > c->s->settings.output_bytes)) {
         out->failed = false;
         out->n = from;
-        /* Redis disconnects the client. Many clients would then send a write such as LPOP again. */
+        /* Redis disconnects the client here. An error is safer, because after a disconnect many clients would send a
+         * write such as LPOP again. */
         PUT_ERROR(out, "ERR The command was executed, but its reply was discarded: a reply must not exceed the client "
                        "output buffer limit (limits.output)");
     }
@@ -204,8 +202,8 @@ __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, siz
     out->n = from;
     if (c->conn.dead)
         return;
-    bool fits = c->replies.reorder_bytes + n <= c->s->settings.output_bytes &&
-                reserve_reorder(c, c->replies.last_seq - c->replies.next_seq);
+    bool is_within_limit = c->replies.reorder_bytes + n <= c->s->settings.output_bytes;
+    bool fits = is_within_limit && reserve_reorder(c, /* outstanding */ c->replies.last_seq - c->replies.next_seq);
     buffered_reply *reply = fits ? malloc(sizeof *reply + n) : NULL;
     if (!reply) {
         kvs_client_close(c); /* Dropping one reply would pair later replies with the wrong requests. */
@@ -213,6 +211,7 @@ __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, siz
     }
     *reply = (buffered_reply){.seq = seq, .has_data = has_data, .n = n};
     memcpy(reply->p, out->p + from, n);
+    /* The capacity is a power of two, so the mask takes the sequence number modulo the capacity. */
     c->replies.reorder[seq & (c->replies.reorder_capacity - 1)] = reply;
     c->replies.reorder_bytes += n;
     c->replies.reorder_count++;

@@ -21,14 +21,15 @@ static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_P
 uint64_t kvs_clock_us(const server *s)
 {
     int64_t own_us = (int64_t)(fc_wall_ns() / FC_NS_PER_US);
-    if (!s->clock.cluster_base_ms)
+    if (!s->clock.cluster_base_ms) /* No peer has reported its clock. */
         return (uint64_t)own_us;
+    /* The base is the offset from this node's monotonic clock to the median of all nodes' wall clocks. */
     int64_t cluster_us = s->clock.cluster_base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US);
     bool is_wrong = llabs(own_us - cluster_us) > TOLERANCE_MS * 1000;
     return (uint64_t)(is_wrong ? cluster_us : own_us);
 }
 
-/* Returns the node's Unix time in milliseconds. It is read only once per event loop iteration. */
+/* The clock is read only once per event loop iteration. */
 uint64_t kvs_clock_ms(server *s)
 {
     node_clock *c = &s->clock;
@@ -39,7 +40,6 @@ uint64_t kvs_clock_ms(server *s)
     return c->now_ms;
 }
 
-/* Logs and counts a jump of the wall clock by `jump_ms`, which is negative if backwards. Small jumps are ignored. */
 void kvs_clock_report_jump(server *s, int64_t jump_ms)
 {
     uint64_t now_ms = fc_loop_now_ms(s->loop);
@@ -85,7 +85,7 @@ void kvs_clock_tick(server *s)
     if (clock->cluster_base_ms && llabs(own_base_ms - clock->cluster_base_ms) > TOLERANCE_MS)
         error_ms = own_base_ms - clock->cluster_base_ms;
     int64_t corrected_base_ms = own_base_ms - error_ms;
-    if (clock->base_ms)
+    if (clock->base_ms) /* It is 0 if there is no earlier reading to compare with. */
         kvs_clock_report_jump(s, corrected_base_ms - clock->base_ms);
     clock->base_ms = corrected_base_ms;
     report_error(s, error_ms);

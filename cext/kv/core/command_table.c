@@ -75,7 +75,7 @@ int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, u
     if (FC_LIKELY(!is_wrapper(c)))
         return fc_command_keys(c, args, argc, at, capacity);
     const fc_command *inner = kvs_command_find(args[WRAPPED_AT]);
-    if (!inner || !inner->run)
+    if (!inner || !inner->run) /* An unknown command or a server command has no keys. */
         return 0;
     int count = fc_command_keys(inner, args + WRAPPED_AT, argc - WRAPPED_AT, at, capacity);
     for (int i = 0; i < count; i++)
@@ -90,7 +90,7 @@ int kvs_wrapper_placeholder(fc_keyspace *k, const fc_slice *args, uint32_t argc,
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-/* Returns whether args[i] may be a credential, which MONITOR and SLOWLOG must not show. */
+/* All arguments of AUTH and MIGRATE count as secret, as do those of ACL SETUSER and ACL DRYRUN. */
 bool kvs_is_secret(const fc_slice *args, uint32_t i)
 {
     if (arg_is(args[0], "auth") || arg_is(args[0], "migrate"))
@@ -100,6 +100,7 @@ bool kvs_is_secret(const fc_slice *args, uint32_t i)
         bool is_password = i > 3 && arg_is(args[i - 2], "auth");
         return is_username || is_password;
     }
+    /* In CONFIG SET, a value follows the name of its parameter. */
     if (arg_is(args[0], "config"))
         return i > 2 && (arg_is(args[i - 1], "requirepass") || arg_is(args[i - 1], "masterauth") ||
                          fc_slice_starts_with_nocase(args[i - 1], "tls-"));
@@ -110,6 +111,7 @@ bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t arg
 {
     if (!reads_streams(command))
         return command->flags & FC_COMMAND_BLOCKS;
+    /* XREAD and XREADGROUP block only with the option BLOCK. */
     fc_stream_read read;
     const char *error = fc_stream_read_parse(args, argc, &read);
     return !error && read.blocks;
@@ -123,7 +125,8 @@ bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32
 bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
 {
     uint32_t argc;
-    if ((request->kind != ITEM_COMMAND && request->kind != ITEM_RETRY) || !is_blocking_write(request->command))
+    bool is_single_command = request->kind == ITEM_COMMAND || request->kind == ITEM_RETRY;
+    if (!is_single_command || !is_blocking_write(request->command))
         return false;
     const fc_slice *args = kvs_batch_args(s, b, request, &argc);
     return !args || kvs_may_block(request->command, args, argc); /* Without its arguments, assume that it blocks. */

@@ -23,11 +23,13 @@ static void linger_for_clients(shard *sh, const batch *committed)
 {
     server *s = sh->s;
     const batch *next = first_waiting(sh);
-    uint64_t took_ms = (fc_monotonic_ns() - sh->effects_proposed_ns + FC_NS_PER_MS / 2) / FC_NS_PER_MS;
+    uint64_t took_ns = fc_monotonic_ns() - sh->effects_proposed_ns;
+    uint64_t took_ms = (took_ns + FC_NS_PER_MS / 2) / FC_NS_PER_MS; /* This rounds to the nearest millisecond. */
     uint64_t wait_ms = took_ms < s->settings.linger_ms ? took_ms : s->settings.linger_ms;
     uint32_t waiting = next ? next->count : 0;
     uint32_t expected = committed->count - committed->count / 8;
     sh->awaited = waiting + expected;
+    /* A delay is useless if the next batch is already closed to requests, or if only one request is expected. */
     if (wait_ms && !sh->queued && sh->awaited > 1)
         fc_loop_timer(s->loop, &sh->linger, fc_loop_now_ms(s->loop) + wait_ms);
 }
@@ -43,7 +45,8 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         batch *b = take_proposed(sh);
         sh->progress_ms = fc_loop_now_ms(sh->s->loop);
         if (FC_UNLIKELY(b->refused)) {
-            /* A follower learns of a refusal late. A retry must not follow its clients' later requests. */
+            /* The leader has refused this follower's batch. If later batches have been sent meanwhile, a retry would
+             * run after them, and so would reorder a client's requests. */
             bool may_retry = !sh->proposed;
             kvs_fail_refused(sh, b, b->refused, may_retry);
             if (b->entry.len) { /* Some writes remain, so the batch is proposed again. */
@@ -55,6 +58,7 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         if (b->position > sh->committed)
             sh->committed = b->position;
         sh->applied_bytes += b->entry.len;
+        /* After the writes of scripts have committed, the same clients will probably send more scripts. */
         if (b->state == BATCH_EFFECTS && b->entry.len)
             linger_for_clients(sh, b);
         run_now(sh, b);
@@ -77,15 +81,14 @@ static void release_rejected(shard *sh, batch *b)
 {
     for (batch *p = sh->proposed; p; p = p->next)
         if (p->state == BATCH_EFFECTS && p->source == b) {
-            b->count = b->first;
+            b->count = b->first; /* This drops the requests that were just rejected. */
             p->owns_source = true;
             return;
         }
     kvs_batch_recycle(sh->s, b);
 }
 
-/* Rejects all requests that are not in this node's log yet, and cancels running scripts. A NULL `reason` sends their
- * clients to another node. Scripts that were forwarded may have run, so their outcome is reported as unknown. */
+/* Scripts that were forwarded may have run, so their outcome is reported as unknown instead of with `reason`. */
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
     sh->s->interpreter->cancel(sh);
@@ -94,7 +97,7 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
         batch *b = take_waiting(sh);
         if (!b->origin)
             kvs_batch_reject(sh, b, b->state == BATCH_FORWARDED ? KV_UNKNOWN_LEADER : reason);
-        else if (reason) /* Otherwise the follower sends it to the next leader. */
+        else if (reason) /* It is a follower's batch. Without a refusal, that follower sends it to the next leader. */
             sh->s->topology->refuse_forwarded(sh, b, -ENOMEM);
         release_rejected(sh, b);
     }
@@ -133,16 +136,16 @@ static void close_dismissed_consumers(shard *sh, const batch *b)
             kvs_client_close(b->items[i].client);
 }
 
-/* Makes the proposed batches wait again, ahead of the queued ones, and removes the requests that must not be repeated.
- * REQUIRES: none of them can commit, and no script is running. */
 void kvs_shard_requeue(shard *sh)
 {
     server *s = sh->s;
     queue_open_batch(sh);
+    /* Move the proposed batches to the front of the queue. */
     *sh->proposed_end = sh->queued;
     sh->queued = sh->proposed;
     sh->proposed = NULL;
     sh->proposed_end = &sh->proposed;
+    /* Reset each batch, and remove the requests that must not be repeated. */
     batch **link = &sh->queued;
     while (*link) {
         if ((*link)->state == BATCH_EFFECTS)

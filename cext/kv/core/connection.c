@@ -75,12 +75,13 @@ static void on_timeout(fc_conn *conn)
             fc_conn_deadline(conn, login_until_ms);
         return;
     }
-    if (!idle_ms && !c->closing)
+    if (!idle_ms && !c->closing) /* Only the login had a time limit. */
         return;
-    if (c->closing && !fc_conn_backlog(conn)) {
+    if (c->closing && !fc_conn_backlog(conn)) { /* All replies have been sent. */
         kvs_client_close(c);
         return;
     }
+    /* Even without an idle timeout, a closing client has only a limited time to read its last replies. */
     uint64_t idle_deadline_ms = active_ms(c) + (idle_ms ? idle_ms : LAST_REPLY_MS);
     if (idle_deadline_ms > now) {
         fc_conn_deadline(conn, idle_deadline_ms);
@@ -115,17 +116,22 @@ static void enable_keepalive(int fd, int idle_s)
         return;
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof(int));
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){(idle_s + KEEPALIVE_PROBES - 1) / KEEPALIVE_PROBES}, sizeof(int));
+    /* The probes are spread over another `idle_s`. The interval is rounded up, so that it is never 0. */
+    int interval_s = (idle_s + KEEPALIVE_PROBES - 1) / KEEPALIVE_PROBES;
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof(int));
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
 }
 
-/* Returns whether a client from `peer` may connect. Unauthenticated clients share the connections that the others
- * leave, under a budget per address. */
+/* The connections that authenticated clients leave are the budget of the unauthenticated ones. No single address may
+ * take all of it. */
 bool kvs_client_admits(server *s, fc_addr peer, bool tls)
 {
     fc_account account = fc_account_of(&s->hash_key, peer);
-    if (s->stats.clients >= s->settings.clients_max || (tls && s->connections.logins.held[account] >= TLS_LOGINS_MAX))
+    if (s->stats.clients >= s->settings.clients_max)
         return false;
+    if (tls && s->connections.logins.held[account] >= TLS_LOGINS_MAX)
+        return false;
+    /* The budget consists of the connections that unauthenticated clients hold, and those that are still free. */
     s->connections.logins.total = s->connections.logins.used + s->settings.clients_max - s->stats.clients;
     return fc_budget_available(&s->connections.logins, account) > 0;
 }
@@ -150,8 +156,6 @@ static void append_client(connection_list *list, client *c)
     list->last = c;
 }
 
-/* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the
- * caller still owns `fd`. */
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
     client *c = kvs_client_new(s);
@@ -161,6 +165,7 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->resume.fn = on_resume;
     c->multi.slot = NO_SLOT;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
+    /* The input holds the largest request, the requests that arrive while it waits, and one more read. */
     fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + CLIENT_READ_BYTES);
     fc_grow_init(&c->replies.pushes, s->settings.output_bytes);
     fc_grow_init(&c->multi.watched, s->settings.request_bytes);
@@ -195,9 +200,11 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 static void reply_protocol_error(client *c, const char *p)
 {
     fc_resp_error error = (fc_resp_error)c->request.error;
-    /* The error's position is the start of a length that is too large, but the first wrong byte of a malformed one. */
+    /* The parser has one error for a length that is too large and for a malformed one. Only for the first does it point
+     * at the leading digit, directly after the '$'. */
     const char *at = p + c->request.error_at;
     bool is_argument_too_long = error == FC_RESP_BAD_ARGUMENT_LENGTH && at[-1] == '$' && *at > '0' && *at <= '9';
+    /* The advice about limits.request does not apply to the much lower limits before authentication. */
     bool exceeds_limits = c->authenticated && (is_argument_too_long || error == FC_RESP_REQUEST_TOO_LONG);
     char limits[128] = "";
     if (exceeds_limits)
@@ -230,7 +237,9 @@ static size_t process_requests(client *c, const char *p, size_t n)
     server *s = c->s;
     size_t at = 0;
     size_t begin = s->out.n;
-    size_t prefetched = 1; /* The first request does not trigger the prefetching of keys, which only helps pipelines. */
+    /* The offset up to which keys have been prefetched. It starts past 0, so that a single request prefetches nothing:
+     * only pipelines gain from it. */
+    size_t prefetched = 1;
     uint32_t replied = 0;
     s->current = c;
     c->processing = true;
@@ -258,11 +267,14 @@ static size_t process_requests(client *c, const char *p, size_t n)
                 reply_protocol_error(c, p + at);
             break;
         }
+        /* An empty request is skipped. One that must wait stays in the input. */
         if (c->request.argc && !kvs_handle_request(c))
             break;
         at += (size_t)request_bytes;
-        replied += !c->pending && !c->blocked;
-        /* Each read can hold 20,000 requests, so a flood of connections could keep the node busy writing errors. */
+        bool has_replied = !c->pending && !c->blocked;
+        replied += has_replied;
+        /* Limit the replies to an unauthenticated client. One read can hold 20,000 requests, so a flood of connections
+         * could otherwise keep the node busy writing errors. */
         if (FC_UNLIKELY(!c->authenticated) && s->out.n > begin + UNAUTHENTICATED_OUT_MAX) {
             s->stats.too_slow++;
             kvs_client_close_after_reply(c);
@@ -304,13 +316,14 @@ static char *reserve_input(client *c, size_t *capacity)
         c->in_at = 0;
     }
     size_t want = 0;
+    /* `need` is the number of bytes that the parser requires to continue with the incomplete request. */
     if (!c->held && c->request.need > buffered)
         want = c->request.need - buffered;
     /* Grow the buffer by at most its current size, so that a client cannot force a large allocation just by declaring a
      * long argument. */
     if (want > buffered + CLIENT_READ_BYTES)
         want = buffered + CLIENT_READ_BYTES;
-    if (want < CLIENT_READ_BYTES / 4)
+    if (want < CLIENT_READ_BYTES / 4) /* Avoid very small reads. */
         want = CLIENT_READ_BYTES / 4;
     if (!fc_grow_reserve(&c->in, want))
         return NULL;
@@ -366,8 +379,8 @@ static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
-    /* A blocked client must not be paused: its disconnect arrives after all its input, and until then it could take an
-     * element. If its input buffer overflows, the blocking command fails instead. */
+    /* Reading from a blocked client must never stop. Its disconnect would go unnoticed behind the unread input, and an
+     * element could be popped for a client that has left. If its input buffer overflows, its command fails instead. */
     if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
         c->s->blocking->unblock(c,
                                 "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
@@ -376,6 +389,7 @@ static void on_read(fc_conn *conn)
     /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
      * executes the buffered requests and restarts reading. */
     bool is_full = c->in.len - c->in_at >= HELD_IN_BYTES;
+    /* A client in its last retry is about to stop blocking, so it may be paused like any other. */
     bool is_blocked = c->blocked && !c->blocked->last_retry;
     bool is_waiting = c->held || (c->resume.queued && !c->closing);
     if (is_full && !is_blocked && is_waiting) {
@@ -405,12 +419,13 @@ static void on_resume(fc_loop *loop, fc_task *task)
         kvs_client_free_if_unused(c);
         return;
     }
-    c->held &= (uint8_t)~HELD_SLICE;
+    c->held &= (uint8_t)~HELD_SLICE; /* The client gets a new time slice. */
     if (c->conn.out.len && !kvs_client_flush(c))
         return;
     if (!c->closing && !c->held && c->in.len && !process_buffered(c))
         return;
     if (c->closing || c->read_eof) {
+        /* The connection closes only once every request has been replied to, and all output has been sent. */
         if (!c->conn.out.len && !c->pending && !c->held)
             close_gracefully(c);
     } else if (!c->held) {

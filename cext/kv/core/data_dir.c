@@ -31,11 +31,10 @@ void kvs_data_dir_create_marker(fc_disk *disk, const char *name)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
-/* Reports the result of opening the write-ahead log: describes `error` in `diagnostic` or, on success, logs any
- * incomplete records that were cut from its end. */
 void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagnostic *diagnostic)
 {
     char location[64];
+    /* The location is the file's name, followed by the offset unless that is 0. */
     snprintf(location, sizeof location, report->corrupt_offset ? "%s, byte %" PRIu64 : "%s", report->corrupt_name,
              report->corrupt_offset);
     if (error == FC_WAL_ECORRUPT && report->corrupt_what)
@@ -48,7 +47,7 @@ void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagn
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot open the write-ahead log: %s",
                  fc_wal_strerror(error));
     else
-        kvs_data_dir_report_torn_tail("", report);
+        kvs_data_dir_report_torn_tail(/* directory */ "", report);
 }
 
 void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *report)
@@ -92,7 +91,7 @@ void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
         error = fc_names_error(disk);
     else if (!error)
         error = fc_names_sync(disk);
-    if (!error)
+    if (!error) /* No snapshot has the position SNAPSHOT_NONE, so none is kept. */
         kvs_snapshot_remove_others(disk, (snapshot_id){number, SNAPSHOT_NONE});
 }
 
@@ -110,11 +109,10 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
     return 0;
 }
 
-/* Atomically and durably replaces the file `name` with `content`, through the file `temporary`. Returns 0 or -errno. */
 int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary, fc_slice content)
 {
     fc_file *file;
-    fc_disk_remove(disk, temporary);
+    fc_disk_remove(disk, temporary); /* A crash may have left it behind. */
     int error = fc_disk_file(disk, temporary, FC_FILE_CREATE, &file);
     if (error)
         return error;

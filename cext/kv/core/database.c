@@ -13,12 +13,12 @@ void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_
         PUT_OK(out);
 }
 
-/* If `command` is a SELECT that will succeed, stores its database in *db. No reply is sent. */
 void kvs_predict_select(const server *s, const fc_command *command, const fc_slice *args, uint8_t *db)
 {
-    if (command->run || strcmp(command->name, "select"))
+    bool is_select = !command->run && !strcmp(command->name, "select"); /* Only keyspace commands have `run`. */
+    if (!is_select)
         return;
-    fc_resp_out ignored = fc_resp_out_growing(1024, 2);
+    fc_resp_out ignored = fc_resp_out_growing(/* max */ 1024, /* protocol */ 2);
     kvs_select_database(s, args[1], db, &ignored);
     fc_resp_out_free(&ignored);
 }

@@ -37,6 +37,7 @@ check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_
         return "NOAUTH Authentication required.";
     if (FC_UNLIKELY(c->protocol < 3 && subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
         return SUBSCRIBED;
+    /* The remaining checks apply only to writes that may add data. */
     if (!is_logged(command) || !(command->flags & FC_COMMAND_GROWS))
         return NULL;
     if (FC_UNLIKELY(is_wrapper(command))) {
@@ -49,9 +50,10 @@ check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
     if (is_disk_full(s) && !is_script && fc_command_grows(command, args, argc))
         return KV_DISK_FULL;
-    size_t bytes = argc;
+    size_t bytes = argc; /* The length of each argument takes at least one byte in the log entry. */
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
+    /* Only a large request is checked for the memory that its copies need on the way to the log. */
     if (FC_UNLIKELY(bytes > CLIENT_READ_BYTES) && !kvs_has_memory_for(s, bytes, argc))
         return KV_NO_MEMORY;
     memory_verdict verdict = kvs_admit_growth(s, command, args, argc);
@@ -67,6 +69,8 @@ static bool would_overtake(const client *c, bool is_read, bool may_publish)
 {
     if (FC_LIKELY(!(c->pipeline.only_reads | c->pipeline.relays_messages)))
         return false;
+    /* Pending reads are in a queue of their own, and a plain PUBLISH bypasses the log. The log does not wait for
+     * either. */
     bool overtakes_reads = c->pipeline.only_reads && !is_read;
     bool overtakes_messages = c->pipeline.relays_messages && may_publish;
     return overtakes_reads || overtakes_messages;
@@ -85,6 +89,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
     }
 
     bool logged = is_logged_for(c, command);
+    /* A barrier only makes its command wait, and does not run it. */
     bool is_script = kind != ITEM_BARRIER && needs_interpreter(command, args);
     bool has_keys = command->run || fc_command_first_key(command);
     /* A read of a key whose TTL has just ended needs a log entry, which makes the expiry permanent (expiry.c). */
@@ -111,6 +116,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
      * because they may need a log entry that records the expiry of keys. */
     if (!is_read && write < b->write) /* Lower levels are stricter. */
         b->write = write;
+    /* Remember the route that this request's Pub/Sub messages take, so that later ones cannot overtake them. */
     c->pipeline.logs_messages |= may_publish;
     c->pipeline.relays_messages |= !logged && is_loggable_publish(s, command);
     kvs_shard_on_enqueued(sh, b, c);
@@ -127,6 +133,7 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
     fc_call call = kvs_shard_call(sh);
     call.db = c->db;
     call.no_touch = c->no_touch;
+    /* Without a log entry that supplies them, a write gets its index and its memory limits here. */
     if (!sh->log && (command->flags & FC_COMMAND_WRITES)) {
         call.index = ++sh->applied;
         call.memory = kvs_shard_memory_limits(sh);
@@ -138,7 +145,6 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
     count_if_error(c->s, command, from);
 }
 
-/* Runs a server command, in order with the client's pending commands. Returns false if it must wait. */
 bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     if (c->pending) {
@@ -149,6 +155,8 @@ bool kvs_run_server_command(client *c, const server_command *handler, const fc_s
         if (!(handler->flags & CMD_OVERTAKES))
             return defer_request(c, HELD_ORDER);
     }
+    /* A command such as WAIT is polled: after the client's pending commands if it has any, and otherwise
+     * periodically. */
     if (handler->must_wait && handler->must_wait(c, args))
         return defer_request(c, c->pending ? HELD_ORDER : HELD_RETRY);
     size_t from = c->s->out.n;
@@ -196,7 +204,7 @@ static void put_rejection(client *c, const fc_command *command, const char *reas
 {
     fc_resp_out *out = &c->s->out;
     char text[256];
-    bool is_subscribed = reason == SUBSCRIBED;
+    bool is_subscribed = reason == SUBSCRIBED; /* That text is a format, which needs the command's name. */
     if (command && !has_arity(command, argc)) {
         snprintf(text, sizeof text, "ERR wrong number of arguments for '%s' command", command->name);
         reason = text;
@@ -211,8 +219,9 @@ static void put_rejection(client *c, const fc_command *command, const char *reas
     } else if (is_subscribed && kvs_has_invalid_subcommand(args, argc)) {
         kvs_reply_subcommand_error(c, args);
     } else if (arg_is(args[0], "exec")) { /* Clients take any reply to EXEC as the end of the transaction. */
-        bool has_generic_code = strncmp(reason, "ERR ", 4) == 0;
-        kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s", has_generic_code ? reason + 4 : reason);
+        bool has_generic_code = strncmp(reason, "ERR ", strlen("ERR ")) == 0;
+        const char *cause = has_generic_code ? reason + strlen("ERR ") : reason;
+        kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s", cause);
         c->s->transactions->discard(c);
     } else {
         fc_resp_put_error(out, reason, strlen(reason));
@@ -258,12 +267,15 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
         RUN_REQUEST_HOOK(c->s, before_apply, c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
+        /* Scripts and changes of settings can run only from a batch. */
         if (FC_LIKELY(!needs_interpreter(command, args) && command != &kvs_change_command)) {
             run_now(c, sh, command, args, argc);
             return true;
         }
     }
-    if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
+    /* Queued behind the client's pending reads, a local read would need a confirmation of the leadership, which this
+     * node may be unable to get. So it waits for them, and runs locally afterwards. */
+    if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL)
         return defer_request(c, HELD_ORDER);
     /* A pop that finds no data changes nothing, so the client can block without a log entry. */
     if (!c->pending && is_blocking_write(command) && c->s->blocking->finds_nothing(c, sh, command, args, argc)) {
@@ -273,7 +285,7 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
     bool may_block = (command->flags & FC_COMMAND_BLOCKS) && kvs_may_block(command, args, argc);
     if (!kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, write))
         return false;
-    if (may_block) /* Later requests must wait. */
+    if (may_block) /* Later requests must not run before it is known whether this one blocks. */
         kvs_client_hold(c, HELD_ORDER);
     return true;
 }
@@ -300,7 +312,7 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
     else if (steps.n > c->s->settings.request_bytes)
         reason = "ERR The change of the settings must not exceed the maximum request size (limits.request)";
     else
-        reason = check_admission(c, logged, 0, logged_args, FC_ARRAY_LEN(logged_args));
+        reason = check_admission(c, logged, /* server_flags */ 0, logged_args, FC_ARRAY_LEN(logged_args));
     if (reason)
         return kvs_reject(c, command, reason, args, argc);
     bool is_handled = c->s->topology->run_keyed(c, logged, logged_args, FC_ARRAY_LEN(logged_args));
@@ -314,10 +326,11 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
 __attribute__((noinline)) static bool dispatch_server_command(client *c, const server_command *handler,
                                                               const fc_slice *args, uint32_t argc)
 {
+    /* A request such as CONFIG SET may change replicated settings. `prepare` tells whether this one does. */
     if (FC_UNLIKELY(handler->prepare != NULL) && !is_batchable(handler, args)) {
         if (c->pending)
             return defer_request(c, HELD_ORDER);
-        change ch = {.steps.max = SIZE_MAX / 2};
+        change ch = {.steps.max = UNLIMITED_BYTES};
         bool is_change = handler->prepare(c, args, argc, &ch);
         bool is_handled = false;
         if (is_change)
@@ -337,13 +350,15 @@ __attribute__((noinline)) static bool dispatch_server_command(client *c, const s
 static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
+    /* Leaderless keys have their own store and commands. Unauthenticated and HTTP requests are left to the checks
+     * below. */
     if (FC_UNLIKELY(s->topology->intercept != NULL) && c->authenticated && !is_http_word(args[0])) {
         bool done;
         if (s->topology->intercept(c, command, args, argc, &done))
             return done;
     }
     if (FC_UNLIKELY(!command || !has_arity(command, argc)))
-        return kvs_reject(c, command, NULL, args, argc);
+        return kvs_reject(c, command, /* reason */ NULL, args, argc);
 
     const server_command *handler = as_server_command(command);
     const char *reason = check_admission(c, command, handler ? handler->flags : 0, args, argc);
@@ -403,15 +418,13 @@ static const fc_command *find_command(const fc_slice *args, uint32_t argc)
 static void report_slow_request(client *c, const fc_command *command, uint64_t took_us)
 {
     bool is_queued = command->run && (c->pending || c->multi.commands);
-    if (is_queued) /* It is recorded when it runs. */
+    if (is_queued) /* A queued command has not run yet. It is timed and reported when it does. */
         return;
     const fc_slice *args = args_of(c); /* EXEC has reused server.args for its queued commands. */
     if (args)
         kvs_report_slow_command(c, command, args, c->request.argc, took_us);
 }
 
-/* Handles the request that was parsed last, and updates the statistics. Returns false if it must wait, in which case it
- * is not consumed. */
 bool kvs_handle_request(client *c)
 {
     server *s = c->s;
@@ -428,7 +441,7 @@ bool kvs_handle_request(client *c)
 
     s->stats.commands++;
     c->info.last_command = command;
-    c->pipeline.caught_up = false;
+    c->pipeline.caught_up = false; /* A barrier covers only the request for which it was queued. */
     /* If the request has replied at once, that reply must not overtake those of the client's pending requests. */
     if (s->out.n != from || s->out.failed) {
         kvs_client_finish_reply(c, from);
@@ -446,8 +459,6 @@ bool kvs_handle_request(client *c)
     return true;
 }
 
-/* Calls `each` for the keys of a command, unless it is a write. If memory is exhausted, closes the client instead,
- * because it would keep a stale value in its cache. */
 void kvs_each_read_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
                        void (*each)(client *c, fc_slice key))
 {

@@ -32,7 +32,6 @@ static uint64_t limit_of(const server *s)
 
 uint64_t kvs_eviction_margin(const server *s) { return larger(limit_of(s) / 16, MARGIN_MIN); }
 
-/* Returns the memory that the keys of all shards use, and records it along with its lowest and highest values. */
 uint64_t kvs_measure_memory(server *s)
 {
     node_eviction *node = &s->eviction;
@@ -63,7 +62,7 @@ void kvs_eviction_configure(server *s)
 
 void kvs_eviction_reset(server *s)
 {
-    s->eviction = (node_eviction){.floor = UINT64_MAX};
+    s->eviction = (node_eviction){.floor = UINT64_MAX}; /* The measurement below lowers the floor to the current use. */
     FOR_SHARDS (s, sh)
         sh->eviction.exhausted = false;
     kvs_measure_memory(s);
@@ -108,15 +107,16 @@ bool kvs_can_evict(const server *s)
     return false;
 }
 
-/* Returns how far pending writes may take memory use while keys can be evicted. Keys are chosen before pending writes
- * are applied. Near the limit, those must therefore be few, or older keys would be evicted in place of better
- * candidates among them. */
+/* Returns the memory use up to which writes are admitted while keys can be evicted. Far below the limit, they may fill
+ * the free memory. Near the limit, they may add only `margin` to the current use: victims are chosen before pending
+ * writes are applied, so many such writes would hide better candidates from the eviction policy. */
 static uint64_t ceiling_of(const server *s, uint64_t used)
 {
     uint64_t limit = limit_of(s);
     uint64_t margin = kvs_eviction_margin(s);
     uint64_t safely_below_limit = limit - smaller(limit, margin);
-    uint64_t tolerated = larger(limit, s->eviction.floor); /* It exceeds a limit that has just been lowered. */
+    /* After the limit has been lowered, writes continue while eviction gradually brings memory use down to it. */
+    uint64_t tolerated = larger(limit, s->eviction.floor);
     return larger(safely_below_limit, smaller(used, tolerated) + margin);
 }
 
@@ -143,8 +143,9 @@ static memory_verdict admit_with_eviction(server *s)
     return can_evict_some ? MEMORY_AVAILABLE : MEMORY_FULL;
 }
 
-/* Adding up many shards is too slow for every write, so they are measured only if memory was full last time. The limits
- * in the log catch the writes that this lets through. */
+/* Decides whether a write fits in memory when no keys may be evicted. Adding up several shards is too slow for every
+ * write, so they are measured only if memory was full last time. A write that this lets through by mistake still fails
+ * when it is applied, because of the memory limits in its log entry. */
 static memory_verdict admit_without_eviction(server *s)
 {
     uint64_t limit = s->settings.memory_bytes;
@@ -197,6 +198,7 @@ static memory_change unapplied_change(shard *sh)
     shard_eviction *e = &sh->eviction;
     memory_change total = {0};
     uint32_t kept = 0;
+    /* Only a leader evicts, so a node that can no longer propose forgets all records. */
     for (uint32_t i = 0; shard_can_propose(sh) && i < e->count; i++)
         if (e->changes[i].position > shard_visible_index(sh)) {
             total.added += e->changes[i].added;
@@ -207,8 +209,9 @@ static memory_change unapplied_change(shard *sh)
     return total;
 }
 
-/* Frees a record by merging the two neighbours with the fewest bytes. A record counts in full until its last entry is
- * applied, so a large one would count applied writes twice, and keys would be evicted although memory is free. */
+/* Makes room for another record by merging the two neighbours with the fewest bytes. A merged record counts as
+ * unapplied until its last entry is applied, so the writes of its earlier entries count twice for a while. Merging the
+ * smallest keeps that error, and the needless evictions that it causes, small. */
 static void merge_smallest_changes(shard_eviction *e)
 {
     memory_change *smallest = e->changes;
@@ -220,6 +223,7 @@ static void merge_smallest_changes(shard_eviction *e)
             fewest = bytes;
         }
     }
+    /* The later of the two records survives, because its position covers the entries of both. */
     smallest[1].added += smallest->added;
     smallest[1].freed += smallest->freed;
     e->count--;
@@ -232,16 +236,16 @@ void kvs_eviction_on_proposed(shard *sh, const batch *b)
     shard_eviction *e = &sh->eviction;
     if (!b->entry.len || !(b->grows || b->evicted_bytes))
         return;
-    unapplied_change(sh); /* This forgets the applied entries. */
+    unapplied_change(sh); /* It is called only to drop the records of the entries that have been applied. */
     if (e->count == FC_ARRAY_LEN(e->changes))
         merge_smallest_changes(e);
-    e->changes[e->count++] = (memory_change){b->position, growth_of(b), b->evicted_bytes};
+    e->changes[e->count++] = (memory_change){.position = b->position, .added = growth_of(b), .freed = b->evicted_bytes};
     kvs_reclaim_soon(sh->s); /* The estimate may prove too low. */
 }
 
 bool kvs_eviction_is_active(shard *sh)
 {
-    unapplied_change(sh); /* This forgets the applied entries. */
+    unapplied_change(sh); /* It is called only to drop the records of the entries that have been applied. */
     if (sh->eviction.count > 0)
         return true;
     return shard_can_propose(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s);
@@ -254,8 +258,9 @@ bool kvs_eviction_is_behind(shard *sh)
            kvs_measure_memory(s) > larger(limit_of(s), s->eviction.floor) + kvs_eviction_margin(s);
 }
 
-/* Returns the bytes that the shard must free. The other replicas on this node have leaders that see a similar excess,
- * so each shard frees a share in proportion to its size. */
+/* Returns the bytes that the shard must free to make room for its unapplied writes and for `growth` more. It frees only
+ * a share of the node's excess, in proportion to its size, because the leaders of the other shards see a similar excess
+ * and free the rest. */
 static uint64_t bytes_to_free(shard *sh, uint64_t growth)
 {
     server *s = sh->s;
@@ -266,8 +271,8 @@ static uint64_t bytes_to_free(shard *sh, uint64_t growth)
     if (expected <= limit)
         return 0;
     double share = (double)fc_keyspace_bytes(sh->keyspace) / (double)larger(used, 1);
-    uint64_t needed = (uint64_t)((double)(expected - limit) * share) + 1;
-    if (needed <= unapplied.freed)
+    uint64_t needed = (uint64_t)((double)(expected - limit) * share) + 1; /* The 1 rounds up. */
+    if (needed <= unapplied.freed) /* The evictions that are already in the log are enough. */
         return 0;
     /* Free a little more than is needed, so that the next writes need no round of their own. */
     uint64_t extra = smaller(limit / 512, EXTRA_MAX);
@@ -282,7 +287,8 @@ static bool add_victim(shard *sh, batch *b, const fc_victim *victim)
     return kvs_batch_begin_entry(sh->s, b) && kvs_args_pack(&b->entry, victim->db, args, FC_ARRAY_LEN(args));
 }
 
-/* Adds evictions of up to `wanted` bytes. It goes beyond `keys_max` keys only to free twice the `growth`. */
+/* Adds evictions of up to `wanted` bytes to `b`. It stops at `keys_max` keys, unless those free less than twice the
+ * `growth` of the next batch: eviction must keep ahead of the writes. */
 static void add_victims(shard *sh, batch *b, uint64_t wanted, uint64_t growth, uint32_t keys_max)
 {
     for (uint32_t keys = 0; b->evicted_bytes < wanted && b->entry.len < ENTRY_TARGET_BYTES; keys++) {
@@ -304,25 +310,25 @@ static void update_exhausted_on_follower(shard *sh)
                              fc_keyspace_evictable_keys(sh->keyspace) > 0 && !fc_keyspace_has_victim(sh->keyspace);
 }
 
-/* Fills the empty batch `b` with evictions that make room for the writes in the log and for `next`, which may be NULL.
- * A `background` call evicts more keys at once. Returns false if none are needed or possible. */
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
 {
+    /* A follower evicts nothing, but it admits writes too, so it must know whether any key can be evicted. */
     if (!shard_can_propose(sh) && background)
         update_exhausted_on_follower(sh);
     if (!shard_can_propose(sh) || sh->is_metadata)
         return false;
-    if (!sh->log) /* Writes do not carry the time to a keyspace without a log. */
+    if (!sh->log) /* No log entry advances the time of this keyspace, but reading the time does. */
         kvs_shard_read_time(sh);
     uint64_t growth = growth_of(next);
     uint64_t wanted_bytes = bytes_to_free(sh, growth);
-    if (wanted_bytes > 0 && fc_keyspace_needs_sweep(sh->keyspace)) { /* Expired keys go first. */
+    if (wanted_bytes > 0 && fc_keyspace_needs_sweep(sh->keyspace)) { /* Freeing expired keys may be enough. */
         fc_keyspace_sweep(sh->keyspace, sh->written_ms, FC_NS_PER_MS / 4);
         wanted_bytes = bytes_to_free(sh, growth);
     }
     bool is_first_round = unapplied_change(sh).freed == 0; /* No earlier evictions are still in the log. */
     if (wanted_bytes == 0 || (background && !is_first_round))
         return false;
+    /* A key is not chosen twice while its eviction is in the log. Once none is, all keys are candidates again. */
     if (is_first_round)
         fc_keyspace_forget_victims(sh->keyspace);
     add_victims(sh, b, wanted_bytes, growth, background ? BACKGROUND_KEYS : FOREGROUND_KEYS);

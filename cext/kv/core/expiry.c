@@ -61,14 +61,14 @@ fc_call kvs_shard_call(shard *sh)
 bool kvs_shard_may_have_overdue_keys(shard *sh)
 {
     uint64_t next_expiry_ms = fc_keyspace_next_expiry(sh->keyspace);
-    if (next_expiry_ms == UINT64_MAX || !logs_time(sh))
+    bool has_expiring_keys = next_expiry_ms != UINT64_MAX;
+    if (!has_expiring_keys || !logs_time(sh))
         return false;
     uint64_t now_ms = kvs_clock_ms(sh->s);
+    /* A TTL has ended by this node's clock, and the log has yet to record that time. */
     return next_expiry_ms <= now_ms && sh->written_ms < now_ms;
 }
 
-/* Returns whether the command names a key whose TTL has ended since the last log entry, so that its expiry must be
- * logged first. */
 bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t positions[KEYS_MAX];
@@ -81,8 +81,6 @@ bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const
     return key_count == (int)KEYS_MAX; /* Further keys were not checked, so assume that one of them is overdue. */
 }
 
-/* Returns whether the leader should log an entry with only the time, because keys are due to expire or the clock has
- * moved back. */
 bool kvs_shard_must_log_time(shard *sh)
 {
     if (!logs_time(sh) || !sh->is_leader) {
@@ -93,6 +91,7 @@ bool kvs_shard_must_log_time(shard *sh)
     bool has_moved_back = now_ms + LOG_TIME_MS < sh->written_ms;
     if (has_moved_back)
         return true;
+    /* Such entries are at least LOG_TIME_MS apart, unless subscribers are waiting for `expired` events. */
     bool is_due = sh->s->publishes_expiry || now_ms >= sh->written_ms + LOG_TIME_MS;
     return is_due && kvs_shard_may_have_overdue_keys(sh);
 }

@@ -39,7 +39,8 @@ void kvs_on_housekeeping(fc_timer *timer, void *ctx)
         if (kvs_shard_must_log_time(sh) && !shard_is_busy(sh))
             log_time(sh);
         fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
-        if (s->draining_ms && shard_is_busy(sh)) /* Scripts may have waited in vain for the next leader. */
+        /* During shutdown, forwarded scripts wait for the next leader. If none takes over, this retry lets them run. */
+        if (s->draining_ms && shard_is_busy(sh))
             fc_loop_later(loop, &sh->propose);
     }
     kvs_eviction_configure(s);
@@ -50,7 +51,7 @@ void kvs_on_housekeeping(fc_timer *timer, void *ctx)
     s->rates.commands_per_second = sample_rate(s->stats.commands, &s->rates.commands_before);
     s->rates.bytes_in_per_second = sample_rate(s->stats.bytes_in, &s->rates.bytes_in_before);
     s->rates.bytes_out_per_second = sample_rate(s->stats.bytes_out, &s->rates.bytes_out_before);
-    if (s->out.capacity > OUT_RETAINED_BYTES)
+    if (s->out.capacity > OUT_RETAINED_BYTES) /* A large reply has grown the buffer, which is empty now. */
         fc_resp_out_free(&s->out);
     kvs_snapshot_start_next(s);
     /* A node without clients has no urgent work, unless its topology has. */

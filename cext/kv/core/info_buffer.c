@@ -9,5 +9,6 @@ void kvs_info_append(info_buffer *t, const char *format, ...)
     va_start(values, format);
     int n = vsnprintf(t->p + t->n, sizeof t->p - t->n, format, values);
     va_end(values);
-    t->n = t->n + (size_t)n < sizeof t->p ? t->n + (size_t)n : sizeof t->p - 1;
+    size_t untruncated = t->n + (size_t)n;
+    t->n = untruncated < sizeof t->p ? untruncated : sizeof t->p - 1;
 }

@@ -13,8 +13,8 @@ static const fc_kv_rule *find_rule(const fc_kv_settings *settings, fc_slice key)
     return NULL;
 }
 
-/* Returns the read and write levels for a client and a key. The connection's own levels override the key's prefix rule,
- * which overrides the server's defaults. A negative level is unset. */
+/* The connection's own levels override the key's prefix rule, which overrides the server's defaults. A negative level
+ * is unset. */
 levels kvs_choose_levels(const client *c, fc_slice key)
 {
     const fc_kv_settings *settings = &c->s->settings;

@@ -15,6 +15,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     server *s = listener->owner;
     fc_securer *securer = (fc_securer *)listener->settings; /* NULL for connections without TLS. */
     const char *rejection = securer ? NULL : "-ERR max number of clients reached\r\n";
+    /* fc_accept and fc_reject count rejections in the loop's statistics, from which the server's are taken below. */
     uint64_t rejected_before = loop->stats.rejected;
     for (int i = 0; i < ACCEPT_BATCH; i++) {
         fc_addr peer;

@@ -30,14 +30,13 @@ batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
     return kvs_shard_open_batch(sh);
 }
 
-/* Counts the request that was just added to `b` as pending, and has `b` submitted at the end of the loop iteration. A
- * batch that has grown large is closed to further requests. */
 void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
 {
     c->replies.last_seq++;
     c->pipeline.last_shard = sh->number;
     c->pending++;
-    if (!b->read_ns && !c->call && !c->blocked) /* Internal calls and retries do not count towards latency. */
+    /* The batch's latency is measured from its first request, not counting internal calls and retries. */
+    if (!b->read_ns && !c->call && !c->blocked)
         b->read_ns = c->pipeline.read_ns;
     c->pipeline.only_reads = b->state == BATCH_READS;
     sh->s->batches.waiting_bytes += batch_bytes(b) - b->accounted_bytes;
@@ -54,6 +53,8 @@ int kvs_shard_submit(shard *sh, batch *b)
     kv_log *log = sh->log;
     if (b->entry.len)
         return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
+    /* Batches in the read queue wait for no log entry. Any other read must see the writes that were queued before
+     * it. */
     b->position = b->state == BATCH_READS ? 0 : sh->last_proposed;
     return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
 }
@@ -65,6 +66,7 @@ static bool can_run_now(const shard *sh, const batch *b)
         return true;
     if (b->entry.len || sh->proposed)
         return false;
+    /* A follower that does not forward requests admits only reads that may be stale. */
     bool accepts_stale_data = b->on_follower && !sh->is_leader;
     return !shard_may_be_stale(sh) || accepts_stale_data;
 }
@@ -121,21 +123,25 @@ typedef enum next_step {
 /* Queues evictions ahead of the first waiting batch, if it needs the room. */
 static next_step make_room(shard *sh, batch *b)
 {
+    /* First free the memory by which earlier writes have exceeded the limit. */
     if ((b->grows || b->needs_trial) && kvs_eviction_is_behind(sh)) {
-        queue_evictions(sh, NULL, true);
-        if (first_waiting(sh) != b)
+        queue_evictions(sh, /* next */ NULL, /* background */ true);
+        bool has_queued_evictions = first_waiting(sh) != b;
+        if (has_queued_evictions)
             return START_OVER;
         if (sh->proposed) /* Wait for the evictions that are already in the log. */
             return WAIT;
     }
+    /* Then make room for the batch itself, once. What scripts add is not known yet, so evictions follow them
+     * instead. */
     if (!b->grows || b->needs_trial || b->state == BATCH_HAS_ROOM)
         return PROCEED;
     b->state = BATCH_HAS_ROOM;
-    queue_evictions(sh, b, false);
+    queue_evictions(sh, b, /* background */ false);
     return START_OVER;
 }
 
-/* Takes a batch that the log has accepted from the queue. */
+/* Removes a batch that the log has accepted from the queue. It then waits for its commit, unless it can run at once. */
 static void on_submitted(shard *sh, batch *b)
 {
     server *s = sh->s;
@@ -149,7 +155,7 @@ static void on_submitted(shard *sh, batch *b)
     } else if (can_run_speculatively(sh, b)) {
         run_speculatively(sh, b);
     } else {
-        /* An entry that does not trigger an fsync by itself still has clients that wait for its commit. */
+        /* Only a flushed write makes the log sync by itself. Clients wait for this commit too, so it is requested. */
         if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed)
             sh->log->ops->request_commit(sh->log, b->position);
         add_proposed(sh, b);
@@ -192,7 +198,7 @@ static next_step propose_batch(shard *sh, batch *b, bool *may_evict)
     if (b->state == BATCH_EFFECTS) { /* Nothing may come between scripts and their writes, so evictions follow them. */
         next_step next = submit(sh, b, may_evict);
         if (next == START_OVER && *may_evict)
-            queue_evictions(sh, NULL, true);
+            queue_evictions(sh, /* next */ NULL, /* background */ true);
         return next;
     }
     kvs_check_permissions(sh, b);
@@ -203,7 +209,8 @@ static next_step propose_batch(shard *sh, batch *b, bool *may_evict)
     }
     if (b->needs_trial)
         return RUN_SCRIPTS;
-    if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
+    /* Renew the entry's timestamp, because scripts that ran while this batch waited have logged later ones. */
+    if (b->entry.len)
         fc_put64(b->entry.p, kvs_clock_ms(sh->s));
     return submit(sh, b, may_evict);
 }
@@ -219,10 +226,12 @@ static bool awaits_next_leader(const server *s, const batch *b)
  * writes, no other script may be running, and the group commit delay must be over. */
 static bool can_run_scripts(const shard *sh, const batch *b)
 {
+    /* The scripts of a follower may also be waiting for a ReadIndex round that confirms this node's leadership. */
     if (sh->proposed || sh->s->scripting || b->read_round > sh->confirmed_round)
         return false;
     if (awaits_next_leader(sh->s, b))
         return false;
+    /* The delay applies only to this node's own batch, and ends early once enough requests have joined that. */
     bool lingers = fc_timer_armed(&sh->linger) && !b->origin && b->count < sh->awaited;
     return !lingers;
 }
@@ -231,6 +240,7 @@ static bool can_run_scripts(const shard *sh, const batch *b)
 static bool propose_waiting(shard *sh)
 {
     bool may_evict = sh->s->settings.eviction.policy != FC_NOEVICTION;
+    /* Nothing may be proposed while a script has tentative changes in this shard. */
     next_step next = sh->s->scripting == sh ? WAIT : START_OVER;
     while (next == START_OVER && first_waiting(sh))
         next = propose_batch(sh, first_waiting(sh), &may_evict);
@@ -244,7 +254,6 @@ void kvs_shard_propose(shard *sh)
         fc_loop_later(sh->s->loop, &sh->propose);
 }
 
-/* Returns the oldest waiting batch, whose scripts are about to run, after closing it to new commands. */
 batch *kvs_shard_close_scripts(shard *sh)
 {
     fc_loop_timer_cancel(sh->s->loop, &sh->linger);
@@ -266,15 +275,17 @@ void kvs_shard_start_scripts(shard *sh)
         if (sh->s->interpreter->start(sh, b, output))
             return;
     }
+    /* The scripts could not start, for lack of memory. */
     kvs_batch_free(output);
     kvs_shard_reject_waiting(sh, "OOM No memory to run scripts");
 }
 
+/* Runs at the end of the loop iteration: submits the shard's reads and waiting batches, and starts any scripts. */
 void kvs_shard_on_propose(fc_loop *loop, fc_task *task)
 {
     shard *sh = FC_CONTAINER_OF(task, shard, propose);
     kvs_reads_submit(sh);
-    kvs_reads_run(sh, 0); /* A script may have delayed them. */
+    kvs_reads_run(sh, /* position */ 0); /* Reads that are already confirmed may have been waiting for a script. */
     if (propose_waiting(sh))
         sh->s->topology->start_scripts(sh);
 }
@@ -290,21 +301,24 @@ static void link_effects(shard *sh, batch *output, uint32_t next_item)
     output->settings_version = input->settings_version;
     output->accounted_bytes = batch_bytes(output);
     sh->s->batches.waiting_bytes += output->accounted_bytes;
+    /* The link lets restore_scripts run the items again if their writes are not committed. */
     output->source = input;
     output->source_first = input->first;
     input->first = next_item;
-    input->state = BATCH_NEW;
-    output->owns_source = next_item == input->count || input->origin; /* A follower sends the rest again. */
+    input->state = BATCH_NEW; /* Its remaining items start over. */
+    /* The input leaves the queue once all of its items have run. A follower's batch always leaves it, because that
+     * follower sends the remaining items again. */
+    output->owns_source = next_item == input->count || input->origin;
     if (output->owns_source)
         take_waiting(sh);
 }
 
-/* Replaces the first queued batch's items before `next_item` with `output`, which holds their scripts' writes and
- * replies, and proposes it. The topology may have disposed of the results itself. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
 {
     link_effects(sh, output, next_item);
     const topology *t = sh->s->topology;
+    /* If a follower's scripts wrote nothing, the topology sends it the results directly, and nothing is left to
+     * propose. */
     bool is_needed = !t->finish_scripts || t->finish_scripts(sh, output);
     if (is_needed)
         push_front(sh, output);
@@ -322,11 +336,10 @@ void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item)
     add_proposed(sh, output);
 }
 
-/* Appends a follower's batch to the shard's queue. */
 void kvs_shard_add_forwarded(shard *sh, batch *b)
 {
-    /* Followers may overtake the open batch only while another local batch is queued. This node's clients then neither
-     * starve nor end up in many small batches. */
+    /* If no batch of this node's clients is queued, their open batch goes first, so that followers cannot starve them.
+     * Otherwise it stays open, so that their requests are not split into many small batches. */
     batch **queue_end = &sh->queued;
     bool has_local = false;
     for (; *queue_end; queue_end = &(*queue_end)->next)
@@ -339,7 +352,6 @@ void kvs_shard_add_forwarded(shard *sh, batch *b)
     *queue_end = b;
 }
 
-/* Discards the queued batches of follower `origin`, or of all followers if it is 0. */
 void kvs_shard_drop_forwarded(shard *sh, uint64_t origin)
 {
     batch **link = &sh->queued;

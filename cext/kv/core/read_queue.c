@@ -5,8 +5,7 @@
 #include "read_queue.h"
 #include "server.h"
 
-/* Returns the batch that takes new reads, or NULL if memory is exhausted. A batch whose ReadIndex round has begun takes
- * no more, because that round does not cover reads that arrive later. */
+/* A batch whose ReadIndex round has begun takes no more reads, because that round does not cover later ones. */
 batch *kvs_reads_open_batch(shard *sh)
 {
     read_queue *q = &sh->reads;
@@ -29,6 +28,7 @@ batch *kvs_reads_open_batch(shard *sh)
  * unless this node is not the leader, in which case all reads are redirected. */
 void kvs_reads_submit(shard *sh)
 {
+    /* Rounds start in order, so all batches have one if the last has. */
     if (!sh->reads.first || sh->reads.last->state != BATCH_READS)
         return;
     for (batch *b = sh->reads.first; b; b = b->next) {
@@ -62,7 +62,8 @@ void kvs_reads_run(shard *sh, uint64_t position)
 {
     while (sh->reads.first && is_confirmed(sh, sh->reads.first, position) && sh->s->scripting != sh) {
         batch *b = take_first(sh);
-        if (!sh->proposed && !sh->queued) /* Reads must not hide that writes are stuck. */
+        /* A read counts as progress only if no writes are waiting, or it would hide that those are stuck. */
+        if (!sh->proposed && !sh->queued)
             sh->progress_ms = fc_loop_now_ms(sh->s->loop);
         kvs_batch_run(sh, b);
         kvs_batch_recycle(sh->s, b);

@@ -33,7 +33,8 @@ static void free_blocks(reclaimer *r)
     r->blocks_left = 0;
 }
 
-/* Allocates a block, and returns its whole pages to the system. Returns false if the heap had no free block left. */
+/* Allocates a block out of the heap's free memory, and returns its whole pages to the system. The block stays allocated
+ * until the round ends, so that the next call gets another one. Returns false if the heap had no free block left. */
 static bool discard_block(reclaimer *r)
 {
     uintptr_t page_mask = (uintptr_t)sysconf(_SC_PAGESIZE) - 1;
@@ -41,13 +42,13 @@ static bool discard_block(reclaimer *r)
     void **block = malloc(BLOCK_BYTES);
     if (!block)
         return false;
-    *block = r->blocks;
+    *block = r->blocks; /* The first word of each block links it into the list. */
     r->blocks = block;
     uintptr_t end = (uintptr_t)block + BLOCK_BYTES;
     uintptr_t pages_start = ((uintptr_t)(block + 1) + page_mask) & ~page_mask; /* The link must survive. */
     uintptr_t pages_end = end & ~page_mask;
     madvise((void *)pages_start, pages_end - pages_start, MADV_DONTNEED);
-    return end <= heap_end;
+    return end <= heap_end; /* Otherwise malloc had to get new memory for it. */
 }
 
 /* Continues to return free heap pages to the system until `until_ns`. With `may_start`, a new round begins if memory
@@ -57,13 +58,15 @@ static bool return_pages(server *s, bool may_start, uint64_t until_ns)
     reclaimer *r = &s->reclaimer;
     uint64_t used = s->eviction.used;
     uint64_t now_ns = fc_monotonic_ns();
-    if (!r->blocks_left) {
+    if (!r->blocks_left) { /* No round is in progress. */
         bool has_shrunk = r->peak >= used + TRIM_BYTES_MIN && r->peak - used >= r->peak / 16;
         if (!may_start || !has_shrunk || now_ns < r->trim_at_ns)
             return false;
+        /* The keys never used more than their peak, which therefore bounds the number of blocks in a round. */
         r->blocks_left = 1 + s->bytes_peak / BLOCK_BYTES;
         r->peak = used;
-        s->interpreter->collect_garbage(s); /* It is scattered among the deleted keys, and would pin their pages. */
+        /* Lua's garbage is scattered among the deleted keys, and would keep their pages from being returned. */
+        s->interpreter->collect_garbage(s);
     }
     while (discard_block(r)) {
         r->blocks_left--;
@@ -97,7 +100,7 @@ void kvs_reclaim_step(server *s)
     uint64_t until_ns = fc_monotonic_ns() + STEP_NS;
     bool sweeping = false;
     bool evicting = false;
-    bool may_evict = s->settings.eviction.policy != FC_NOEVICTION && !kvs_is_paused(s, true);
+    bool may_evict = s->settings.eviction.policy != FC_NOEVICTION && !kvs_is_paused(s, /* writes */ true);
     kvs_measure_memory(s);
     uint32_t first = r->next_shard;
     for (uint32_t i = 0; i < s->shards_end; i++) {
@@ -109,13 +112,13 @@ void kvs_reclaim_step(server *s)
             r->next_shard = sh->number + 1;
             fc_keyspace_sweep(sh->keyspace, sh->written_ms, until_ns - now_ns);
             if (may_evict)
-                kvs_shard_evict(sh, true);
+                kvs_shard_evict(sh, /* background */ true);
         }
         sweeping |= fc_keyspace_needs_sweep(sh->keyspace);
         evicting |= may_evict && kvs_eviction_is_active(sh);
     }
     kvs_measure_memory(s);
-    if (may_evict)
+    if (may_evict) /* Writes may have been waiting for the memory that this step has freed. */
         kvs_clients_release_held(s);
     bool returning_pages = return_pages(s, /* may_start */ !sweeping, until_ns);
     if (returning_pages || sweeping || evicting)

@@ -8,8 +8,7 @@
 
 #define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
 
-/* Records an error of the log, and returns the reply for the requests that it fails. A full disk is assumed to last for
- * FULL_MS, and any error other than that or a lack of memory is permanent. */
+/* A full disk is assumed to last for FULL_MS. Any error other than that or a lack of memory is permanent. */
 const char *kvs_note_log_error(server *s, int error)
 {
     switch (error) {
@@ -31,6 +30,7 @@ static bool adds_data(shard *sh, const batch *b, const item *request)
     for (const item *it = request; it <= request + request->count; it++) {
         if (!it->logged || !it->command || it->script)
             continue;
+        /* A server command is logged only as a broadcast, which takes space in the log and frees none. */
         bool is_server_command = !it->command->run;
         if (is_server_command || (it->command->flags & FC_COMMAND_GROWS))
             return true;
@@ -64,18 +64,17 @@ void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry)
     if (error == -ENOSPC && may_retry && !b->disk_full) {
         kvs_batch_fail_requests(sh, b, adds_data, reason);
         b->disk_full = true;
-        b->grows = false;
+        b->grows = false; /* A full disk still accepts an entry that adds no data (PROPOSE_URGENT). */
         for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
             if (needs_log(sh, b, &b->items[i]))
                 return; /* The batch keeps its entry for the retry. */
     }
+    /* There is no retry, so only the requests that can run without a log entry remain. */
     kvs_batch_fail_requests(sh, b, needs_log, reason);
     b->entry.len = 0;
     b->needs_trial = false;
 }
 
-/* Handles the log's refusal of the oldest waiting batch. Its requests that can still succeed stay at the head of the
- * queue, and scripts whose writes were refused are restored. */
 void kvs_shard_on_refused(shard *sh, int error)
 {
     batch *b = take_waiting(sh);
@@ -88,6 +87,7 @@ void kvs_shard_on_refused(shard *sh, int error)
         return;
     }
     push_front(sh, b);
+    /* The writes of scripts are discarded, and the requests that made them take their place. */
     if (b->state == BATCH_EFFECTS)
         sh->queued = restore_scripts(sh->s, b);
     sh->queued->state = BATCH_NEW;

@@ -127,7 +127,8 @@ int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
     list->count++;
     if (c->s->topology->share_registry_entry) {
         m->since_us = kvs_clock_us(c->s);
-        if (kind != BLOCKING_KEYS || entry->first == m) /* Of a key, other nodes know only the first waiter. */
+        /* Other nodes know only the first client that waits for a key, so the arrival of a later one is not shared. */
+        if (kind != BLOCKING_KEYS || entry->first == m)
             c->s->topology->share_registry_entry(c->s, kind, entry);
     }
     return 1;
@@ -165,7 +166,8 @@ static void remove_membership(client *c, registry_kind kind, membership *m)
     membership_list *list = &c->memberships[kind];
     unlink_from_entry(m);
     unlink_from_client(list, m);
-    bool affects_other_nodes = kind != BLOCKING_KEYS || !m->prev; /* Of a key, they know only the first waiter. */
+    /* Other nodes know only the first client that waits for a key, so the departure of a later one is not shared. */
+    bool affects_other_nodes = kind != BLOCKING_KEYS || !m->prev;
     if (c->s->topology->share_registry_entry && affects_other_nodes)
         c->s->topology->share_registry_entry(c->s, kind, entry);
     free(m);
@@ -198,8 +200,6 @@ void kvs_registry_push(server *s, registry_kind kind, fc_slice name, fc_slice da
 
 /* --- clients of other nodes --------------------------------------------------------------------------------------- */
 
-/* Removes an entry's records of the clients of `node`, or of all other nodes if it is 0. An entry without any clients
- * is freed. */
 void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *entry, uint64_t node)
 {
     remote_clients **link = &entry->remote;

@@ -20,7 +20,7 @@ void kvs_reply_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, 
 /* As in Redis, the error quotes the command name and the first bytes of the arguments. */
 void kvs_reply_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
-    char quoted[QUOTED_BYTES_MAX + 32];
+    char quoted[QUOTED_BYTES_MAX + 32]; /* The quotes around the last argument may exceed the maximum. */
     size_t length = 0;
     for (uint32_t i = 1; i < argc && length < QUOTED_BYTES_MAX; i++) {
         size_t room = QUOTED_BYTES_MAX - length;
@@ -37,6 +37,7 @@ static error_count *find_error_count(counts *all, const char *code, size_t lengt
 {
     error_count *counter = all->errors;
     const error_count *last = all->errors + COUNTED_ERRORS - 1;
+    /* The elements are used in order, so the first one with a count of 0 ends the search. */
     for (; counter < last && counter->count; counter++)
         if (!memcmp(counter->code, code, length) && !counter->code[length])
             return counter;
@@ -56,7 +57,7 @@ void kvs_count_error(server *s, const fc_command *command, size_t from, bool ref
         count_of(&s->counts, command)->failed++;
 
     /* An error that did not fit in the buffer will be replaced by an ERR reply. */
-    const char *code = s->out.failed ? "ERR" : s->out.p + from + 1;
+    const char *code = s->out.failed ? "ERR" : s->out.p + from + strlen("-");
     size_t length = strcspn(code, " \r");
     if (length >= sizeof s->counts.errors->code)
         length = sizeof s->counts.errors->code - 1;

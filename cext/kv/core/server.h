@@ -32,8 +32,9 @@
 #include "shard.h"
 #include "topology.h"
 
-#define HOUSEKEEPING_MS 100u  /* Interval of periodic maintenance. */
-#define REDIS_VERSION "7.4.6" /* The emulated Redis version. Clients use it to detect features. */
+#define UNLIMITED_BYTES (SIZE_MAX / 2) /* The fc_grow.max of a buffer that only the available memory limits. */
+#define HOUSEKEEPING_MS 100u           /* Interval of periodic maintenance. */
+#define REDIS_VERSION "7.4.6"          /* The emulated Redis version. Clients use it to detect features. */
 
 /* The limits of client-output-buffer-limit for one class of clients. They apply in addition to settings.output_bytes.
  * A limit of 0 is disabled. */

@@ -123,7 +123,6 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
 
 static void on_free(fc_loop *loop, fc_task *task) { free(FC_CONTAINER_OF(task, shard, propose)); }
 
-/* Removes a shard from the server and frees it. REQUIRES: it has no pending batches. */
 void kvs_shard_free(shard *sh)
 {
     server *s = sh->s;
@@ -137,7 +136,8 @@ void kvs_shard_free(shard *sh)
     RUN_HOOK(shard_removed, sh);
     release_keyspace(sh->keyspace);
     free(sh->skipped);
-    /* The event loop may still have the `propose` task queued, so that task frees the struct while the loop runs. */
+    /* The event loop may still have the `propose` task queued, and that task is part of the struct. So while the loop
+     * runs, the task is reused to free the struct. */
     sh->propose.fn = on_free;
     if (!s->loop || s->stopped)
         free(sh);

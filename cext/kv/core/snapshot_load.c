@@ -61,10 +61,12 @@ static int track_latest(void *ctx, const char *name)
     return 0;
 }
 
-/* Makes the name of a shard's latest snapshot durable if its sync may have failed. After a successful sync, the marker
- * is created and the older snapshots are removed. */
+/* Makes the file name of a shard's latest snapshot durable, unless that is known to have happened. Returns 0 or
+ * -errno. */
 static int renew_name(fc_disk *disk, const latest_snapshots *latest, uint32_t number)
 {
+    /* The marker is created, and older snapshots are removed, only after the name has been synced. So a marker together
+     * with a single snapshot proves that the sync succeeded. */
     bool was_synced = latest->found[number] == 1 && kvs_data_dir_expects_snapshot(disk, number);
     if (!latest->found[number] || was_synced)
         return 0;
@@ -88,12 +90,18 @@ typedef struct load_queue {
     uint32_t count, next;
 } load_queue;
 
+static bool has_raft_metadata(const snapshot_header *header) { return header->raft.index > 0; }
+
+/* Loads a job's snapshot. It counts as damaged if its header contradicts its file name or the node's mode. */
 static void load_one(server *s, bool has_raft, load_job *job)
 {
     char name[SNAPSHOT_NAME_MAX];
     kvs_snapshot_name(name, job->id);
     job->error = kvs_snapshot_load_file(s->disk, name, job->sh->keyspace, &job->header);
-    if (!job->error && (job->header.position != job->id.position || (job->header.raft.index > 0) != has_raft))
+    if (job->error)
+        return;
+    bool matches_name = job->header.position == job->id.position;
+    if (!matches_name || has_raft_metadata(&job->header) != has_raft)
         job->error = -EILSEQ;
 }
 
@@ -109,11 +117,11 @@ static void *load_next(void *arg)
     }
 }
 
-/* The calling thread loads too, so it needs one helper less than there are jobs or CPUs. */
+/* Runs the queue's jobs on helper threads and on the calling thread, with at most one thread per job and per CPU. */
 static void load_in_parallel(load_queue *queue)
 {
     pthread_t threads[THREADS_MAX];
-    uint32_t cpus = queue->s->settings.cpus ? queue->s->settings.cpus : UINT32_MAX;
+    uint32_t cpus = queue->s->settings.cpus ? queue->s->settings.cpus : UINT32_MAX; /* 0 sets no limit. */
     uint32_t started = 0;
     while (started < THREADS_MAX && started + 1 < queue->count && started + 1 < cpus) {
         if (fc_thread_start(&threads[started], load_next, queue) != 0)

@@ -57,16 +57,18 @@ bool kvs_snapshot_parse_name(const char *name, snapshot_id *id)
     char canonical[SNAPSHOT_NAME_MAX];
     if (sscanf(name, "%u-%16" SCNx64, &id->number, &id->position) != 2 || id->number >= FC_KV_GROUPS_MAX)
         return false;
+    /* sscanf ignores the suffix and accepts other spellings of the numbers, so compare with the exact name. */
     kvs_snapshot_name(canonical, *id);
     return !strcmp(name, canonical);
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
+/* Appends to the snapshot file, whose size so far is header.bytes. Returns 0 or -errno. */
 static int write_bytes(snapshot_writer *w, const char *p, size_t n)
 {
     int error = fc_file_write(w->file, p, n, w->header.bytes);
-    if (!error)
+    if (!error) /* Flush as the file grows, so that syncs of the log do not queue behind a whole snapshot. */
         error = fc_file_writeback(w->file, w->header.bytes, n);
     w->header.bytes += n;
     return error;
@@ -79,7 +81,8 @@ static int begin_file(snapshot_writer *w)
     char header[SNAPSHOT_HEADER_BYTES];
     kvs_snapshot_encode_header(&w->header, header);
     fc_disk_remove(disk, TEMP_NAME);
-    int error = fc_names_error(disk); /* Otherwise each retry would leave a complete file that it cannot sync. */
+    /* Fail early if the directory can no longer be synced. Each retry would otherwise write a whole file in vain. */
+    int error = fc_names_error(disk);
     if (!error)
         error = fc_disk_file(disk, TEMP_NAME, FC_FILE_CREATE, &w->file);
     if (error)
@@ -94,7 +97,7 @@ static void serialize_block(snapshot_writer *w)
     w->block.len = 0;
     int more = -ENOMEM;
     if (fc_grow_reserve(&w->block, BLOCK_HEADER_BYTES)) {
-        w->block.len = BLOCK_HEADER_BYTES;
+        w->block.len = BLOCK_HEADER_BYTES; /* write_block fills in the header. */
         more = fc_keyspace_snapshot_next(w->sh->keyspace, BLOCK_BYTES, &w->block);
     }
     w->error = more < 0 ? -ENOMEM : 0;
@@ -104,7 +107,7 @@ static void serialize_block(snapshot_writer *w)
 static int write_block(snapshot_writer *w)
 {
     size_t n = w->block.len - BLOCK_HEADER_BYTES;
-    if (!n)
+    if (!n) /* An empty block would mark the end of the snapshot. */
         return 0;
     kvs_snapshot_encode_block_header(w->block.p, w->block.p + BLOCK_HEADER_BYTES, n, &w->crc);
     return write_bytes(w, w->block.p, w->block.len);
@@ -232,6 +235,8 @@ static int finish_writer(snapshot_writer *w)
         /* Retry the failed snapshot later. Raft may be waiting for it, and requests it only once. */
         sh->snapshot_requested = true;
         uint64_t now_ms = fc_monotonic_ns() / FC_NS_PER_MS;
+        /* The delay grows with the time that the attempt took, so that failing attempts use little of the disk's
+         * time. */
         uint64_t delay_ms = RETRY_MS + RETRY_FACTOR * (now_ms - w->started_ms);
         s->snapshots.retry_ms = now_ms + (delay_ms < RETRY_MAX_MS ? delay_ms : RETRY_MAX_MS);
     }
@@ -268,7 +273,6 @@ static void on_written(fc_loop *loop, fc_job *job)
     finish_writer(w);
 }
 
-/* Starts a background snapshot of the shard. If that is not possible now, it is requested for later. */
 void kvs_snapshot_start(shard *sh)
 {
     snapshot_writer *w = new_writer(sh);
@@ -287,7 +291,7 @@ void kvs_snapshot_start(shard *sh)
         return;
     }
     sh->s->snapshots.writer = w;
-    sem_post(&w->ready);
+    sem_post(&w->ready); /* This hands the first block to the thread. */
 }
 
 /* Stops the shard's background snapshot and waits for its thread. Returns whether there was one. */
@@ -298,10 +302,11 @@ bool kvs_snapshot_cancel(shard *sh)
         return false;
     sh->s->snapshots.writer = NULL;
     __atomic_store_n(&w->cancelled, true, __ATOMIC_RELAXED);
-    sem_post(&w->ready);
+    sem_post(&w->ready); /* This wakes the thread, so that it sees the flag. */
     pthread_join(w->thread, NULL);
     fc_keyspace_snapshot_end(sh->keyspace);
-    /* The thread has completed the file and deleted the previous one, so readers must open the new file. */
+    /* If the cancellation came too late, the thread has completed the file and deleted the previous one. Readers must
+     * then open the new file. */
     if (w->job_posted && w->last && !w->error)
         sh->snapshot = w->header;
     if (!w->job_posted) /* If a job is still posted, its callback on_written frees the writer instead. */

@@ -13,7 +13,8 @@
 static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
-    bool logs_messages = s->topology->logs_broadcasts && !sh->is_metadata; /* They fill the log without a write. */
+    /* Logged Pub/Sub messages grow the log even if no key has changed since the last snapshot. */
+    bool logs_messages = s->topology->logs_broadcasts && !sh->is_metadata;
     if (sh->applied == sh->snapshot.applied && !logs_messages)
         return false;
     uint64_t now_ms = fc_loop_now_ms(s->loop);
@@ -38,14 +39,18 @@ void kvs_snapshot_start_next(server *s)
     fc_kvserver_log_report(s, &log);
     for (uint32_t i = 0; i < s->shards_end && !s->snapshots.writer; i++) {
         shard *sh = s->shards[s->snapshots.next_shard++ % s->shards_end];
-        if (!sh || !shard_is_open(sh) || sh->error == -EILSEQ) /* A malformed entry may be partly applied. */
+        if (!sh || !shard_is_open(sh))
+            continue;
+        if (sh->error == -EILSEQ) /* The keyspace may hold part of a malformed entry, which must not be saved. */
             continue;
         if (!sh->snapshot_requested && !is_snapshot_due(sh, log.full))
             continue;
         if (shard_is_committed(sh)) {
             sh->snapshot_requested = false;
             kvs_snapshot_start(sh);
-        } else { /* A snapshot must hold only committed data. The request also stops further speculation. */
+        } else {
+            /* A snapshot must hold only committed data, so wait for the commit. While snapshot_requested is set, no
+             * further entries are applied before their commit. */
             sh->snapshot_requested = true;
             sh->log->ops->request_commit(sh->log, sh->speculative);
         }

@@ -23,6 +23,7 @@ static uint16_t spec_count;
 static uint16_t *find_slot(fc_slice name)
 {
     uint32_t hash = 0;
+    /* The name comes from a client and may be huge, so only its start is hashed. Collisions use linear probing. */
     for (size_t i = 0; i < name.n && i < 32; i++)
         hash = hash * 31 + (uint8_t)fc_ascii_lower(name.p[i]);
     while (by_name[hash % SLOTS] && !arg_is(name, by_id[by_name[hash % SLOTS]]->name))
@@ -95,6 +96,7 @@ uint32_t kvs_spec_categories(const fc_command *spec)
     uint32_t categories = spec->categories;
     if (flags & FC_COMMAND_WRITES)
         categories |= CAT_WRITE;
+    /* As in Redis, read-only scripts such as EVAL_RO are not in @read. */
     if ((flags & FC_COMMAND_READS) && !(spec->categories & CAT_SCRIPTING))
         categories |= CAT_READ;
     if (flags & FC_COMMAND_ADMIN)

@@ -25,7 +25,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
         stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
         stats.snapshot_bytes += sh->snapshot.bytes;
     }
-    stats.ready = true;
+    stats.ready = true; /* A cluster's topology overrides this in add_stats. */
     stats.users_unconfirmed = s->users_unconfirmed;
     stats.memory_max = s->settings.memory_bytes;
     stats.evicts = kvs_can_evict(s);
@@ -34,7 +34,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     fc_kvserver_log_report(s, &log);
     stats.syncs = log.syncs;
     stats.sync_ns = log.sync_ns_total;
-    /* Do not report a recovery while the server still rejects writes because of this node's disk. */
+    /* The log may have space again, but the disk is reported as full for as long as writes are still rejected. */
     stats.full = log.full || (s->stats.full && is_disk_full(s));
     if (s->topology->add_stats)
         s->topology->add_stats(s, &stats);

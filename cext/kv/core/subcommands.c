@@ -11,7 +11,7 @@ bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc)
     const fc_command *spec = kvs_spec_of(args, argc);
     if (spec)
         return is_subcommand(spec) && !has_arity(spec, argc);
-    /* Either name may be unknown, so look up the command without its subcommand. */
+    /* The command or its subcommand is unknown. It is the subcommand if the command alone is found. */
     bool is_known_command = kvs_spec_of(args, 1) != NULL;
     return is_known_command;
 }
@@ -23,7 +23,7 @@ void kvs_reply_subcommand_error(client *c, const fc_slice *args)
     char upper[32] = {0};
     for (size_t i = 0; command->name[i] && i < sizeof upper - 1; i++)
         upper[i] = fc_ascii_upper(command->name[i]);
-    if (subcommand && subcommand->syntax)
+    if (subcommand && subcommand->syntax) /* Only implemented subcommands have a syntax. */
         kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s' command", subcommand->name);
     else
         kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", quoted_length(args[1]), args[1].p,
@@ -43,7 +43,8 @@ static void put_help(fc_resp_out *out, const fc_command *subcommands)
         if (!is_listed_in_help(row))
             continue;
         char line[256];
-        snprintf(line, sizeof line, "%s%s%s", strchr(row->name, '|') + 1, *row->syntax ? " " : "", row->syntax);
+        const char *name = strchr(row->name, '|') + 1; /* A row's name has the form "command|subcommand". */
+        snprintf(line, sizeof line, "%s%s%s", name, *row->syntax ? " " : "", row->syntax);
         for (char *p = line; *p && *p != ' '; p++)
             *p = fc_ascii_upper(*p);
         fc_resp_put_simple(out, line, strlen(line));

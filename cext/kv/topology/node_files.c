@@ -15,6 +15,7 @@
 
 int kvs_make_name(uint64_t id, char name[41])
 {
+    /* The 160 bits of the name are the low half of words[0], and then the other two words. */
     uint64_t words[3] = {0, 0, id};
     if (!id && getrandom(words, sizeof words, 0) != sizeof words)
         return -EIO;
@@ -25,6 +26,7 @@ int kvs_make_name(uint64_t id, char name[41])
 /* Fails if the data directory belongs to a different node. */
 static int check_node(const server *s, fc_kv_diagnostic *diagnostic)
 {
+    /* A cluster node's name is its zero-padded ID. A standalone node has a random name, and the ID 0. */
     bool in_cluster = !strncmp(s->node, ID_PADDING, strlen(ID_PADDING));
     uint64_t id = in_cluster ? strtoull(s->node + strlen(ID_PADDING), NULL, 16) : 0;
     if (id == s->settings.id)

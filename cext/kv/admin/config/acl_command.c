@@ -75,7 +75,7 @@ static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, b
 void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch)
 {
     const acl_user *user = kvs_acl_find_user(s, name);
-    const char *initial = acl_of(s)->all_channels ? "&*" : "";
+    const char *initial = acl_of(s)->all_channels ? "&*" : ""; /* A new user starts with these rules. */
     const char *current = user ? user->definition : initial;
     fc_grow hashed_rules = {.max = DEFINITION_MAX};
     char error[RULE_ERROR_MAX];
@@ -85,7 +85,7 @@ void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint
         kvs_change_fail(ch, SHARDED_USERS_ERROR);
     } else if (!join_rules(rules, count, &hashed_rules)) {
         kvs_change_fail(ch, DEFINITION_TOO_LONG);
-    } else if (!kvs_rules_apply_text(&trial, (fc_slice){current, strlen(current)}, false, error) ||
+    } else if (!kvs_rules_apply_text(&trial, (fc_slice){current, strlen(current)}, /* all_channels */ false, error) ||
                !try_rules(&trial, rules, count, acl_of(s)->all_channels, error)) {
         kvs_change_fail(ch, "%s", error);
     } else {
@@ -109,6 +109,7 @@ static bool is_valid_name(fc_slice name)
  * be accepted. */
 static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, change *ch)
 {
+    /* The ACL file of another node may define a user that this node's file lacks, so the deletion must be recorded. */
     bool others_have_files = s->topology->users_may_lag && s->settings.acl_file[0];
     change_step step = others_have_files ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
     for (uint32_t i = 0; i < count && ch->steps.len <= s->settings.request_bytes; i++) {
@@ -128,17 +129,19 @@ static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, c
 static void prepare_load(client *c, change *ch)
 {
     fc_kv_diagnostic error;
-    fc_grow encoded_users = {.max = SIZE_MAX / 2};
+    fc_grow encoded_users = {.max = UNLIMITED_BYTES};
     setting_list users = {0};
     if (c->multi.commands)
         kvs_change_fail(ch, "ERR Command not allowed inside a transaction");
     else if (!kvs_acl_read_users(c->s, &encoded_users, &error))
         kvs_change_fail(ch, "ERR %s. The users were not changed", error.text);
     kvs_settings_decode(&users, list_text(&encoded_users));
-    kvs_change_add(ch, STEP_RESET_USERS, &(setting){SETTING_USER, OTHER_USERS, 0, {"", 0}}, (fc_slice){"", 0});
+    /* The first step deletes all users, and the others create those of the file. */
+    const setting other_users = {.kind = SETTING_USER, .name = OTHER_USERS, .value = {"", 0}};
+    kvs_change_add(ch, STEP_RESET_USERS, &other_users, /* operand */ (fc_slice){"", 0});
     for (uint32_t i = 0; i < users.count; i++) {
         setting configured = kvs_config_configured(c->s, SETTING_USER, users.items[i].name);
-        configured.value.n = 0; /* The step does not depend on it. */
+        configured.value.n = 0; /* STEP_SET does not use the configured definition, so it need not be logged. */
         kvs_change_add(ch, STEP_SET, &configured, users.items[i].value);
     }
     free(users.items);
@@ -191,7 +194,7 @@ static void use_file(server *s, bool saves)
 /* Replies with the concatenation of `parts`, without leading and trailing spaces. */
 static void put_joined(fc_resp_out *out, const fc_slice *parts, size_t count)
 {
-    fc_grow text = {.max = SIZE_MAX / 2};
+    fc_grow text = {.max = UNLIMITED_BYTES};
     for (size_t i = 0; i < count; i++)
         out->failed |= !fc_grow_add(&text, parts[i].p, parts[i].n);
     fc_slice joined = fc_slice_trim(list_text(&text));
@@ -202,7 +205,9 @@ static void put_joined(fc_resp_out *out, const fc_slice *parts, size_t count)
 static void put_selector(fc_resp_out *out, const acl_selector *selector)
 {
     PUT_TEXT(out, "commands");
-    put_joined(out, (fc_slice[]){{selector->all_commands ? "+@all " : "-@all ", 6}, list_text(&selector->commands)}, 2);
+    const char *base_rule = selector->all_commands ? "+@all " : "-@all ";
+    const fc_slice command_rules[] = {{base_rule, strlen(base_rule)}, list_text(&selector->commands)};
+    put_joined(out, command_rules, FC_ARRAY_LEN(command_rules));
     PUT_TEXT(out, "keys");
     put_joined(out, (fc_slice[]){list_text(&selector->keys)}, 1);
     PUT_TEXT(out, "channels");
@@ -215,7 +220,8 @@ static void put_user(fc_resp_out *out, const acl_rules *rules)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 6);
     PUT_TEXT(out, "flags");
-    fc_resp_put_aggregate(out, FC_RESP_SET, 1u + rules->nopass + (rules->sanitize != NULL));
+    uint32_t optional_flags = rules->nopass + (rules->sanitize != NULL);
+    fc_resp_put_aggregate(out, FC_RESP_SET, 1 + optional_flags);
     kvs_reply_text(out, rules->enabled ? "on" : "off");
     if (rules->nopass)
         PUT_TEXT(out, "nopass");
@@ -314,9 +320,9 @@ static void dry_run(server *s, fc_slice name, const fc_slice *args, uint32_t arg
 /* ACL LOG [count | RESET]: replies with the latest denials, or discards all of them. */
 static void read_log(server *s, const fc_slice *args, uint32_t argc)
 {
-    int64_t count = 10;
+    int64_t count = 10; /* The default of Redis. */
     if (argc == 3 && arg_is(args[2], "reset")) {
-        kvs_acl_log_trim(s, 0);
+        kvs_acl_log_trim(s, /* entries to keep */ 0);
         PUT_OK(&s->out);
     } else if (argc == 3 && !arg_number(args[2], &count)) {
         PUT_ERROR(&s->out, NOT_AN_INTEGER);
@@ -358,7 +364,7 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(subcommand, "whoami")) {
         kvs_reply_text(out, c->user->name);
     } else if (arg_is(subcommand, "users") || arg_is(subcommand, "list")) {
-        put_users(s, arg_is(subcommand, "list"));
+        put_users(s, /* with_rules */ arg_is(subcommand, "list"));
     } else if (arg_is(subcommand, "getuser")) {
         const acl_user *user = kvs_acl_find_user(s, args[2]);
         if (user)
@@ -374,7 +380,7 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(subcommand, "log") && argc <= 3) {
         read_log(s, args, argc);
     } else if (arg_is(subcommand, "load") || arg_is(subcommand, "save")) {
-        use_file(s, arg_is(subcommand, "save"));
+        use_file(s, /* saves */ arg_is(subcommand, "save"));
     } else if (arg_is(subcommand, "cat") || arg_is(subcommand, "genpass") || arg_is(subcommand, "log")) {
         kvs_reply_error(out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try ACL HELP.",
                         shown(subcommand), subcommand.p);

@@ -124,7 +124,7 @@ static const char *check_password(const server *s, fc_slice text, char value[PAR
     get_password(s, value);
     if (fc_slice_equal(text, (fc_slice){value, strlen(value)}))
         return NULL;
-    value[0] = text.n ? '#' : 0;
+    value[0] = text.n ? '#' : '\0'; /* For an empty password, this makes the string empty despite the hash. */
     kvs_hash_password(text, value + 1);
     value[1 + PASSWORD_HASH_BYTES] = 0;
     return NULL;
@@ -137,7 +137,7 @@ static const char *const CLASS_NAMES[CLIENT_CLASSES] = {"normal", "slave", "pubs
 /* Returns the class of clients with this name, or CLIENT_CLASSES if there is none. */
 static int find_client_class(fc_slice name)
 {
-    if (arg_is(name, "replica"))
+    if (arg_is(name, "replica")) /* CLASS_NAMES has its older name, "slave". */
         return CLASS_REPLICA;
     for (int i = 0; i < CLIENT_CLASSES; i++)
         if (arg_is(name, CLASS_NAMES[i]))

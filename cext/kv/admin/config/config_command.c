@@ -16,7 +16,7 @@ static fc_slice match(const char *name, const fc_slice *patterns, uint32_t count
 {
     for (uint32_t i = 0; name && i < count; i++) {
         fc_slice text = {name, strlen(name)};
-        if (fc_glob(patterns[i], text, true))
+        if (fc_glob(patterns[i], text, /* ignore_case */ true))
             return arg_is(patterns[i], name) ? patterns[i] : text;
     }
     return (fc_slice){NULL, 0};
@@ -69,7 +69,7 @@ static bool check_names(const fc_slice *args, uint32_t argc, change *ch)
     for (uint32_t i = 2; i < argc; i += 2) {
         if (kvs_parameter_find(args[i]) < 0) {
             kvs_change_fail(ch, "ERR Unknown option or number of arguments for CONFIG SET - '%.*s'",
-                            (int)(args[i].n < 128 ? args[i].n : 128), args[i].p);
+                            quoted_length(args[i]), args[i].p);
             return false;
         }
         for (uint32_t j = 2; j < i; j += 2)
@@ -101,12 +101,12 @@ static void add_steps(server *s, const fc_slice *args, uint32_t argc, change *ch
         uint32_t index = (uint32_t)kvs_parameter_find(args[i]);
         const parameter *p = kvs_parameter_at(index);
         setting configured = kvs_config_configured(s, SETTING_PARAMETER, (fc_slice){p->name, strlen(p->name)});
-        const char *name = arg_is(args[i], p->name) ? p->name : p->alias;
+        const char *name = arg_is(args[i], p->name) ? p->name : p->alias; /* An error uses the client's choice. */
         if (!kvs_parameter_parse(s, index, args[i + 1], value))
             reject_value(ch, (fc_slice){name, strlen(name)}, value);
         else if (p->is_password)
             add_password(s, index, value, ch);
-        else if (!p->fixed)
+        else if (!p->fixed) /* A fixed parameter has accepted only its current value, so it needs no step. */
             kvs_change_add(ch, STEP_SET, &configured, (fc_slice){value, strlen(value)});
     }
 }
@@ -128,6 +128,7 @@ static void set_locally(server *s, const fc_slice *args, uint32_t argc)
     char value[PARAMETER_TEXT_MAX];
     for (uint32_t i = 2; i < argc; i += 2) {
         uint32_t index = (uint32_t)kvs_parameter_find(args[i]);
+        /* The request has been validated. Here a password can only repeat the current one, so it is skipped. */
         if (!kvs_parameter_at(index)->is_password && kvs_parameter_parse(s, index, args[i + 1], value))
             kvs_parameter_set(s, index, value);
     }

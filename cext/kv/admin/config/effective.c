@@ -38,7 +38,7 @@ static config_state *config_of(const server *s) { return server_state(s, &kvs_co
 /* Replaces the configured settings with a copy of `list`. Encoding and decoding it makes the copy own its texts. */
 static void set_configured(config_state *config, const setting_list *list)
 {
-    fc_grow encoded = {.max = SIZE_MAX / 2};
+    fc_grow encoded = {.max = UNLIMITED_BYTES};
     kvs_settings_encode(list, &encoded);
     config->unsaved |= !fc_slice_equal(list_text(&encoded), list_text(&config->text));
     config->applied = false;
@@ -55,7 +55,7 @@ static void update_configured(config_state *config, setting_list *list, uint64_t
     for (uint32_t i = 0; i < config->configured.count; i++) {
         const setting *old = &config->configured.items[i];
         if (!kvs_settings_find(list, old->kind, old->name)) /* The removal of a user is a change too. */
-            kvs_settings_put(list, (setting){old->kind, old->name, 0, {"", 0}});
+            kvs_settings_put(list, (setting){.kind = old->kind, .name = old->name, .value = {"", 0}});
     }
     for (uint32_t i = 0; i < list->count; i++) {
         setting *entry = &list->items[i];
@@ -63,7 +63,7 @@ static void update_configured(config_state *config, setting_list *list, uint64_t
         if (old) {
             bool was_edited = now_ms && !fc_slice_equal(old->value, entry->value);
             entry->changed_ms = was_edited ? now_ms : old->changed_ms;
-        } else if (entry->kind == SETTING_USER) {
+        } else if (entry->kind == SETTING_USER) { /* A new user is an edit. A new parameter comes from an upgrade. */
             entry->changed_ms = now_ms;
         }
     }
@@ -112,7 +112,7 @@ static int read_configuration(server *s, uint64_t now_ms, fc_kv_diagnostic *diag
     char (*values)[PARAMETER_TEXT_MAX] = calloc(PARAMETERS_MAX, sizeof *values);
     if (!values)
         return -ENOMEM;
-    fc_grow users = {.max = SIZE_MAX / 2};
+    fc_grow users = {.max = UNLIMITED_BYTES};
     setting_list list = {0};
     bool valid = kvs_acl_read_users(s, &users, diagnostic);
     if (valid) {
@@ -132,10 +132,10 @@ static int load_configured(server *s, fc_kv_diagnostic *diagnostic)
 {
     config_state *config = config_of(s);
     config->text.max = HISTORY_BYTES_MAX;
-    config->adoption.steps.max = SIZE_MAX / 2;
+    config->adoption.steps.max = UNLIMITED_BYTES;
     int error = read_history(s);
     if (error == -ENOENT) /* Without a history, no setting is known to have been edited. */
-        return read_configuration(s, 0, diagnostic);
+        return read_configuration(s, /* now_ms */ 0, diagnostic);
     if (error) {
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot read the file `" HISTORY_FILE "`: %s",
                  fc_wal_strerror(error));
@@ -157,12 +157,10 @@ setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name)
     return found ? *found : (setting){kind, name, 0, {"", 0}};
 }
 
-/* Reads the ACL file again, without counting its differences as edits that replace overrides. Returns false after
- * writing the reason to `error`. */
 bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
 {
     config_state *config = config_of(s);
-    fc_grow users = {.max = SIZE_MAX / 2};
+    fc_grow users = {.max = UNLIMITED_BYTES};
     setting_list list = {0};
     bool valid = kvs_acl_read_users(s, &users, error);
     /* Keep the configured parameters, which precede the users in the list. */
@@ -170,7 +168,7 @@ bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
         kvs_settings_put(&list, config->configured.items[i]);
     kvs_settings_decode(&list, list_text(&users));
     if (valid)
-        update_configured(config, &list, 0);
+        update_configured(config, &list, /* now_ms */ 0); /* With 0, the differences are not dated as edits. */
     free(list.items);
     free(users.p);
     return valid;
@@ -192,7 +190,7 @@ static void apply_parameter(server *s, const setting *entry)
 
 static void apply_users(server *s, const setting *items, uint32_t count)
 {
-    user_definition *users = calloc(count + 1, sizeof *users);
+    user_definition *users = calloc(count + 1, sizeof *users); /* The 1 avoids a size of 0. */
     if (!users)
         fc_out_of_memory(0);
     for (uint32_t i = 0; i < count; i++)
@@ -232,7 +230,7 @@ static void delete_replaced_users(setting_list *effective, const setting_list *o
     for (uint32_t i = 0; i < effective->count; i++) {
         setting *entry = &effective->items[i];
         if (entry->kind == SETTING_USER && override_applies(last_load, entry))
-            entry->value.n = 0;
+            entry->value.n = 0; /* An empty definition means that the user is deleted. */
     }
 }
 
@@ -351,6 +349,7 @@ static void submit_adoption(server *s, shard *sh, uint64_t now_ms)
     if (!c)
         return;
     const fc_command *command = &kvs_change_command;
+    /* A logged change ends with the command and subcommand whose permission it requires. */
     const fc_slice args[] = {
         {command->name, strlen(command->name)}, list_text(&config->adoption.steps), {"config", 6}, {"set", 3}};
     size_t begin = s->out.n;
@@ -367,6 +366,8 @@ static void submit_adoption(server *s, shard *sh, uint64_t now_ms)
     kvs_client_complete_pending(c, 0); /* Nothing is pending, so this frees the internal client. */
 }
 
+static bool is_adoption_pending(const config_state *config) { return config->call.on_reply != NULL; }
+
 /* Refreshes the settings, and logs the edits of the configuration that replace overrides, so that other nodes and
  * backups do not keep the replaced values. */
 static void tick(server *s)
@@ -375,8 +376,8 @@ static void tick(server *s)
     shard *sh = settings_shard(s);
     uint64_t now_ms = fc_loop_now_ms(s->loop);
     kvs_config_refresh(s);
-    bool is_due =
-        config->adoption.steps.len && !config->call.on_reply && now_ms >= config->adopted_ms + ADOPTION_RETRY_MS;
+    bool has_edits = config->adoption.steps.len > 0;
+    bool is_due = has_edits && !is_adoption_pending(config) && now_ms >= config->adopted_ms + ADOPTION_RETRY_MS;
     bool can_write = sh && !s->scripting && !s->stats.error;
     if (is_due && can_write)
         submit_adoption(s, sh, now_ms);

@@ -149,7 +149,7 @@ static bool apply_rules(editor *edit, fc_slice current, fc_slice text, bool all_
     kvs_rules_init(&rules);
     if (!current.n && all_channels) /* A new user starts with access to all channels. */
         current = (fc_slice){"&*", 2};
-    bool valid = kvs_rules_apply_text(&rules, current, false, edit->error) &&
+    bool valid = kvs_rules_apply_text(&rules, current, /* all_channels */ false, edit->error) &&
                  kvs_rules_apply_text(&rules, text, all_channels, edit->error);
     kvs_rules_describe(&rules, &edit->definition);
     kvs_rules_free(&rules);
@@ -191,7 +191,7 @@ static bool run_step(editor *edit, const setting *configured, change_step step, 
     case STEP_DELETE:
     case STEP_DELETE_EVERYWHERE:
         edit->deletes = true;
-        edit->deleted += current.n > 0;
+        edit->deleted += current.n > 0;                    /* A user that does not exist has an empty definition. */
         if (step == STEP_DELETE && !configured->value.n) { /* There is no configured user that an override must hide. */
             if (override)
                 remove_setting(list, override);
@@ -199,6 +199,7 @@ static bool run_step(editor *edit, const setting *configured, change_step step, 
         }
         break;
     default: /* The step has rules. */
+        /* There is only one buffer for a definition, so a change may have only one step with rules. */
         if (edit->definition.len || !apply_rules(edit, current, operand, step == STEP_RULES_ALL_CHANNELS))
             return false;
         new_override.value = list_text(&edit->definition);
@@ -216,6 +217,7 @@ static bool run_steps(editor *edit, fc_slice steps)
         fc_slice field;
         if (!take_setting(&steps, &configured) || !take_field(&steps, &field) || !field.n)
             return false;
+        /* The field's first byte is the kind of step, and the rest is its operand. */
         change_step step = (change_step)field.p[0];
         fc_slice operand = {field.p + 1, field.n - 1};
         if (!run_step(edit, &configured, step, operand))
@@ -228,9 +230,10 @@ static bool run_steps(editor *edit, fc_slice steps)
 static void store(fc_keyspace *k, fc_slice encoded, fc_call call)
 {
     const fc_slice set[] = {{"set", 3}, OVERRIDES_KEY, encoded};
-    fc_resp_out ignored = fc_resp_out_growing(1024, 2);
+    fc_resp_out ignored = fc_resp_out_growing(/* max */ 1024, /* protocol */ 2);
     call.db = FC_SYSTEM_DB;
-    call.memory = (fc_memory_limits){0, 0}; /* An operator must be able to raise maxmemory once it is exceeded. */
+    /* The write has no memory limits, because an operator must be able to raise maxmemory once it is exceeded. */
+    call.memory = (fc_memory_limits){0, 0};
     fc_keyspace_run(k, fc_command_find(set[0]), set, FC_ARRAY_LEN(set), &call, &ignored);
     fc_resp_out_free(&ignored);
 }
@@ -239,11 +242,12 @@ static void store(fc_keyspace *k, fc_slice encoded, fc_call call)
  * only if all of them are valid. It replies with OK, with the number of deleted users, or with an error. */
 int kvs_change_apply(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    editor edit = {.now_ms = call->now_ms, .definition.max = SIZE_MAX / 2};
-    fc_grow encoded = {.max = SIZE_MAX / 2};
+    editor edit = {.now_ms = call->now_ms, .definition.max = UNLIMITED_BYTES};
+    fc_grow encoded = {.max = UNLIMITED_BYTES};
     fc_slice stored = {NULL, 0};
     fc_keyspace_get(k, FC_SYSTEM_DB, OVERRIDES_KEY, call->now_ms, &stored);
     kvs_settings_decode(&edit.overrides, stored);
+    /* The arguments are the command's name, the steps, and the client's command and subcommand. */
     bool valid = argc == 4 && run_steps(&edit, args[1]);
     kvs_settings_encode(&edit.overrides, &encoded);
     /* A deletion may add a short record, and must succeed even at the limit. */

@@ -36,7 +36,6 @@ int kvs_parameter_find(fc_slice name)
     return -1;
 }
 
-/* Parses a size such as "100mb". Returns false if it is invalid or exceeds INT64_MAX. */
 bool kvs_parse_memory(fc_slice text, int64_t *bytes)
 {
     static const struct {
@@ -63,7 +62,7 @@ bool kvs_parse_memory(fc_slice text, int64_t *bytes)
  * word. */
 static fc_slice choice_at(const parameter *p, int64_t position)
 {
-    const char *word = p->type == PARAM_BOOL ? "no, yes" : p->choices;
+    const char *word = p->type == PARAM_BOOL ? "no, yes" : p->choices; /* The words are separated by ", ". */
     for (; position > 0; position--) {
         const char *space = strchr(word, ' ');
         if (!space)
@@ -131,8 +130,7 @@ static bool parse_number(const parameter *p, fc_slice text, int64_t *number, cha
     return false;
 }
 
-/* Validates `text` for a parameter, and writes its canonical form to `value`. Returns false after writing the reason to
- * `value` instead. A fixed parameter accepts only its current value. */
+/* A fixed parameter accepts only its current value. */
 bool kvs_parameter_parse(const server *s, uint32_t index, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
     const parameter *p = parameters[index];
@@ -141,7 +139,8 @@ bool kvs_parameter_parse(const server *s, uint32_t index, fc_slice text, char va
         bool fits = text.n < PARAMETER_TEXT_MAX && !memchr(text.p, 0, text.n);
         if (!fits && !p->check)
             return fail(value, "argument must have at most 255 bytes and no NUL bytes");
-        copy_text(value, (fc_slice){text.p, fits ? text.n : 0}); /* `check` can still accept a longer text. */
+        /* A text that does not fit is left to `check`, which may write a shorter form, such as a password's hash. */
+        copy_text(value, (fc_slice){text.p, fits ? text.n : 0});
     } else if (parse_number(p, text, &number, value)) {
         format_number(p, number, value);
     } else {
@@ -154,7 +153,7 @@ bool kvs_parameter_parse(const server *s, uint32_t index, fc_slice text, char va
         char current[PARAMETER_TEXT_MAX];
         kvs_parameter_get(s, index, current);
         if (!arg_is((fc_slice){value, strlen(value)}, current))
-            return fail(value, p->fixed);
+            return fail(value, p->fixed); /* That field holds the reason why the parameter cannot change. */
     }
     return true;
 }
@@ -166,7 +165,7 @@ void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEX
         format_number(p, p->get(s), value);
     else if (p->get_text)
         p->get_text(s, value);
-    else
+    else /* The parameter has no effect here, so it reports the value that was last set, or else its default. */
         snprintf(value, PARAMETER_TEXT_MAX, "%s", remembered_of(s)[index] ? remembered_of(s)[index] : p->initial);
 }
 

@@ -24,7 +24,7 @@ static bool use_configured_passwords(const fc_kv_settings *settings, acl_rules *
 {
     if (!settings->password[0])
         return true;
-    if (!kvs_rules_apply(rules, (fc_slice){"resetpass", 9}, false, error))
+    if (!kvs_rules_apply(rules, (fc_slice){"resetpass", 9}, /* all_channels */ false, error))
         return false;
     if (!add_password(rules, settings->password, error))
         return false;
@@ -39,11 +39,11 @@ static bool add_user(const server *s, fc_slice name, fc_slice text, fc_grow *to,
     kvs_rules_init(&rules);
     snprintf(error, RULE_ERROR_MAX, "%s", DEFINITION_TOO_LONG); /* Any other failure overwrites it. */
     bool valid = text.n <= DEFINITION_MAX && kvs_rules_check_names(text, error) &&
-                 kvs_rules_apply_text(&rules, text, false, error);
+                 kvs_rules_apply_text(&rules, text, /* all_channels */ false, error);
     if (valid && fc_slice_equal(name, DEFAULT_USER))
         valid = use_configured_passwords(&s->settings, &rules, error);
 
-    fc_grow definition = {.max = SIZE_MAX / 2};
+    fc_grow definition = {.max = UNLIMITED_BYTES};
     kvs_rules_describe(&rules, &definition);
     setting user = {.kind = SETTING_USER, .name = name, .value = list_text(&definition)};
     kvs_settings_encode(&(setting_list){.items = &user, .count = 1, .capacity = 1}, to);
@@ -55,6 +55,8 @@ static bool add_user(const server *s, fc_slice name, fc_slice text, fc_grow *to,
 /* Returns the reason in an error reply about a rule, without the rule itself, which may be a mistyped password. */
 static const char *reason_without_rule(const char *error)
 {
+    /* Most errors have the form "ERR ... '<rule>': <reason>". The one about an unmatched parenthesis quotes the rule
+     * last. */
     const char *quote_end = strstr(error, "': ");
     if (quote_end)
         return quote_end + strlen("': ");
@@ -100,6 +102,7 @@ static int read_to_end(int fd, fc_grow *to)
 
 static int read_file(const char *path, fc_grow *to)
 {
+    /* O_NONBLOCK keeps a path that names a FIFO from blocking the server. */
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0)
         return -errno;
@@ -159,7 +162,7 @@ static int sync_parent(const char *path)
     char directory[sizeof(((fc_kv_settings *)0)->acl_file)] = ".";
     const char *slash = strrchr(path, '/');
     if (slash)
-        snprintf(directory, sizeof directory, "%.*s", (int)(slash - path) + 1, path);
+        snprintf(directory, sizeof directory, "%.*s", (int)(slash - path) + 1, path); /* The slash is kept for "/". */
     int fd = open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0)
         return -errno;

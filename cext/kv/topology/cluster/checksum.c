@@ -21,22 +21,22 @@
 #define SLICE_NS 500000u
 #define PAUSE_MS 2u
 
-/* Proposes the entry that makes all replicas of group `number` compute a checksum. Returns 0, or -EAGAIN if this node
- * does not lead the group or cannot propose the entry now. */
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
 {
     shard *sh = raft_host(s) && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
     if (!sh || !sh->is_leader)
         return -EAGAIN;
     replica_checksum *checksum = &replica_of(sh)->checksum;
-    if (checksum->running_index || checksum->proposed_index > sh->committed)
+    bool is_in_progress = checksum->running_index || checksum->proposed_index > sh->committed;
+    if (is_in_progress)
         return -EAGAIN;
     if (sh->queued) /* Wait until queued script writes are logged, so that log timestamps stay in order. */
         return -EAGAIN;
+    /* The request is an entry without commands, which has CHECKSUM_MARK in place of the random seed. */
     char entry[ENTRY_HEADER_BYTES] = {0};
     fc_put64(entry, kvs_clock_ms(s));
     fc_put64(entry + ENTRY_SEED_AT, CHECKSUM_MARK);
-    if (fc_raft_group_propose(replica_of(sh)->group, entry, sizeof entry, 0, &checksum->proposed_index))
+    if (fc_raft_group_propose(replica_of(sh)->group, entry, sizeof entry, /* flags */ 0, &checksum->proposed_index))
         return -EAGAIN;
     /* Make later reads queue behind the checksum request, as they would behind a write. Committing an entry confirms
      * leadership only for reads that arrived before it was proposed (see is_committed in commit.c). */

@@ -6,6 +6,7 @@
 #include "peers.h"
 
 #define GROUP_ID_DIGITS 24
+#define FIRST_DATA_GROUP 1u /* Group 0 stores the cluster's metadata, and all others store keys. */
 
 /* Routing information for one Raft group: the nodes that host it, and its leader. */
 typedef struct slot_group {

@@ -32,7 +32,6 @@ int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *init
     return kvs_replica_open(sh, &members);
 }
 
-/* Adds a log entry to those that the replica of its group must not apply. Returns 0 or -errno. */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
 {
     if (!raft_host(s) || entry.group >= FC_KV_GROUPS_MAX)
@@ -65,8 +64,6 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
     kvs_shard_free(sh);
 }
 
-/* Returns the lowest group number, from `from` on, that has a shard or data in the Raft log. Returns FC_KV_GROUPS_MAX
- * if there is none. */
 uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 {
     const shard *sh = shard_next(s, from);
@@ -98,7 +95,7 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
         if (!is_valid_placement(&placements[i]))
             return -EINVAL;
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++)
-        cluster_of(s)->groups[i].replica_count = 0;
+        cluster_of(s)->groups[i].replica_count = 0; /* A group without replicas does not exist. */
     memset(cluster_of(s)->group_of, 0, FC_CRC16_SLOTS * sizeof *cluster_of(s)->group_of);
     for (uint32_t i = 0; i < count; i++) {
         const fc_kv_placement *p = &placements[i];
@@ -135,7 +132,6 @@ static void fill_member_status(const shard *sh, uint64_t last_index, fc_kv_group
     }
 }
 
-/* Describes the first open group whose number is at least `from`. Returns false if there is none. */
 bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
 {
     shard *sh = shard_next(s, from);
@@ -155,6 +151,7 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
                            .checksum = replica_of(sh)->checksum.value,
                            .keys = keys.keys,
                            .bytes = keys.bytes};
+    /* Only the leader tracks the progress of the other members. */
     if (status.raft.role == FC_RAFT_LEADER)
         fill_member_status(sh, status.raft.last_log_index, group);
     return true;
@@ -220,7 +217,7 @@ fc_slice fc_kvserver_metadata(fc_kvserver *s)
 {
     fc_slice value = {NULL, 0};
     fc_slice key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
-    if (raft_host(s) && s->shards[0])
-        fc_keyspace_get(s->shards[0]->keyspace, 0, key, kvs_clock_ms(s), &value);
+    if (raft_host(s) && s->shards[0]) /* Group 0 stores the metadata. */
+        fc_keyspace_get(s->shards[0]->keyspace, /* db */ 0, key, kvs_clock_ms(s), &value);
     return value;
 }

@@ -57,15 +57,15 @@ static bool has_drained_for(const server *s, uint64_t elections)
     return fc_loop_now_ms(s->loop) >= s->draining_ms + elections * s->settings.election_ms;
 }
 
-bool kvs_cluster_is_leaving(const server *s) { return s->draining_ms && has_drained_for(s, 1); }
+bool kvs_cluster_is_leaving(const server *s) { return s->draining_ms && has_drained_for(s, /* elections */ 1); }
 
-/* Leadership transfers get one election timeout. Clients get two, because some never leave, such as those that read
- * from followers. */
+/* Shutdown waits at most one election timeout for the leaderships to move, and at most two for the clients to leave.
+ * Some clients never leave, such as those that read from followers. */
 bool kvs_cluster_is_drained(const server *s, bool (*is_done)(const client *c))
 {
-    if (fc_raft_host_leader_count(raft_host(s)) && !has_drained_for(s, 1))
+    if (fc_raft_host_leader_count(raft_host(s)) && !has_drained_for(s, /* elections */ 1))
         return false;
-    if (has_drained_for(s, 2))
+    if (has_drained_for(s, /* elections */ 2))
         return true;
     for (const client *c = s->connections.first; c; c = c->next)
         if (!is_done(c))
@@ -103,7 +103,7 @@ static void free_state(server *s)
 static void count_groups(server *s, fc_kv_stats *stats)
 {
     bool has_placement = false;
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
         if (!cluster_of(s)->groups[number].replica_count)
             continue;
         const shard *sh = s->shards[number];
@@ -111,7 +111,8 @@ static void count_groups(server *s, fc_kv_stats *stats)
         has_placement = true;
         stats->groups += sh && replica_of(sh)->group;
         stats->led_groups += leads;
-        stats->groups_without_leader += !leads && !kvs_peers_find(s, kvs_leader_of(s, number));
+        bool knows_leader_address = leads || kvs_peers_find(s, kvs_leader_of(s, number));
+        stats->groups_without_leader += !knows_leader_address;
     }
     stats->ready = has_placement && !stats->groups_without_leader;
 }

@@ -25,7 +25,7 @@ int64_t kvs_median_clock_base(const server *s, int64_t own_base_ms)
         if (cluster_of(s)->peers[i].clock.sampled_ms)
             bases[count++] = cluster_of(s)->peers[i].clock.base_ms;
     qsort(bases, count, sizeof *bases, ascending);
-    return count > 1 ? bases[(count - 1) / 2] : 0;
+    return count > 1 ? bases[(count - 1) / 2] : 0; /* With an even count, this is the lower of the two medians. */
 }
 
 /* Updates the estimated offset between a peer's wall clock and the local monotonic clock. A delayed message makes the
@@ -41,6 +41,6 @@ void kvs_peer_clock_observe(server *s, peer_clock *peer, uint64_t wall_ms)
         peer->base_ms = base_ms;
     peer->sample_ms = base_ms;
     peer->sampled_ms = (uint64_t)now_ms;
-    if (first)
+    if (first) /* A new clock may move the median, which must not be reported as a jump. */
         kvs_clock_restart(s);
 }

@@ -112,7 +112,7 @@ node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id)
 /* Counts the groups that each of the first `count` node views leads and hosts. */
 static void count_groups(server *s, uint32_t count)
 {
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
         const slot_group *g = &cluster_of(s)->groups[number];
         node_view *leader = g->replica_count ? kvs_find_node_view(s, count, kvs_leader_of(s, number)) : NULL;
         if (leader)
@@ -165,13 +165,14 @@ static void send_buffer(server *s, uint64_t to)
     fc_grow_reset(message, RETAINED_BYTES);
 }
 
+/* Announces where this node serves clients. The message has its type, the port (little-endian), and the host. */
 static void send_address(server *s)
 {
     enum { HOST_AT = 1 + PORT_BYTES };
     char message[HOST_AT + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
     size_t host_length = strlen(s->settings.host);
     memcpy(message + HOST_AT, s->settings.host, host_length);
-    fc_raft_host_send(raft_host(s), 0, (fc_slice){message, HOST_AT + host_length});
+    fc_raft_host_send(raft_host(s), ALL_NODES, (fc_slice){message, HOST_AT + host_length});
 }
 
 static void send_clock(server *s)
@@ -191,6 +192,7 @@ const char *kvs_group_replication_id(const server *s, uint32_t number)
 static void send_group_ids(server *s)
 {
     fc_grow *message = &cluster_of(s)->peer_message;
+    /* The first byte is the message's type. */
     if (!fc_grow_reserve(message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
         return;
     char *p = message->p;
@@ -202,13 +204,14 @@ static void send_group_ids(server *s)
             p += GROUP_ID_DIGITS;
         }
     message->len = (size_t)(p - message->p);
-    send_buffer(s, 0);
+    send_buffer(s, ALL_NODES);
 }
 
 /* Announces the groups that this node leads, and their replication IDs. */
 static void send_leadership(server *s)
 {
     fc_grow *message = &cluster_of(s)->peer_message;
+    /* The message has a byte for its type, and then the number and the term of each group. */
     if (!fc_grow_reserve(message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
         return;
     char *p = message->p;
@@ -219,11 +222,11 @@ static void send_leadership(server *s)
             p = fc_put_varint(p, fc_raft_group_status_of(replica_of(sh)->group).raft.term);
         }
     message->len = (size_t)(p - message->p);
-    send_buffer(s, 0);
+    send_buffer(s, ALL_NODES);
     if (!s->settings.replicated)
         send_group_ids(s);
     else if (kvs_leader_of(s, FC_KV_REPLICATED_GROUP) == s->settings.id)
-        kvs_peers_send(s, PEER_REPLICATION_ID, 0,
+        kvs_peers_send(s, PEER_REPLICATION_ID, ALL_NODES,
                        (fc_slice){cluster_of(s)->replication_id, sizeof cluster_of(s)->replication_id - 1});
 }
 
@@ -253,13 +256,14 @@ void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 void kvs_peers_send_publish(server *s, bool sharded, fc_slice channel, fc_slice text)
 {
     fc_grow *out = &cluster_of(s)->peer_message;
+    /* The message has a byte for its type, the length of the channel, the channel, and the text. */
     if (!raft_host(s) || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
     out->p[0] = sharded ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);
     fc_grow_add(out, channel.p, channel.n);
     fc_grow_add(out, text.p, text.n);
-    send_buffer(s, 0);
+    send_buffer(s, ALL_NODES);
 }
 
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest)
@@ -277,7 +281,8 @@ void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_sli
 void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint64_t *const *fields, size_t n,
                            fc_slice rest)
 {
-    char head[8 * FC_VARINT64_MAX];
+    enum { FIELDS_MAX = 8 };
+    char head[FIELDS_MAX * FC_VARINT64_MAX];
     char *p = head;
     for (size_t i = 0; i < n; i++)
         p = fc_put_varint(p, *fields[i]);

@@ -39,6 +39,7 @@ typedef struct peer_info {
 } peer_info;
 
 #define PEERS_MAX 128u
+#define ALL_NODES 0u /* In place of a node ID: all other nodes. */
 
 /* Sets *all to the known nodes, this one first, and returns their number. The array is valid until the next call. */
 uint32_t kvs_list_nodes(server *s, const node_view **all);

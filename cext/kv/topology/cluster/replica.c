@@ -60,7 +60,7 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
         return;
     if (number == r->first_round) { /* This node has now applied all entries of earlier terms. */
         sh->is_leader = true;
-        sh->last_proposed = sh->committed;
+        sh->last_proposed = sh->committed; /* It has proposed nothing yet for which reads must wait. */
         kvs_peers_schedule_announce(sh->s);
         if (sh->forwards)
             mode_of(sh)->became_leader(sh);
@@ -106,6 +106,7 @@ static void fail_requests(shard *sh, bool was_leader)
 {
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
+    /* Unless this node forwards to the new leader, its blocked clients must leave too. */
     if (was_leader && !sh->forwards) {
         RUN_HOOK(leadership_lost, sh);
         unblock_all(sh);
@@ -124,7 +125,7 @@ static void on_leader_changed(void *owner, uint64_t leader)
     if (leader && !sh->is_metadata)
         s->stats.leader_changes++;
     r->first_round = r->rounds + 1; /* The rounds that have already begun confirm nothing about the new leader. */
-    r->checksum.proposed_index = 0;
+    r->checksum.proposed_index = 0; /* The new leader may commit another entry at that index. */
     if (!leader)
         r->leader_lost_ms = fc_loop_now_ms(s->loop);
     if (sh->forwards && !sh->error)
@@ -169,7 +170,7 @@ static void replay_entry(shard *sh, const fc_raft_committed_entry *e)
     if (FC_UNLIKELY(sh->skipped_count) && kvs_shard_skips(sh, e->index, e->term)) {
         fc_event_log(FC_EVENT_WARNING, sh->number, "skipped log entry %u:%" PRIu64 ":%" PRIu64 ", as all replicas do",
                      sh->number, e->index, e->term);
-        sh->snapshot_requested = true;
+        sh->snapshot_requested = true; /* A snapshot lets the log discard the entry. */
     } else if (kvs_shard_replay(sh, e->index, e->term, e->entry) < 0) {
         fc_event_log(
             FC_EVENT_CRITICAL, sh->number,
@@ -192,12 +193,14 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     else
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
-    /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
+    /* An entry that this leader proposed for a checksum or for a follower has no local batch, so it was only replayed.
+     * Reads that were queued behind it still have to run. */
     bool is_checksum = e->index == replica_of(sh)->checksum.proposed_index;
     if (e->is_local && (is_checksum || sh->forwards) && !sh->error)
         kvs_shard_commit(sh, e->index);
     if (sh->forwards)
         mode_of(sh)->entry_applied(sh);
+    /* Held requests may have been waiting for this entry. */
     if (sh->s->connections.held_first)
         kvs_clients_release_held(sh->s);
 }
@@ -273,6 +276,7 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .incoming = settings->incoming,
                                     .on_message = kvs_peers_receive,
                                     .owner = s};
+    /* The last byte of each secret stays NUL. */
     memcpy(options.secret, settings->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, settings->alternate_secret, sizeof options.alternate_secret - 1);
     int error = fc_raft_host_open(s->disk, &options, &cluster_of(s)->host);

@@ -38,12 +38,13 @@ bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *comm
         return defer_request(c, HELD_RETRY);
     if (mode == EXEC_REDIRECT)
         return kvs_reject(c, command, c->s->topology->redirect_error(c->s, slot), args, argc);
-    /* A node that is leaving starts no blocking pop (blocking_role.dismiss_consumers). Closing the connection now would
-     * only make the client reconnect in a loop, so it is held until the node stops listening. */
+    /* A node that is shutting down starts no blocking pop, because the client may abandon the connection and lose the
+     * element (blocking_role.dismiss_consumers). Closing the connection now would only make the client reconnect in a
+     * loop, so the request is held until the node stops listening. */
     bool is_leaving = FC_UNLIKELY(c->s->draining_ms) && sh->forwards;
     if (is_leaving && !c->multi.commands && kvs_is_blocking_pop(command, args, argc))
         return defer_request(c, HELD_RETRY);
-    if (c->multi.commands && slot != NO_SLOT)
+    if (c->multi.commands && slot != NO_SLOT) /* The transaction's later commands must use the same slot. */
         c->multi.slot = slot;
     return kvs_run_in_shard(c, sh, mode, wanted.write, command, args, argc);
 }

@@ -28,7 +28,7 @@ void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta)
     const shard *sh = owner;
     char name[SNAPSHOT_NAME_MAX];
     fc_file *file;
-    if (!sh->snapshot.raft.index)
+    if (!sh->snapshot.raft.index) /* The shard has no snapshot yet. */
         return NULL;
     kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
     if (fc_disk_file(sh->s->disk, name, FC_FILE_READ, &file) < 0)
@@ -139,9 +139,9 @@ static void on_loaded(fc_loop *loop, fc_job *job)
     if (receiver->error) {
         fc_raft_group_snapshot_reject(replica_of(sh)->group);
     } else if (fc_raft_group_restore(replica_of(sh)->group, &receiver->header.raft) == 0) {
-        replica_of(sh)->checksum = (replica_checksum){0};
+        replica_of(sh)->checksum = (replica_checksum){0}; /* It describes the keyspace that is being replaced. */
         kvs_shard_set_keyspace(sh, receiver->keyspace);
-        receiver->keyspace = NULL;
+        receiver->keyspace = NULL; /* The shard owns it now. */
         kvs_snapshot_restore_position(sh, &receiver->header);
         s->stats.snapshots_received++;
         kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, receiver->header.position});
@@ -168,9 +168,10 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
     fc_raft_group_snapshot_ack(replica_of(sh)->group, receiver->written);
     if (!last)
         return 0;
-    /* A local snapshot deletes the shard's other snapshot files when it is complete, so it must not run while the
-     * loader thread installs this one. It is repeated afterwards, because the installation can still fail. */
-    sh->snapshot_requested |= kvs_snapshot_cancel(sh);
+    /* Cancel any snapshot that this node is writing, because on completion it would delete the received file. It is
+     * requested again, in case the installation of the received one fails. */
+    bool was_writing_snapshot = kvs_snapshot_cancel(sh);
+    sh->snapshot_requested |= was_writing_snapshot;
     receiver->job.done = on_loaded;
     receiver->keyspace = kvs_keyspace_new(sh->s);
     receiver->loading = receiver->keyspace && fc_thread_start(&receiver->thread, load, receiver) == 0;

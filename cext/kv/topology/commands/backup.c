@@ -47,10 +47,11 @@ static shard *require_current(client *c, fc_slice slot_argument)
     /* Require a valid leader lease. A node that has lost leadership without noticing could otherwise serve a backup
      * that lacks acknowledged writes. */
     shard *sh = shard_of_slot(s, (uint32_t)slot);
-    if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
+    if (exec_mode_of(c, sh, /* writes */ false, FC_KV_LEASE) == EXEC_LOCAL)
         return sh;
     /* In replicated mode, a follower that can reach the leader has just caught up (CMD_READS_STATE). */
-    if (s->settings.replicated && exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG && !sh->is_leader)
+    if (s->settings.replicated && exec_mode_of(c, sh, /* writes */ false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG &&
+        !sh->is_leader)
         return sh;
     if (s->settings.replicated)
         PUT_ERROR(&s->out, "TRYAGAIN This node cannot confirm that it is up to date. Retry, or use another node");
@@ -71,7 +72,7 @@ static void begin(client *c, const fc_slice *args)
     if (!sh)
         return;
     sh->snapshot_requested |= !has_snapshot(sh, sh->applied);
-    c->snapshot_failures = c->s->snapshots.failures;
+    c->snapshot_failures = c->s->snapshots.failures; /* BACKUP OPEN reports only failures after this point. */
     fc_resp_put_integer(&c->s->out, (int64_t)sh->applied);
 }
 
@@ -151,7 +152,7 @@ static void read_chunk(client *c, const fc_slice *args)
         count = CHUNK_MAX;
     if (count > left)
         count = left > 0 ? left : 0;
-    char *chunk = malloc((size_t)count + 1);
+    char *chunk = malloc((size_t)count + 1); /* The extra byte avoids malloc(0), which may return NULL. */
     int error = chunk ? fc_file_read(backup_of(c)->file, chunk, (size_t)count, (uint64_t)offset) : -ENOMEM;
     if (error)
         kvs_reply_error(out, "ERR cannot read the snapshot: %s", strerror(-error));

@@ -59,16 +59,16 @@ static bool has_weak_writes(const fc_kv_settings *settings)
     return found;
 }
 
-/* Appends master_replid, which has 40 hex digits. Clients take a new ID to mean that writes may have been lost, so if a
- * failover can lose some, its last 16 digits are the Raft term. In a sharded cluster, a script gets the ID of the group
- * in which it runs. */
+/* Appends master_replid, which has 40 hex digits. Clients take a new ID to mean that writes may have been lost. If a
+ * failover can lose writes, the last 16 digits are therefore the Raft term, which changes with each leader. */
 static void append_replication_id(server *s, info_buffer *info, const roles *r)
 {
+    /* In a sharded cluster, only INFO inside a script refers to one group: the one in which that script runs. */
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->scripting;
-    bool is_replica = sh && replica_of(sh)->group;
-    bool uses_term = is_replica && has_weak_writes(&s->settings);
+    bool has_group = sh && replica_of(sh)->group;
+    bool uses_term = has_group && has_weak_writes(&s->settings);
     unsigned long long term = uses_term ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
-    if (is_replica && is_sharded(s))
+    if (has_group && is_sharded(s))
         kvs_info_append(info, "master_replid:%.*s%016llx\r\n", GROUP_ID_DIGITS, kvs_group_replication_id(s, sh->number),
                         term);
     else if (uses_term)
@@ -81,7 +81,7 @@ static void append_master_role(info_buffer *info, const roles *r, unsigned long 
 {
     kvs_info_append(info, "role:master\r\nconnected_slaves:%u\r\n", r->online);
     uint32_t listed = 0;
-    for (uint32_t i = 1; i < r->count; i++) {
+    for (uint32_t i = 1; i < r->count; i++) { /* Node 0 is this node. */
         const node_view *node = &r->nodes[i];
         if (!is_online_replica(node))
             continue;
@@ -93,7 +93,7 @@ static void append_master_role(info_buffer *info, const roles *r, unsigned long 
 
 static void append_replica_role(info_buffer *info, const roles *r, unsigned long long offset)
 {
-    bool has_master = !r->master->is_self;
+    bool has_master = !r->master->is_self; /* roles_of falls back to this node if it knows no leader. */
     const char *host = has_master ? r->master->host : "";
     unsigned port = has_master ? r->master->port : 0;
     const char *link_status = has_master && r->master->up ? "up" : "down";
@@ -122,7 +122,7 @@ static void put_replicas(server *s, const roles *r)
     fc_resp_out *out = &s->out;
     char digits[FC_RESP_INTEGER_MAX];
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->online);
-    for (uint32_t i = 1; i < r->count; i++) {
+    for (uint32_t i = 1; i < r->count; i++) { /* Node 0 is this node. */
         if (!is_online_replica(&r->nodes[i]))
             continue;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 3);
@@ -146,9 +146,10 @@ static void role(client *c, const fc_slice *args, uint32_t argc)
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 5);
     PUT_TEXT(out, "slave");
-    kvs_reply_text(out, r.master->is_self ? "" : r.master->host);
-    fc_resp_put_integer(out, r.master->is_self ? 0 : r.master->port);
-    kvs_reply_text(out, r.master->is_self ? "connect" : "connected");
+    bool has_master = !r.master->is_self; /* roles_of falls back to this node if it knows no leader. */
+    kvs_reply_text(out, has_master ? r.master->host : "");
+    fc_resp_put_integer(out, has_master ? r.master->port : 0);
+    kvs_reply_text(out, has_master ? "connected" : "connect");
     fc_resp_put_integer(out, (int64_t)offset_of(s));
 }
 

@@ -57,7 +57,8 @@ static void track_leader(server *s, const node_view *leader)
     known_master *last = last_master(s);
     if (!leader || !leader->host)
         return;
-    bool has_moved = last->port && (last->port != leader->port || strcmp(last->host, leader->host) != 0);
+    bool had_leader = last->port != 0;
+    bool has_moved = had_leader && (last->port != leader->port || strcmp(last->host, leader->host) != 0);
     if (has_moved) {
         char message[FC_KV_MASTER_NAME_MAX + 2 * (FC_KV_HOST_MAX + 8)];
         int length = snprintf(message, sizeof message, "%s %s %u %s %u", s->settings.master_name, last->host,
@@ -82,6 +83,7 @@ static bool is_electing(client *c, const fc_slice *args)
     server *s = c->s;
     if (!s->settings.replicated || replica_set_of(s).leader)
         return false;
+    /* The wait counts from when a leader was last seen or, if none ever was (its port is 0), from this node's start. */
     uint64_t since_ms = last_master(s)->port ? last_master(s)->seen_ms : s->started_ms;
     return fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
 }
@@ -189,13 +191,14 @@ static void put_replicas(const request *r)
         if (!is_replica(r, node))
             continue;
         char name[FC_KV_HOST_MAX + 16];
-        snprintf(name, sizeof name, strchr(node->host, ':') ? "[%s]:%u" : "%s:%u", node->host, node->port);
+        bool is_ipv6 = strchr(node->host, ':') != NULL;
+        snprintf(name, sizeof name, is_ipv6 ? "[%s]:%u" : "%s:%u", node->host, node->port);
         begin_instance(r->s, node, name, "slave", /* extra_fields */ 5);
         put_text_field(out, "role-reported", "slave");
         put_text_field(out, "master-link-status", node->up && r->master.up ? "ok" : "err");
         put_text_field(out, "master-host", r->master.host);
         put_number_field(out, "master-port", r->master.port);
-        put_number_field(out, "slave-priority", 100);
+        put_number_field(out, "slave-priority", 100); /* The default of Redis. */
     }
 }
 
@@ -237,6 +240,7 @@ static void run_for_master(client *c, const request *r, const fc_slice *args, ui
             continue;
         bool is_known = args[2].n == strlen(name) && !memcmp(args[2].p, name, args[2].n);
         bool has_address = is_known && r->master.port;
+        /* As in Redis, GET-MASTER-ADDR-BY-NAME replies with null instead of an error. */
         if (subcommands[i].run == put_master_address && !has_address)
             fc_resp_put_null_array(&c->s->out);
         else if (!is_known)

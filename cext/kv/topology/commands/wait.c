@@ -36,14 +36,14 @@ static bool begin(client *c, int64_t timeout_ms)
 {
     server *s = c->s;
     wait_state *state = wait_of(c);
-    state->points = malloc((s->shards_end + 1) * sizeof *state->points);
+    state->points = malloc((s->shards_end + 1) * sizeof *state->points); /* The 1 avoids malloc(0). */
     if (!state->points)
         return false;
     state->count = 0;
     FOR_SHARDS (s, sh)
         if (is_awaited(sh))
             state->points[state->count++] = (wait_point){sh->number, sh->committed};
-    if (state->count && s->settings.replicated)
+    if (state->count && s->settings.replicated) /* A follower must ask the leader how far the others are. */
         kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
     state->until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
     return true;
@@ -155,7 +155,7 @@ static void put_reply(client *c, bool is_waitaof)
     } else {
         fc_resp_put_integer(out, min_replicas_caught_up(c));
     }
-    /* A later loss of leadership no longer puts these writes in doubt. */
+    /* Committed writes are forgotten, so that a later loss of leadership does not put them in doubt. */
     if (all_committed(c))
         c->written_shards = 0;
     wait_of(c)->in_doubt = false;
@@ -185,7 +185,7 @@ static bool must_block(client *c, const fc_slice *args)
     if (!raft_host(c->s) || !arg_number(args[1], &wanted_replicas) || !arg_number(args[2], &timeout_ms) ||
         timeout_ms < 0)
         return false;
-    if (state->in_doubt)
+    if (state->in_doubt) /* This node has lost the leadership since the writes, so waiting cannot confirm them. */
         return false;
     /* This function is polled, and its first call for a request starts the wait. */
     if (!state->points && !begin(c, timeout_ms))
@@ -206,6 +206,7 @@ static void end_wait(client *c)
 /* Replies to WAIT or WAITAOF once must_block has returned false. */
 static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
+    /* The forms are `WAIT numreplicas timeout` and `WAITAOF numlocal numreplicas timeout`. */
     bool is_waitaof = argc == 4;
     int64_t wanted_local = 0;
     int64_t wanted_replicas, timeout;

@@ -34,14 +34,13 @@ static bool is_available(const shard *sh)
     return sh->is_leader || (sh->is_synced && has_remote_leader(sh) && !sh->error);
 }
 
-/* Returns whether a load balancer should use this node: it can serve requests, or it could until an election began a
- * moment ago. */
 bool kvs_forward_is_ready(const shard *sh)
 {
     if (is_available(sh))
         return true;
     if (!forwarder_of(sh)->has_served || sh->is_cut_off || sh->error)
         return false;
+    /* The node served until recently, so it stays ready for as long as a normal election may take. */
     uint64_t grace_ms = READY_ELECTIONS * (uint64_t)sh->s->settings.election_ms;
     return fc_loop_now_ms(sh->s->loop) < replica_of(sh)->available_ms + grace_ms;
 }
@@ -69,6 +68,8 @@ static void poll_leader(shard *sh, bool starts_round)
 {
     forwarder *f = forwarder_of(sh);
     bool awaits_leader = f->sequence && (sh->proposed || forwarded_scripts(sh));
+    /* After two ticks without progress, a refusal may have been lost. This flag makes the leader repeat its
+     * refusals. */
     bool is_overdue = awaits_leader && fc_loop_now_ms(sh->s->loop) > sh->progress_ms + 2 * HOUSEKEEPING_MS;
     forward_message poll = {.type = FORWARD_POLL, .sequence = f->sequence, .flags = is_overdue};
     if (starts_round) {
@@ -83,13 +84,13 @@ static void send_entry(shard *sh, const batch *b)
 {
     forward_message m = {.type = FORWARD_ENTRY,
                          .sequence = b->sequence,
-                         .index = b->settings_version,
+                         .index = b->settings_version, /* The leader rejects permissions that are out of date. */
                          .seed = b->script_seed,
                          .flags = batch_propose_flags(b),
                          .payload = {b->entry.p, b->entry.len}};
     if (b->disk_full)
         m.flags |= FORWARD_DISK_FULL;
-    fc_grow scripts = {.max = SIZE_MAX / 2};
+    fc_grow scripts = {.max = UNLIMITED_BYTES};
     if (b->needs_trial) {
         kvs_encode_scripts(&scripts, b);
         m.type = FORWARD_SCRIPTS;
@@ -107,7 +108,7 @@ static int start_read(shard *sh, batch *b)
         return -EAGAIN;
     poll_leader(sh, /* starts_round */ true);
     b->position = POSITION_UNKNOWN;
-    b->sequence = forwarder_of(sh)->round;
+    b->sequence = forwarder_of(sh)->round; /* For a batch without an entry, this field holds its ReadIndex round. */
     return 0;
 }
 
@@ -118,13 +119,12 @@ static bool has_room_in_flight(const shard *sh)
     uint32_t in_flight = 0;
     for (const batch *b = sh->proposed; b; b = b->next)
         in_flight++;
-    /* The deletions of a refused batch are retried only if no later batch has been sent; see kvs_shard_commit. */
+    /* While the disk may be full, batches are sent one at a time. The deletions in a refused batch can be retried only
+     * if no later batch has been sent; see kvs_shard_commit. */
     bool expects_refusal = s->full_until_ms && fc_loop_now_ms(s->loop) < s->full_until_ms + REFUSAL_MS;
     return in_flight < (expects_refusal ? 1 : IN_FLIGHT_MAX);
 }
 
-/* Forwards a batch's entry to the leader, or starts a ReadIndex round if it has none. Returns 0, or -EAGAIN if it must
- * wait. */
 int kvs_forward_submit(shard *sh, batch *b)
 {
     /* The read queue is exempt from the limit on batches in flight. */
@@ -142,7 +142,6 @@ int kvs_forward_submit(shard *sh, batch *b)
     return 0;
 }
 
-/* Asks the leader to run the scripts of the oldest waiting batch. Does nothing if there is no leader. */
 void kvs_forward_scripts(shard *sh)
 {
     if (!is_available(sh))
@@ -181,7 +180,7 @@ static void start_session(shard *sh)
             b->refused = 0;
             b->position = POSITION_UNKNOWN;
         }
-    if (forwarded_scripts(sh))
+    if (forwarded_scripts(sh)) /* Their refusal is forgotten for the same reason. */
         sh->queued->refused = 0;
     kvs_reads_restart(sh);
     poll_leader(sh, /* starts_round */ true);
@@ -205,17 +204,15 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
         return;
     }
     sh->s->blocking->dismiss_consumers(sh);
-    /* The next leader may commit this node's proposals, or other entries at their indexes. */
+    /* The next leader may commit this node's proposals or replace them, so their positions are no longer known. */
     for (batch *b = sh->proposed; b; b = b->next) {
         b->position = POSITION_UNKNOWN;
         b->read_round = 0;
     }
     start_session(sh);
-    kvs_shard_drop_forwarded(sh, 0); /* The batches of all followers go, because they now belong to the next leader. */
+    kvs_shard_drop_forwarded(sh, ALL_NODES); /* The followers send their batches to the next leader. */
 }
 
-/* Marks the session as synced, and submits the unfinished batches and messages again. REQUIRES: all entries of earlier
- * sessions that will ever commit are applied. */
 void kvs_forward_resume(shard *sh)
 {
     forwarder *f = forwarder_of(sh);
@@ -229,7 +226,7 @@ void kvs_forward_resume(shard *sh)
     RUN_HOOK(caught_up, sh->s);
     kvs_relay_resend(sh);
     kvs_shard_requeue(sh);
-    if (sh->s->users_unconfirmed)
+    if (sh->s->users_unconfirmed) /* Requests were held until this node knew the current users. */
         kvs_clients_release_held(sh->s);
     sh->s->users_unconfirmed = false;
 }
@@ -242,10 +239,10 @@ static void accept_results(shard *sh, uint64_t index, fc_slice entry, fc_slice r
 {
     uint32_t next_item;
     batch *output = kvs_decode_results(sh->s, sh->queued, entry, results, &next_item);
-    if (!output) /* Sending the scripts again could repeat their writes. */
+    if (!output) /* There is no way to recover, because sending the scripts again could repeat their writes. */
         fc_out_of_memory(0);
     output->position = index;
-    sh->queued->is_suspect = false;
+    sh->queued->is_suspect = false; /* The leader has survived the scripts. */
     sh->queued->refused = 0;
     kvs_shard_add_results(sh, output, next_item);
 }
@@ -269,10 +266,10 @@ static batch *find_own_batch(const shard *sh, fc_slice entry)
     return NULL;
 }
 
-/* If a committed entry belongs to one of this follower's batches, sets that batch's position and returns true. */
 bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
 {
     if (has_own_results(sh, e->entry)) {
+        /* The entry has the scripts' writes, then their results, and last the offset at which the results start. */
         uint32_t results_at = fc_get32(e->entry.p + e->entry.n - RESULTS_OFFSET_BYTES);
         fc_slice writes = {e->entry.p, results_at};
         fc_slice results = {e->entry.p + results_at, e->entry.n - results_at};
@@ -282,7 +279,8 @@ bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
     batch *own = find_own_batch(sh, e->entry);
     if (!own)
         return false;
-    /* The commit confirms the reads that preceded the entry. An earlier entry that has not appeared was refused. */
+    /* Release the batches that were sent before this one. The commit confirms their reads. The leader logs entries in
+     * order, so one that has not appeared by now was refused, and a full disk is assumed to be the cause. */
     for (batch *b = sh->proposed; b != own; b = b->next) {
         b->position = 0; /* The batch waits for no further entry. */
         if (b->entry.len && !b->refused)
@@ -316,7 +314,8 @@ void kvs_forward_advance(shard *sh)
         int error = scripts->refused;
         scripts->state = BATCH_NEW;
         scripts->refused = 0;
-        if (error != -EAGAIN) /* Otherwise the leader's response was lost, and the scripts wrote nothing. */
+        /* With -EAGAIN, the leader's response was lost. The scripts wrote nothing, so they are simply sent again. */
+        if (error != -EAGAIN)
             kvs_shard_on_refused(sh, error);
     }
     kvs_shard_commit(sh, applied);
@@ -329,6 +328,7 @@ static void set_read_index(batch *first, const forward_message *m)
 {
     for (batch *b = first; b; b = b->next) {
         bool only_reads = !b->entry.len && b->state != BATCH_EFFECTS;
+        /* Here `sequence` is the batch's round. Any later round covers it too, so the lowest reported index is kept. */
         if (only_reads && b->sequence <= m->round && m->index < b->position)
             b->position = m->index;
     }
@@ -351,7 +351,7 @@ static void on_read_index(shard *sh, const forward_message *m)
     if (sh->is_synced) {
         set_read_index(sh->proposed, m);
         set_read_index(sh->reads.first, m);
-    } else if (m->index < f->sync_index) {
+    } else if (m->index < f->sync_index) { /* Each response is sufficient, so the lowest index is kept. */
         f->sync_index = m->index;
     }
 }
@@ -362,6 +362,8 @@ static void mark_refused(batch *b, const forward_message *m)
 {
     if (b->sequence > m->sequence || b->refused)
         return;
+    /* `flags` is the leader's error number, or EAGAIN if it only repeats that the entry has left its queue. Scripts may
+     * then just have written nothing, so they are sent again. For other entries, a full disk is assumed. */
     bool is_cause_unknown = m->flags == EAGAIN;
     if (is_cause_unknown && b->needs_trial)
         b->refused = -EAGAIN;
@@ -411,7 +413,6 @@ static void on_response(shard *sh, const forward_message *m)
 
 /* --- the leader's scripts ----------------------------------------------------------------------------------------- */
 
-/* Tells the other nodes whether this node is running a script. The idle state is sent only once after a script. */
 void kvs_forward_announce_script(shard *sh)
 {
     server *s = sh->s;
@@ -419,8 +420,9 @@ void kvs_forward_announce_script(shard *sh)
     script_state state = SCRIPT_IDLE;
     if (s->scripting)
         state = s->interpreter->busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
+    /* A running script is announced on every call, but the idle state only once after a script. */
     if (state != SCRIPT_IDLE || f->announced_script)
-        kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT_STATE, .flags = state});
+        kvs_forward_send(s, ALL_NODES, &(forward_message){.type = FORWARD_SCRIPT_STATE, .flags = state});
     f->announced_script = state != SCRIPT_IDLE;
 }
 
@@ -451,7 +453,7 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice encoded)
             set_remote_script(sh, (script_state)m.flags);
     } else if (m.type == FORWARD_TRIAL) {
         if (forwarded_scripts(sh) && sh->queued->script_seed == m.seed)
-            sh->queued->is_suspect = m.flags;
+            sh->queued->is_suspect = m.flags; /* The leader has begun (1) or ended (0) the trial of these scripts. */
     } else if (m.type == FORWARD_KILL) {
         s->interpreter->stop(s);
     } else if (m.session == forwarder_of(sh)->session) {
@@ -461,8 +463,6 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice encoded)
 
 /* --- time limits -------------------------------------------------------------------------------------------------- */
 
-/* Closes the connections that wait for pushed messages and, with `also_blocked`, those that wait for keys. Their
- * clients have no other way to learn that they may have missed something. */
 void kvs_forward_close_listeners(server *s, bool also_blocked)
 {
     /* Forget the positions of the relayed messages, because later subscribers have missed nothing. */
@@ -475,11 +475,10 @@ void kvs_forward_close_listeners(server *s, bool also_blocked)
     }
 }
 
-/* Handles the installation of a snapshot, which skips log entries whose messages and results this node's clients may be
- * waiting for. */
 void kvs_forward_on_snapshot(shard *sh)
 {
-    kvs_forward_close_listeners(sh->s, false);
+    /* Subscribers have missed the messages of the skipped entries. Blocked clients are retried below instead. */
+    kvs_forward_close_listeners(sh->s, /* also_blocked */ false);
     const batch *pending_write = sh->proposed;
     while (pending_write && !pending_write->entry.len)
         pending_write = pending_write->next;
@@ -497,7 +496,7 @@ static void give_up(shard *sh)
     fc_event_log(FC_EVENT_WARNING, sh->number,
                  "this node has no working leader, so it refuses commands until it reaches a majority of the nodes");
     sh->is_cut_off = true;
-    kvs_forward_close_listeners(sh->s, true);
+    kvs_forward_close_listeners(sh->s, /* also_blocked */ true);
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     start_session(sh);
 }
@@ -547,7 +546,7 @@ void kvs_forward_tick(server *s)
 {
     shard *sh = data_shard(s);
     if (!sh || !replica_of(sh)->group) {
-        kvs_forward_close_listeners(s, true);
+        kvs_forward_close_listeners(s, /* also_blocked */ true);
         return;
     }
     uint64_t now_ms = fc_loop_now_ms(s->loop);
@@ -560,8 +559,8 @@ void kvs_forward_tick(server *s)
     if (!sh->is_cut_off && has_waited_too_long(sh, now_ms))
         give_up(sh);
     if (sh->is_cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the leader. */
-        kvs_forward_close_listeners(s, true);
-        kvs_shard_reject_waiting(sh, NULL);
+        kvs_forward_close_listeners(s, /* also_blocked */ true);
+        kvs_shard_reject_waiting(sh, /* reason */ NULL);
     }
     bool needs_leader = !sh->is_synced || has_requests(sh) || s->connections.held_first;
     if (!sh->is_leader && needs_leader)

@@ -40,8 +40,10 @@ static void send_read_index(const follower_read *read)
 {
     const shard *sh = read->sh;
     fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
-    /* Prefer the index of the last entry with data, because Raft does not report when it applies any other. */
-    uint64_t index = status.last_applied < status.raft.commit_index ? status.raft.commit_index : sh->committed;
+    /* The commit index may be that of an entry without data, and Raft does not tell the follower when it has applied
+     * such an entry. So once this node has applied everything, it sends sh->committed, the last entry with data. */
+    bool has_unapplied = status.last_applied < status.raft.commit_index;
+    uint64_t index = has_unapplied ? status.raft.commit_index : sh->committed;
     if (index < read->min_index)
         index = read->min_index;
     char matches[MATCH_INDEX_BYTES * FC_RAFT_MEMBERS];
@@ -101,7 +103,7 @@ static bool decode_scripts(shard *sh, batch *b, const forward_message *m)
     b->disk_full = m->flags & FORWARD_DISK_FULL;
     if (!kvs_decode_scripts(sh->s, b, m->payload))
         return false;
-    if (is_quorum_with(sh, b->origin))
+    if (is_quorum_with(sh, b->origin)) /* The request itself then confirms the leadership. */
         return true;
     return sh->log->ops->read_index(sh->log, &b->read_round) == 0;
 }
@@ -134,6 +136,7 @@ static void accept_entry(shard *sh, uint64_t from, follower_session *session, co
     session->sequence++;
     b->session = m->session;
     b->sequence = session->sequence;
+    /* Restore the fields from which batch_propose_flags has computed the flags. */
     b->grows = !(m->flags & PROPOSE_URGENT);
     b->write = m->flags & PROPOSE_UNFLUSHED ? FC_KV_QUORUM : FC_KV_FLUSHED;
     kvs_shard_add_forwarded(sh, b);
@@ -164,7 +167,7 @@ bool kvs_forward_return_results(shard *sh, batch *output)
             fc_out_of_memory(0);
         return true;
     }
-    fc_grow results = {.max = SIZE_MAX / 2};
+    fc_grow results = {.max = UNLIMITED_BYTES};
     kvs_encode_results(&results, output);
     kvs_forward_send(sh->s, source->origin,
                      &(forward_message){.type = FORWARD_RESULTS,
@@ -191,14 +194,16 @@ void kvs_forward_refuse(shard *sh, const batch *b, int error)
     send_refusal(sh, b->origin, b->session, b->sequence, error);
 }
 
-/* Repairs the loss of a refusal: each entry that has left the queue is either in the log or was refused. */
+/* Refuses all of the follower's entries that have left this leader's queue, in case an earlier refusal was lost. Each
+ * of them is either in the log or was refused, and the follower ignores the refusal for those that it finds in the
+ * log. */
 static void repeat_refusals(shard *sh, uint64_t from, const follower_session *session)
 {
     const batch *b = sh->queued;
     while (b && b->origin != from)
         b = b->next;
     uint64_t last_dequeued = b ? b->sequence - 1 : session->sequence;
-    send_refusal(sh, from, session->id, last_dequeued, -EAGAIN);
+    send_refusal(sh, from, session->id, last_dequeued, -EAGAIN); /* EAGAIN means that the cause is unknown. */
 }
 
 /* Responds to a follower's FORWARD_POLL: starts its ReadIndex round if it asks for one, repeats refusals that it may
@@ -232,7 +237,7 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
     follower_session *session = &peer->session;
     if (session->id != m->session) {
         /* A session that has already sent entries cannot be adopted, because any of them may be in the log. */
-        if (m->type != FORWARD_POLL || m->sequence)
+        if (m->type != FORWARD_POLL || m->sequence) /* A poll's `sequence` is the number of entries sent so far. */
             return;
         kvs_shard_drop_forwarded(sh, from);
         *session = (follower_session){.id = m->session, .start_index = sh->is_leader ? sh->last_proposed : 0};

@@ -99,7 +99,7 @@ static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
 {
     if (b->stand_ins && can_stand_in(b->stand_ins, user, flags))
         return b->stand_ins;
-    client *c = kvs_client_for_call(s, NULL);
+    client *c = kvs_client_for_call(s, /* call */ NULL);
     if (!c)
         return NULL;
     c->next = b->stand_ins;
@@ -116,7 +116,8 @@ static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
 /* Looks up the command of a decoded item by its arguments. Returns NULL if they are malformed. */
 static const fc_command *command_of(server *s, const batch *b, const item *it)
 {
-    /* For the follower's internal commands, which are neither logged nor scripts, and so are only copied. */
+    /* This placeholder stands for the follower's internal commands, which are in no command table. They are neither
+     * logged nor scripts, so the leader only copies them. */
     static const server_command other = {.c.name = ""};
     uint32_t argc;
     const fc_slice *args = kvs_batch_args(s, b, it, &argc);
@@ -139,7 +140,7 @@ static bool decode_item(server *s, batch *b, fc_slice *encoded)
     if (!get_record(encoded, fields, ITEM_FIELDS, &user))
         return false;
     uint32_t flags = fields[FIELD_FLAGS];
-    /* The reply's position serves as the item's index, by which the results refer to it. */
+    /* A stand-in gets no replies, so reply_seq holds the item's index instead. The results refer to the item by it. */
     item it = {.client = stand_in(s, b, user, flags & CLIENT_FLAGS),
                .kind = (uint8_t)fields[FIELD_KIND],
                .logged = flags & IS_LOGGED,
@@ -164,6 +165,7 @@ static bool decode_item(server *s, batch *b, fc_slice *encoded)
 bool kvs_decode_scripts(server *s, batch *b, fc_slice encoded)
 {
     fc_slice entry, unlogged;
+    /* The batch's two buffers come first, as records without numbers. */
     if (!get_record(&encoded, NULL, 0, &entry) || !get_record(&encoded, NULL, 0, &unlogged))
         return false;
     if (!add_bytes(&b->entry, entry) || !add_bytes(&b->unlogged, unlogged))
@@ -182,7 +184,8 @@ void kvs_encode_results(fc_grow *to, const batch *output)
     uint32_t count = 0;
     for (const item *it = output->items; it < output->items + output->count; it++)
         count += it->kind == ITEM_RESULT;
-    PUT_NUMBERS(to, ENTRY_RESULTS, output->source->first, count, 0); /* The 0 is the length of the head's string. */
+    /* The head has a marker, the number of items that have run, the number of results, and an empty string. */
+    PUT_NUMBERS(to, ENTRY_RESULTS, output->source->first, count, /* string length */ 0);
     for (const item *it = output->items; it < output->items + output->count; it++) {
         if (it->kind != ITEM_RESULT)
             continue;
@@ -193,8 +196,8 @@ void kvs_encode_results(fc_grow *to, const batch *output)
     }
 }
 
-/* Appends the result of `it`. Its writes are the next ones in `entry`. `bytes` has its unlogged records, and then its
- * reply. */
+/* Appends the result of request `it` to `b`. Its writes are the bytes of `entry` that follow those already copied to
+ * b->entry. `bytes` has its unlogged records, and then its reply. Returns false on failure. */
 static bool add_result(batch *b, const item *it, fc_slice entry, const uint32_t fields[RESULT_FIELDS], fc_slice bytes)
 {
     uint32_t effects_bytes = fields[RESULT_EFFECTS_BYTES];

@@ -42,7 +42,7 @@ static void send_packet(server *s, uint64_t to, packet p, fc_slice message)
 /* Adds room for a message of `n` bytes to a box, and returns it. */
 static char *append(fc_grow *box, size_t n)
 {
-    box->max = SIZE_MAX / 2;
+    box->max = UNLIMITED_BYTES;
     if (!fc_grow_reserve(box, LENGTH_BYTES + n))
         fc_out_of_memory(n);
     fc_put32(box->p + box->len, (uint32_t)n);
@@ -93,7 +93,7 @@ static void send_own(shard *sh, uint64_t sequence, fc_slice message)
                 .epoch = r->sent.epoch,
                 .sequence = sequence,
                 .confirmed = r->confirmed};
-    send_packet(sh->s, leads ? 0 : leader, p, message);
+    send_packet(sh->s, leads ? ALL_NODES : leader, p, message);
 }
 
 /* Sends the number of the last message, so that the receivers notice a loss and the leader confirms the rest. */
@@ -101,8 +101,8 @@ static void probe(shard *sh)
 {
     relay *r = relay_of(sh);
     r->unprobed_bytes = 0;
-    send_own(sh, r->sent.sequence, (fc_slice){"", 0});
-    if (sh->is_leader)
+    send_own(sh, r->sent.sequence, (fc_slice){"", 0}); /* A probe is a packet without a message. */
+    if (sh->is_leader)                                 /* The leader has passed its own messages on by sending them. */
         confirm(r, r->sent.sequence);
 }
 
@@ -136,7 +136,8 @@ void kvs_relay_resend(shard *sh)
     }
 }
 
-/* Returns whether a peer lags behind. One that has not caught up within an election timeout delays nobody any more. */
+/* Returns whether publishers should wait for a peer whose send queue is long. They wait for at most one election
+ * timeout, so that a stuck peer cannot stop them. */
 static bool has_slow_peer(shard *sh)
 {
     relay *r = relay_of(sh);
@@ -162,9 +163,9 @@ bool kvs_relay_is_congested(shard *sh)
 void kvs_relay_tick(shard *sh)
 {
     relay *r = relay_of(sh);
-    if (sh->is_cut_off) /* The unconfirmed messages would arrive too late to be of use. */
+    if (sh->is_cut_off) /* Drop the unconfirmed messages, which would arrive too late to be of use. */
         confirm(r, r->sent.sequence);
-    if (r->sent.epoch)
+    if (r->sent.epoch) /* The epoch is 0 until this node has published a message. */
         probe(sh);
     kvs_relay_deliver(sh);
 }
@@ -176,7 +177,7 @@ static void report_loss(shard *sh)
     if (!sh->s->stats.subscribers)
         return;
     fc_event_log(FC_EVENT_WARNING, sh->number, "this node has missed Pub/Sub messages, so it closes its subscribers");
-    kvs_forward_close_listeners(sh->s, false);
+    kvs_forward_close_listeners(sh->s, /* also_blocked */ false);
 }
 
 static void deliver_message(server *s, fc_slice message)
@@ -238,14 +239,16 @@ static void pass_on(shard *sh, packet p, fc_slice message)
 static void on_packet(shard *sh, relay_position *received, packet p, fc_slice message)
 {
     bool is_probe = !message.n;
+    /* This is the last message that should have arrived before the packet. A probe repeats that message's number. */
     uint64_t predecessor = is_probe ? p.sequence : p.sequence - 1;
-    /* The messages up to this one will not be sent again. */
+    /* The messages up to this number will not be sent again. An origin resends only to the leader, and only the
+     * messages that are unconfirmed. */
     uint64_t last_settled = p.type == TO_LEADER ? p.confirmed : predecessor;
     if (received->epoch != p.epoch) { /* This is the first packet of its epoch here, so nothing counts as missed. */
         *received = (relay_position){.epoch = p.epoch, .sequence = last_settled};
     } else if (received->sequence < last_settled) {
         report_loss(sh);
-        /* Closing the subscribers may have reset the epoch. */
+        /* Skip the lost messages. The epoch is set again, because report_loss may have cleared it. */
         *received = (relay_position){.epoch = p.epoch, .sequence = last_settled};
     }
     if (received->sequence < predecessor) { /* There is a gap, which the origin can still fill. */
@@ -278,7 +281,7 @@ void kvs_relay_receive(server *s, fc_slice encoded)
         on_packet(sh, &peer->relayed, p, message);
     } else if (p.epoch == relay_of(sh)->sent.epoch && p.type == CONFIRM) {
         confirm(relay_of(sh), p.sequence);
-        kvs_clients_release_held(s);
+        kvs_clients_release_held(s); /* Publishers may have been waiting for room in the outbox. */
     } else if (p.type == RESEND) {
         kvs_relay_resend(sh);
     }

@@ -51,7 +51,7 @@ static bool broadcast(client *c, const fc_command *command, const fc_slice *args
 {
     server *s = c->s;
     shard *sh = data_shard(s);
-    exec_mode mode = exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE);
+    exec_mode mode = exec_mode_of(c, sh, /* writes */ true, FC_KV_LINEARIZABLE);
     if (mode == EXEC_REDIRECT)
         return kvs_reject(c, command, s->topology->redirect_error(s, NO_SLOT), args, argc);
     if (mode == EXEC_WAIT || (is_loggable_publish(s, command) && kvs_relay_is_congested(sh)))
@@ -76,7 +76,7 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
     size_t from = c->s->out.n;
     if (kvs_enqueue_command(c, sh, command, ITEM_BARRIER, args, argc, FC_KV_QUORUM))
         kvs_client_hold(c, c->pending ? HELD_ORDER : HELD_RETRY);
-    c->s->out.n = from; /* Without memory for the barrier, the request is tried again. */
+    c->s->out.n = from; /* This discards any OOM error for the barrier, because the request is tried again. */
     return true;
 }
 
@@ -84,6 +84,7 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
  * reads replicated state. Returns false if it must wait. */
 static bool run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
+    /* HELP needs no log entry. Nor do commands such as SCRIPT KILL, which must work while a script holds up the log. */
     if ((handler->flags & CMD_BROADCAST) && !kvs_is_help(handler, args, argc) &&
         kvs_script_blocks(&handler->c, args, argc))
         return broadcast(c, &handler->c, args, argc);
@@ -92,7 +93,8 @@ static bool run_server_command(client *c, const server_command *handler, const f
     return kvs_run_server_command(c, handler, args, argc);
 }
 
-/* The current client is closed after the error, so that it reconnects to another node. */
+/* Returns the error for a request that this node cannot serve. It also closes the current client after that reply, so
+ * that the client reconnects to another node. */
 static const char *redirect_error(server *s, uint32_t slot)
 {
     if (s->current)
@@ -106,7 +108,9 @@ static const char *redirect_error(server *s, uint32_t slot)
  * closed connection by reconnecting, but often not from an error that they do not know. */
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
 {
-    if (batch_is_suspect(b)) /* After LOADING or a closed connection, the client would send it to the next leader. */
+    /* A suspect request may have stopped the leader, so it must get a final error. After LOADING or a closed
+     * connection, the client would send it to the next leader. */
+    if (batch_is_suspect(b))
         return reason ? reason : KV_UNKNOWN_LEADER;
     bool is_unknown = reason && !strcmp(reason, KV_UNKNOWN_LEADER);
     bool may_have_written = b->entry.len || b->state == BATCH_FORWARDED;
@@ -115,6 +119,7 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
         return is_internal ? reason : NULL;
     if (reason && !is_unknown)
         return reason;
+    /* The request was not executed. Its client reconnects, and is told to use another node if this one is cut off. */
     bool is_cut_off = data_shard(s) && data_shard(s)->is_cut_off;
     return is_internal || is_cut_off ? redirect_error(s, NO_SLOT) : NULL;
 }
@@ -226,13 +231,13 @@ static int start(server *s)
     return kvs_cluster_start(s);
 }
 
-/* Closes each connection after the replies to its pending commands, and executes no further ones. No
- * redirect makes clients leave a node that is shutting down, and it cannot complete a forwarded write on its own. */
+/* Closes each connection after the replies to its pending commands, and executes no further ones. Replicated mode has
+ * no redirects, so closing is the only way to make clients leave a node that is shutting down. */
 static void dismiss_clients(server *s)
 {
     for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
-        if (c->blocked && !c->pending && !c->conn.out.len)
+        if (c->blocked && !c->pending && !c->conn.out.len) /* No reply is on its way to this client. */
             kvs_client_close(c);
         else if (!c->closing)
             kvs_client_close_after_reply(c);
@@ -243,7 +248,7 @@ static void dismiss_clients(server *s)
  * to end, because a follower would take it for the cause of the change (batch.is_suspect). */
 static bool should_transfer_leadership(const server *s)
 {
-    if (s->stats.error)
+    if (s->stats.error) /* This node's log has failed. */
         return true;
     if (!s->draining_ms)
         return false;

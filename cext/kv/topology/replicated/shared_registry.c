@@ -69,13 +69,14 @@ static uint64_t send_local_entries(server *s, uint64_t to, registry_kind kind, u
     return version;
 }
 
-/* Sends all entries, numbered so that the last one has the current version. */
+/* Sends a reset, and then all entries as updates. Each update advances the receiver's version by one, so the reset
+ * starts that many versions back. The receiver thus reaches the current version only if every update arrives. */
 static void send_all(server *s, uint64_t to)
 {
     uint64_t version = cluster_of(s)->registry_version;
     for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
         version -= count_local_entries(&s->registries[kind]);
-    send_message(s, to, REGISTRY_RESET, version, 0, NULL);
+    send_message(s, to, REGISTRY_RESET, version, /* kind */ 0, /* entry */ NULL);
     for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
         version = send_local_entries(s, to, kind, version);
 }
@@ -109,7 +110,7 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice payload)
         RUN_HOOK(remote_clients_changed, s, (registry_kind)kind, name);
     } else if (version != peer->registry_version && now_ms >= peer->registry_requested_ms + REQUEST_INTERVAL_MS) {
         peer->registry_requested_ms = now_ms;
-        send_message(s, from, REGISTRY_REQUEST, 0, 0, NULL);
+        send_message(s, from, REGISTRY_REQUEST, /* version */ 0, /* kind */ 0, /* entry */ NULL);
     }
 }
 
@@ -125,5 +126,5 @@ void kvs_shared_registry_tick(server *s)
             for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
                 RUN_HOOK(remote_clients_changed, s, kind, (fc_slice){NULL, 0});
         }
-    send_message(s, 0, REGISTRY_VERSION, cluster_of(s)->registry_version, 0, NULL);
+    send_message(s, ALL_NODES, REGISTRY_VERSION, cluster_of(s)->registry_version, /* kind */ 0, /* entry */ NULL);
 }

@@ -48,6 +48,7 @@ static bool describe_group(server *s, uint32_t node_count, uint32_t number, grou
         return false;
     g->first = placement->first;
     g->last = placement->last;
+    /* The leader comes first. add_node skips it when it appears again among the replicas. */
     add_node(g, kvs_find_node_view(s, node_count, kvs_leader_of(s, number)));
     g->has_leader = g->count > 0;
     for (uint32_t i = 0; i < placement->replica_count; i++)
@@ -59,7 +60,7 @@ static bool describe_group(server *s, uint32_t node_count, uint32_t number, grou
 static uint64_t epoch_of(const server *s)
 {
     uint64_t epoch = 1;
-    for (uint32_t i = 1; i < FC_KV_GROUPS_MAX; i++)
+    for (uint32_t i = FIRST_DATA_GROUP; i < FC_KV_GROUPS_MAX; i++)
         if (cluster_of(s)->groups[i].term > epoch)
             epoch = cluster_of(s)->groups[i].term;
     FOR_SHARDS (s, sh) {
@@ -81,7 +82,7 @@ static void put_info(server *s)
     uint32_t assigned_slots = 0;
     uint32_t masters = 0;
     group_view g;
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++)
         if (describe_group(s, node_count, number, &g)) {
             assigned_slots += g.last - g.first + 1;
             served_slots += g.has_leader ? g.last - g.first + 1 : 0;
@@ -106,11 +107,11 @@ static const node_view *master_of(server *s, uint32_t node_count, const node_vie
 {
     if (node->leader_count)
         return NULL;
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
         group_view g;
         if (!describe_group(s, node_count, number, &g) || !g.has_leader)
             continue;
-        for (uint32_t i = 1; i < g.count; i++)
+        for (uint32_t i = 1; i < g.count; i++) /* Node 0 is the leader. */
             if (g.nodes[i] == node)
                 return g.nodes[0];
     }
@@ -120,8 +121,9 @@ static const node_view *master_of(server *s, uint32_t node_count, const node_vie
 /* Appends the slot range of each group that a node leads. */
 static void put_led_slots(server *s, uint32_t node_count, const node_view *node, fc_grow *to)
 {
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
         group_view g;
+        /* A group's leader is the first of its nodes. */
         if (!describe_group(s, node_count, number, &g) || !g.has_leader || g.nodes[0] != node)
             continue;
         char range[32];
@@ -140,6 +142,8 @@ static void put_node(server *s, uint32_t node_count, const node_view *node, fc_g
     const char *master_name = master ? master->name : "-";
     const char *link_state = node->up ? "connected" : "disconnected";
     char text[FC_KV_HOST_MAX + 256];
+    /* The fields are ID, address, flags, master, the times of the last ping and pong (always 0), epoch and link
+     * state. */
     int length = snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", node->name, host_of(node), node->port,
                           node->port + BUS_PORT_OFFSET, self_flag, role_flag, failure_flag, master_name,
                           (unsigned long long)epoch_of(s), link_state);
@@ -238,6 +242,7 @@ static void put_slot_range(server *s, const group_view *g)
     uint32_t count = 0;
     for (uint32_t i = 0; i < g->count; i++)
         count += is_listed(g, i);
+    /* The entry is [first slot, last slot, node...], and each node is [host, port, ID, further metadata]. */
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
     fc_resp_put_integer(out, g->first);
     fc_resp_put_integer(out, g->last);
@@ -292,7 +297,8 @@ static void put_shard(server *s, const group_view *g)
     PUT_TEXT(out, "nodes");
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, g->count);
     for (uint32_t i = 0; i < g->count; i++)
-        put_shard_node(out, g->nodes[i], i == 0 && g->has_leader, replication_offset(s, g->number, g->nodes[i]));
+        put_shard_node(out, g->nodes[i], /* is_leader */ i == 0 && g->has_leader,
+                       replication_offset(s, g->number, g->nodes[i]));
 }
 
 /* Replies with an array that has one element per Raft group, each written by `put_group`. */
@@ -302,10 +308,10 @@ static void put_groups(server *s, void (*put_group)(server *s, const group_view 
     uint32_t node_count = kvs_list_nodes(s, &nodes);
     uint32_t groups = 0;
     group_view g;
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++)
         groups += describe_group(s, node_count, number, &g);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
-    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++)
         if (describe_group(s, node_count, number, &g))
             put_group(s, &g);
 }

@@ -58,7 +58,7 @@ static shard *next_served(const client *c, uint32_t from)
 static void count_keys(client *c)
 {
     uint64_t keys = 0;
-    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1))
+    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1))
         keys += fc_keyspace_stats_of(sh->keyspace).keys;
     fc_resp_put_integer(&c->s->out, (int64_t)keys);
 }
@@ -69,7 +69,7 @@ static void random_key(client *c, const fc_command *command, const fc_slice *arg
     server *s = c->s;
     uint64_t keys = 0;
     shard *chosen = NULL;
-    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1)) {
         uint64_t shard_keys = fc_keyspace_stats_of(sh->keyspace).keys;
         keys += shard_keys;
         /* This is weighted reservoir sampling: a shard replaces the choice with its share of the keys so far. */
@@ -94,7 +94,7 @@ static void join_keys(client *c, const fc_command *command, const fc_slice *args
     fc_resp_out joined = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
     uint64_t total = 0;
     size_t begin = out->n;
-    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1)) {
         fc_call call = kvs_shard_call(sh);
         kvs_run_command(sh, command, args, argc, &call);
         if (out->failed || out->p[begin] == FC_RESP_ERROR)
@@ -141,15 +141,17 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
         return;
     }
     uint32_t shard_number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
-    shard *sh = next_served(c, shard_number ? shard_number : 1);
+    shard *sh = next_served(c, shard_number ? shard_number : FIRST_DATA_GROUP);
     bool past_end = !sh;
     if (past_end) /* Run SCAN on the first shard just to validate its options. */
-        sh = next_served(c, 1);
+        sh = next_served(c, FIRST_DATA_GROUP);
     if (!sh) {
         PUT_RAW(out, EMPTY_SCAN_REPLY);
         return;
     }
 
+    /* The cursor within a shard is valid only for the shard that issued it. Any other shard is scanned from its
+     * start. */
     uint64_t shard_cursor = sh->number == shard_number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
     char digits[FC_RESP_INTEGER_MAX];
     fc_slice shard_args[SCAN_ARGS_MAX];
@@ -191,7 +193,7 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
         out->n = from;
         PUT_ERROR(out, "UNKNOWN A shard returned an error, so the command might be only partly applied. Retry it");
     }
-    parts_of(c)->failed = false;
+    parts_of(c)->failed = false; /* The client's next command starts without a failure. */
     return true;
 }
 
@@ -212,7 +214,7 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     const char *error = check_write(c->s, command, args, argc);
     if (error) {
         kvs_reply_error(&c->s->out, "%s", error);
-        kvs_count_error(c->s, command, from, false);
+        kvs_count_error(c->s, command, from, /* refused */ false);
         return true;
     }
     if (c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)
@@ -220,7 +222,7 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     uint32_t previous_seq = c->replies.last_seq;
     /* This function counts as one part, so that `left` cannot reach 0 before the loop has visited every shard. */
     parts_of(c)->left = 1;
-    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1)) {
         if (!sh->is_leader)
             continue;
         parts_of(c)->left++;
@@ -239,11 +241,12 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     if (is_complete)
         return true;
 
-    /* That OK has set `applied`. No part of a FUNCTION command has run yet, so clear it again: if every shard refuses
-     * the command, the client then gets their error instead of UNKNOWN. */
+    /* The OK of this function's own part has set `applied`, although it changed nothing. For a FUNCTION command, none
+     * of whose parts has run yet, that is undone. If every shard refuses the command, the client then gets their error
+     * instead of UNKNOWN. */
     bool is_function_command = command->flags & FC_COMMAND_SCRIPT;
     parts_of(c)->applied = parts_of(c)->failed || !is_function_command;
-    c->replies.last_seq = previous_seq + 1;
+    c->replies.last_seq = previous_seq + 1; /* This is the number that all parts share. */
     kvs_client_hold(c, HELD_ORDER);
     return true;
 }

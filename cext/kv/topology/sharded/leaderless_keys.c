@@ -51,7 +51,7 @@ static void tick(leaderless_state *state)
     fc_leaderless_tick(state->store, fc_loop_now_ms(loop), kvs_clock_ms(state->s));
     fc_wal_pos pos = fc_leaderless_pending_pos(state->store);
     if (pos != FC_WAL_NOTHING && !fc_wal_watch_for(log, &state->watch, pos))
-        fc_loop_later(loop, &state->tick_task);
+        fc_loop_later(loop, &state->tick_task); /* That write is already synced, so no notification will come. */
 }
 
 static void on_tick(fc_loop *loop, fc_task *task)
@@ -95,7 +95,6 @@ static void on_timer(fc_timer *timer, void *ctx)
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_LEADERLESS_TICK_MS);
 }
 
-/* Replaces the list of nodes among which leaderless keys are placed. Returns 0, or -EINVAL if there are too many. */
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
 {
     leaderless_state *state = state_of(s);
@@ -294,8 +293,6 @@ static void on_reply(void *ctx, fc_slice reply)
     kvs_client_complete_pending(c, 1);
 }
 
-/* Passes a command to the store of leaderless keys. Returns false, without running it, if the client's earlier commands
- * must finish first. */
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
 {
     leaderless_state *state = state_of(c->s);
@@ -312,7 +309,7 @@ bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
     fc_leaderless_command(state->store, args, argc, c->protocol, on_reply, c);
     if (c->pending) /* on_reply has not run yet, so later requests must wait for it. */
         kvs_client_hold(c, HELD_ORDER);
-    fc_loop_later(c->s->loop, &state->tick_task);
+    fc_loop_later(c->s->loop, &state->tick_task); /* The tick watches for the sync of whatever was written. */
     return true;
 }
 
@@ -322,7 +319,7 @@ void kvs_leaderless_receive(server *s, uint64_t from, fc_slice message)
         return;
     fc_leaderless_set_time(state_of(s)->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
     fc_leaderless_receive(state_of(s)->store, from, message);
-    fc_loop_later(s->loop, &state_of(s)->tick_task);
+    fc_loop_later(s->loop, &state_of(s)->tick_task); /* The tick watches for the sync of whatever was written. */
 }
 
 feature kvs_leaderless_feature = {

@@ -11,7 +11,7 @@
  * error text is refused with it from now on. Returns 0 or -ENOMEM. */
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
 {
-    fc_kv_prefix *refused = malloc((count + 1) * sizeof *refused);
+    fc_kv_prefix *refused = malloc((count + 1) * sizeof *refused); /* The 1 avoids malloc(0). */
     if (!refused)
         return -ENOMEM;
     free(cluster_of(s)->refused);

@@ -127,7 +127,7 @@ static const char *redirect_error(server *s, uint32_t slot)
         slot = 0;
     uint32_t number = cluster_of(s)->group_of[slot];
     const shard *sh = s->shards[number];
-    if (!number)
+    if (!number) /* The slot is not assigned to any group. */
         return "CLUSTERDOWN Hash slot not served";
     const peer_info *peer = redirect_target(s, number);
     if (peer) {
@@ -135,6 +135,8 @@ static const char *redirect_error(server *s, uint32_t slot)
                  peer->port);
         return cluster_of(s)->redirect;
     }
+    /* Only a node with a replica knows whether an election is under way. A node without one assumes that it is, unless
+     * the group is assigned to this node, whose own replica is then missing. */
     bool expects_leader =
         sh ? kvs_replica_is_electing(sh) : !has_replica(&cluster_of(s)->groups[number], s->settings.id);
     if (expects_leader || kvs_leader_of(s, number))
@@ -147,7 +149,8 @@ static const char *redirect_error(server *s, uint32_t slot)
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
 {
     bool is_plain_read = it->kind == ITEM_COMMAND && !it->logged && !it->script;
-    if (batch_is_suspect(b) && !is_plain_read) /* After a redirect, the request could stop the next leader too. */
+    /* A suspect request may have stopped the leader. It gets no redirect, because it could stop the next one too. */
+    if (batch_is_suspect(b) && !is_plain_read)
         return reason ? reason : KV_UNKNOWN_LEADER;
     if (reason && it->logged)
         return reason;

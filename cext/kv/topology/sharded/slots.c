@@ -12,7 +12,7 @@ bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t 
     *slot = NO_SLOT;
     if (has_fixed_key(command)) {
         uint32_t first = fc_command_first_key(command);
-        if (first)
+        if (first) /* The position 0 means that the command has no key. */
             *slot = fc_crc16_slot(args[first].p, args[first].n);
         return true;
     }

@@ -12,6 +12,7 @@
 static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_options options = kvs_wal_options(s, recovery);
+    /* The ballast is disk space that is reserved for logging deletions, which a memory-only node never does. */
     options.ballast = s->settings.write != FC_KV_MEMORY;
     int error = fc_wal_open(s->disk, &options, &standalone_of(s)->wal);
     kvs_data_dir_report_log(error, recovery, diagnostic);
@@ -22,6 +23,7 @@ static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagno
  * arrives. Returns 0, -ENOMEM, or -EILSEQ if the record or its entry is malformed. */
 static int replay_record(server *s, fc_grow *parts, fc_wal_record record)
 {
+    /* A record's type is KV_RECORD plus the FC_PART_* flags that give its place in the entry. */
     if (record.type > KV_RECORD + FC_PART_FLAGS)
         return -EILSEQ;
     int complete = fc_part_join(parts, record.type - KV_RECORD, &record.payload);

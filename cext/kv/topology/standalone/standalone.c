@@ -14,11 +14,11 @@
 
 static int start(server *s)
 {
-    if (s->settings.write == FC_KV_MEMORY)
+    if (s->settings.write == FC_KV_MEMORY) /* The shard then has no log, and applies writes at once. */
         return 0;
     shard *sh = only_shard(s);
     sh->log = kvs_standalone_log_new(sh, standalone_of(s)->wal);
-    return sh->log ? 0 : -EMFILE;
+    return sh->log ? 0 : -EMFILE; /* The likely cause is that no descriptor was left for the log's eventfd. */
 }
 
 static void drain(server *s) { fc_listeners_close(&s->connections.listeners); }
@@ -64,7 +64,7 @@ static void compact_log(shard *sh)
     fc_wal *wal = standalone_of(sh->s)->wal;
     if (wal) /* An offline replay has none. */
         fc_wal_truncate_before(wal, sh->snapshot.position);
-    if (sh->log)
+    if (sh->log) /* In memory-only mode, the write-ahead log has no entries worth mentioning. */
         fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP,
                      "compacted the write-ahead log after a snapshot (up to position %llu)",
                      (unsigned long long)sh->snapshot.position);
@@ -83,7 +83,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
 {
     server *s = c->s;
     bool writes = command->flags & FC_COMMAND_WRITES;
-    if (FC_UNLIKELY(s->stats.error) && writes)
+    if (FC_UNLIKELY(s->stats.error) && writes) /* The log has failed permanently. */
         return kvs_reject(c, command, KV_READ_ONLY, args, argc);
     levels wanted = levels_of_command(c, command, args, argc);
     exec_mode mode = choose_mode(s, only_shard(s), writes, wanted.read);

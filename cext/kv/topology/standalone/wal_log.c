@@ -41,7 +41,7 @@ static void poll_commits(wal_log *self)
     if (error)
         fail_log(sh, error);
     else if (sh->proposed && !fc_wal_watch_for(self->wal, &self->watch, sh->proposed->position))
-        fc_loop_later(sh->s->loop, &self->later);
+        fc_loop_later(sh->s->loop, &self->later); /* That entry was synced meanwhile, so no notification will come. */
 }
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
@@ -73,6 +73,7 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
     wal_log *self = FC_CONTAINER_OF(log, wal_log, log);
     size_t at = 0;
     size_t part_bytes_max = kvs_wal_part_bytes(self->sh->s);
+    /* Check for space first, so that a full disk does not stop a large entry halfway. */
     if (entry.n > part_bytes_max && !fc_wal_has_space(self->wal, entry.n))
         return -ENOSPC;
     do { /* If a later part fails, replay drops the earlier ones. */

@@ -157,11 +157,11 @@ void leaderless_on_tree_response(leaderless *self, uint64_t from, fc_slice messa
     fc_slice encoded_hashes = leaderless_get_bytes(&message);
     if (encoded_hashes.n != HASHES_BYTES || !fully_consumed(&message))
         return;
-    bool awaits_hashes = session && session->peer == from && session->level != LEVELS;
+    bool awaits_hashes = session && session->peer == from && session->level != LEVELS; /* The level LEVELS is a leaf. */
     if (!awaits_hashes || !session->partition->is_replica)
         return;
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        peer_hashes[i] = fc_get64(encoded_hashes.p + 8 * i);
+        peer_hashes[i] = fc_get64(encoded_hashes.p + sizeof(uint64_t) * i);
     /* Keep only the clocks that came with the root. A completed session proves that this node has what the peer had
      * when the session began, but not what the peer received later. */
     if (session->level == 0) {
@@ -234,8 +234,9 @@ static int merge_keys(leaderless *self, sync_session *session, bool more_later, 
         if (!fc_grow_add(&session->after, key.p, key.n))
             error = -ENOMEM;
     }
+    /* At the end of the leaf, the peer also lacks all local keys that follow its last one. */
     if (!error && !more_later)
-        error = merge_before(self, session, &local, &scan_status, NULL, horizon);
+        error = merge_before(self, session, &local, &scan_status, /* remote_key */ NULL, horizon);
     leaderless_leaf_close(&local);
     return error;
 }
@@ -290,7 +291,7 @@ void leaderless_on_tree_request(leaderless *self, uint64_t from, fc_slice messag
     uint64_t durable_clock = self->durable_time;
     char encoded_hashes[HASHES_BYTES];
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        fc_put64(encoded_hashes + 8 * i, hashes[i]);
+        fc_put64(encoded_hashes + sizeof(uint64_t) * i, hashes[i]);
     leaderless_message_begin(self, MSG_TREE_RESPONSE);
     leaderless_put_varint(self, request_id);
     bool is_handing_off = !p->is_replica;

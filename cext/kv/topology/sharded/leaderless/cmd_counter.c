@@ -13,7 +13,7 @@ static void run_get(command_call *call)
 static void add(command_call *call, int64_t by)
 {
     int64_t before = call->local.n ? fc_counter_read(call->local) : 0;
-    int error = fc_counter_add(call->local, leaderless_next_stamp(call, 1), by, call->delta);
+    int error = fc_counter_add(call->local, leaderless_next_stamp(call, /* count */ 1), by, call->delta);
     if (!leaderless_reply_if_error(call, error))
         fc_resp_put_integer(call->out, before + by);
 }
@@ -21,10 +21,11 @@ static void add(command_call *call, int64_t by)
 static void run_incr(command_call *call) { add(call, 1); }
 static void run_decr(command_call *call) { add(call, -1); }
 
+/* Runs INCRBY or, if `negative`, DECRBY. */
 static void add_argument(command_call *call, bool negative)
 {
     int64_t by;
-    if (!fc_arg_number(call->args[2], &by) || (negative && by == INT64_MIN))
+    if (!fc_arg_number(call->args[2], &by) || (negative && by == INT64_MIN)) /* Its negation would overflow. */
         PUT_ERROR(call->out, "ERR value is not an integer or out of range");
     else
         add(call, negative ? -by : by);

@@ -25,9 +25,10 @@ static void reply_with_difference(command_call *call, int error)
     fc_grow after;
     fc_grow_init(&after, call->a->options.value_bytes);
     if (!error)
-        error = fc_crdt_merge((fc_crdt_side){call->local, 0}, (fc_crdt_side){slice_of(call->delta), 0}, &after);
+        error =
+            fc_crdt_merge((fc_crdt_side){.state = call->local}, (fc_crdt_side){.state = slice_of(call->delta)}, &after);
     if (leaderless_reply_if_error(call, error)) {
-        call->delta->len = 0;
+        call->delta->len = 0; /* An empty delta means that nothing is written. */
     } else {
         int64_t difference = (int64_t)count_members(slice_of(&after)) - count_members(call->local);
         fc_resp_put_integer(call->out, llabs(difference));
@@ -53,7 +54,8 @@ static void run_srem(command_call *call)
         fc_resp_put_integer(call->out, 0);
         return;
     }
-    int error = fc_set_remove(call->local, leaderless_next_stamp(call, 1), call->args + 2, call->argc - 2, call->delta);
+    int error = fc_set_remove(call->local, leaderless_next_stamp(call, /* count */ 1), call->args + 2, call->argc - 2,
+                              call->delta);
     reply_with_difference(call, error);
 }
 

@@ -32,7 +32,7 @@ static bool write_register(command_call *call, register_write w)
     /* An expiry time of 1 marks a tombstone in the stored format, so use another time in the past. */
     if (w.until_ms == 1)
         w.until_ms = ALREADY_EXPIRED;
-    int error = fc_register_write(leaderless_next_stamp(call, 1), w.value, w.until_ms, call->delta);
+    int error = fc_register_write(leaderless_next_stamp(call, /* count */ 1), w.value, w.until_ms, call->delta);
     return !leaderless_reply_if_error(call, error);
 }
 
@@ -41,7 +41,8 @@ static bool parse_expiry(command_call *call, fc_slice text, bool seconds, bool a
 {
     int64_t unit_ms = seconds ? 1000 : 1;
     int64_t base_ms = absolute ? 0 : (int64_t)call->a->wall_ms;
-    int64_t limit = (INT64_MAX >> 17) / unit_ms; /* A later time would overflow a hybrid logical clock timestamp. */
+    /* A hybrid logical clock timestamp keeps 16 bits for its counter. One more bit leaves room for adding base_ms. */
+    int64_t limit = (INT64_MAX >> 17) / unit_ms;
     int64_t amount;
     if (!fc_arg_number(text, &amount))
         PUT_ERROR(call->out, "ERR value is not an integer or out of range");
@@ -72,7 +73,7 @@ static bool read_options(command_call *call, register_write *w)
             w->return_old = true;
         } else if (!has_expiry_option && fc_arg_is(word, "KEEPTTL")) {
             has_expiry_option = true;
-            read_old(call, &old_value, &w->until_ms);
+            read_old(call, &old_value, &w->until_ms); /* Only the old expiry is used. */
         } else if (!has_expiry_option && is_expiry_option(word, &seconds, &absolute) && i + 1 < call->argc) {
             has_expiry_option = true;
             i++;
@@ -132,7 +133,7 @@ static void expire(command_call *call, bool seconds)
     uint64_t until_ms;
     if (fc_arg_number(call->args[2], &ttl) && ttl <= 0)
         set_expiry(call, ALREADY_EXPIRED);
-    else if (parse_expiry(call, call->args[2], seconds, false, &until_ms))
+    else if (parse_expiry(call, call->args[2], seconds, /* absolute */ false, &until_ms))
         set_expiry(call, until_ms);
 }
 

@@ -53,7 +53,7 @@ static void run_set(command_call *call)
     }
     if (!observe(call, seen))
         return;
-    fc_stamp stamp = leaderless_next_stamp(call, 1);
+    fc_stamp stamp = leaderless_next_stamp(call, /* count */ 1);
     int error = fc_siblings_write(call->local, seen, stamp, call->args[2], call->space->siblings_max, call->delta);
     if (!leaderless_reply_if_error(call, error))
         PUT_OK(call->out);
@@ -66,7 +66,7 @@ static void run_delseen(command_call *call)
     fc_slice seen = call->args[2];
     if (!observe(call, seen))
         return;
-    int error = fc_siblings_delete(call->local, seen, leaderless_next_stamp(call, 1), call->delta);
+    int error = fc_siblings_delete(call->local, seen, leaderless_next_stamp(call, /* count */ 1), call->delta);
     if (!leaderless_reply_if_error(call, error))
         fc_resp_put_integer(call->out, existed);
 }

@@ -21,7 +21,6 @@ fc_stamp leaderless_next_stamp(command_call *call, uint32_t count)
     return (fc_stamp){fc_hlc_next(&call->a->clock, call->a->wall_ms, count), call->a->actor};
 }
 
-/* If `error` is a nonzero FC_CRDT_E* code, write the matching error reply and return true. */
 bool leaderless_reply_if_error(command_call *call, int error)
 {
     if (error == FC_CRDT_ERANGE)
@@ -49,7 +48,7 @@ static void run_del(command_call *call)
         fc_resp_put_integer(call->out, 0);
         return;
     }
-    int error = fc_crdt_delete(call->local, call->space->kind, leaderless_next_stamp(call, 1), call->delta);
+    int error = fc_crdt_delete(call->local, call->space->kind, leaderless_next_stamp(call, /* count */ 1), call->delta);
     if (!leaderless_reply_if_error(call, error))
         fc_resp_put_integer(call->out, 1);
 }
@@ -168,7 +167,7 @@ static void run(leaderless *self, const fc_slice *args, uint32_t argc, uint8_t p
     static const char NO_SPACE[] = "-CROSSSLOT A command must not mix leaderless keys with other keys\r\n";
     space *keyspace = argc > 1 ? find_space(self, args[1]) : NULL;
     const command_def *def = keyspace ? find(args[0], keyspace->settings->kind) : NULL;
-    if (forwarded && (!keyspace || keyspace->refused))
+    if (forwarded && (!keyspace || keyspace->refused)) /* The sender then tries another replica. */
         on_reply(ctx, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
     else if (!keyspace)
         on_reply(ctx, (fc_slice){NO_SPACE, sizeof NO_SPACE - 1});

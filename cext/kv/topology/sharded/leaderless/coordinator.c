@@ -93,11 +93,10 @@ void leaderless_command_end(leaderless *self, command *c)
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */
 
-/* Send the client's reply, at most once. The command stays in flight to collect the remaining acknowledgements. */
 void leaderless_command_reply(leaderless *self, command *c, fc_slice reply)
 {
     fc_leaderless_reply_fn on_reply = c->on_reply;
-    c->on_reply = NULL;
+    c->on_reply = NULL; /* A command replies at most once. */
     if (reply.n && reply.p[0] == FC_RESP_ERROR)
         self->stats.errors++;
     /* The callback may submit another command, which must not end this one to make room (has_capacity). */
@@ -186,7 +185,7 @@ void leaderless_send_merge(leaderless *self, uint64_t to, uint64_t id, const par
 /* Reply to the client once a write quorum has acknowledged, and end the command once all replicas have responded. */
 static void check_write_quorum(leaderless *self, command *c)
 {
-    fc_quorum_status status = quorum_status(c, true);
+    fc_quorum_status status = quorum_status(c, /* writes */ true);
     if (status == FC_QUORUM_REACHED && c->on_reply)
         leaderless_command_reply(self, c, (fc_slice){c->reply.p, c->reply.n});
     /* If the write quorum was raised during the write and cannot be reached, the timeout replies to the client. */
@@ -194,6 +193,7 @@ static void check_write_quorum(leaderless *self, command *c)
         leaderless_command_end(self, c);
 }
 
+/* Counts this node towards a command's write quorum, now that its own copy of the write is durable. */
 static void on_durable(leaderless *self, const wait *w)
 {
     command *c = leaderless_find_command(self, w->id);
@@ -206,7 +206,7 @@ static void on_durable(leaderless *self, const wait *w)
 /* Apply the command's delta locally, and send it to the connected replicas. The others count as having failed. */
 static void write_value(leaderless *self, command *c)
 {
-    int error = leaderless_merge(self, c->partition, c->args[1], (fc_crdt_side){slice_of(&c->delta), 0});
+    int error = leaderless_merge(self, c->partition, c->args[1], (fc_crdt_side){.state = slice_of(&c->delta)});
     if (error < 0) {
         leaderless_command_fail(self, c, store_error_message(error));
         return;
@@ -219,6 +219,7 @@ static void write_value(leaderless *self, command *c)
     for (uint32_t i = 0; i < c->replicas_count; i++)
         if ((connected >> i & 1) && c->replicas[i] != self->options.id)
             leaderless_send_merge(self, c->replicas[i], c->id, c->partition, c->args[1], slice_of(&c->delta));
+    /* This node's own acknowledgement counts once its copy is durable. */
     leaderless_when_durable(self, (wait){.done = on_durable, .id = c->id});
 }
 
@@ -250,12 +251,12 @@ static void execute(leaderless *self, command *c, fc_slice local)
 static void check_read_quorum(leaderless *self, command *c)
 {
     uint32_t connected = count_bits(reachable(self, c->partition));
-    uint32_t write_quorum = leaderless_quorum_of(c->partition, true);
-    fc_quorum_status status = quorum_status(c, false);
+    uint32_t write_quorum = leaderless_quorum_of(c->partition, /* writes */ true);
+    fc_quorum_status status = quorum_status(c, /* writes */ false);
     if (status == FC_QUORUM_WAIT)
         return;
     if (status == FC_QUORUM_FAILED) {
-        fail_no_quorum(self, c, count_bits(c->acked), leaderless_quorum_of(c->partition, false));
+        fail_no_quorum(self, c, count_bits(c->acked), leaderless_quorum_of(c->partition, /* writes */ false));
         return;
     }
     if ((c->def->flags & CMD_WRITE) && connected < write_quorum) {
@@ -281,7 +282,7 @@ static void read_value(leaderless *self, command *c)
     begin_phase(c, PHASE_READ);
     uint32_t own_bit = bit_of(c, self->options.id);
     uint32_t asked_bits = 0;
-    if (leaderless_quorum_of(p, false) > 1)
+    if (leaderless_quorum_of(p, /* writes */ false) > 1)
         asked_bits = reachable(self, p) & ~own_bit;
     uint32_t own_index = (uint32_t)__builtin_ctz(own_bit);
     fc_grow_init(&c->states[own_index], self->options.value_bytes);
@@ -345,7 +346,7 @@ void leaderless_command_begin(leaderless *self, partition *p, const command_def 
     c->ctx = ctx;
     if (self->now_ms >= self->ready_ms)
         begin(self, c);
-    else if (!self->early)
+    else if (!self->early) /* Later held commands follow the first one in the list of commands. */
         self->early = c;
 }
 
@@ -370,6 +371,7 @@ void leaderless_commands_tick(leaderless *self)
 {
     while (self->early && self->now_ms >= self->ready_ms) {
         command *c = self->early;
+        /* The held commands are consecutive in the list, so the first one that is not held ends the loop. */
         self->early = c->newer && c->newer->phase == PHASE_STARTUP ? c->newer : NULL;
         begin(self, c);
     }
@@ -448,7 +450,7 @@ void leaderless_on_merge(leaderless *self, uint64_t from, fc_slice message)
     fc_slice delta = leaderless_get_bytes(&message);
     if (!p || !fully_consumed(&message) || !p->is_replica || !leaderless_validate_state(self, p, delta))
         return;
-    if (leaderless_merge(self, p, key, (fc_crdt_side){delta, 0}) < 0)
+    if (leaderless_merge(self, p, key, (fc_crdt_side){.state = delta}) < 0)
         return;
     if (request_id)
         leaderless_when_durable(self, (wait){.done = send_merge_ack, .node = from, .id = request_id});

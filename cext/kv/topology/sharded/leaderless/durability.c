@@ -1,8 +1,6 @@
 /* FIFO queue of callbacks that wait for the write-ahead log to become durable. */
 #include "internal.h"
 
-/* Call w.done in a later tick, once all writes so far are durable. If out of memory, the callback is dropped and the
- * waiting request times out. */
 void leaderless_when_durable(leaderless *self, wait w)
 {
     wait *queued = malloc(sizeof *queued);

@@ -10,7 +10,6 @@ static bool was_tried(const command *c, uint64_t id)
     return false;
 }
 
-/* Forward the command to the next untried, connected replica, or fail it if there is none. */
 void leaderless_forward(leaderless *self, command *c)
 {
     const partition *p = c->partition;
@@ -29,6 +28,7 @@ void leaderless_forward(leaderless *self, command *c)
         leaderless_message_send(self, id);
         return;
     }
+    /* A replica was reachable, whether it is this node or one that handed the command back, but it could not serve. */
     if (c->tried_count || p->is_replica)
         leaderless_command_fail(
             self, c,
@@ -65,7 +65,7 @@ static fc_slice *take_args(fc_slice message, uint32_t *argc)
         leaderless_get_bytes(&rest);
         *argc += 1;
     }
-    if (*argc < 2 || !rest.p)
+    if (*argc < 2 || !rest.p) /* A command needs a name and a key. rest.p is NULL if the message is truncated. */
         return NULL;
     fc_slice *args = malloc(*argc * sizeof *args);
     if (!args)

@@ -16,6 +16,7 @@ void leaderless_add_hint(leaderless *self, uint64_t id, const partition *p, fc_s
             &(fc_hints_options){self->options.hint_bytes, self->options.hint_age_ms, self->options.secret});
     if (!target->hints)
         return;
+    /* A hint's key is the index of the keyspace, followed by the user's key. */
     char space_index = (char)(p->keyspace - self->spaces);
     self->key_buffer.len = 0;
     if (fc_grow_add(&self->key_buffer, &space_index, HEAD) && fc_grow_add(&self->key_buffer, key.p, key.n))
@@ -25,6 +26,7 @@ void leaderless_add_hint(leaderless *self, uint64_t id, const partition *p, fc_s
 /* Send a hint to its node, and keep it among those in flight until it is acknowledged. */
 static void send_hint(leaderless *self, node *target, fc_hint *hint)
 {
+    /* A hint's key is the index of the keyspace, followed by the user's key. */
     const fc_slice key = {hint->key.p + HEAD, hint->key.n - HEAD};
     uint8_t space_index = (uint8_t)hint->key.p[0];
     const partition *p = leaderless_partition_of(&self->spaces[space_index], key);
@@ -34,7 +36,8 @@ static void send_hint(leaderless *self, node *target, fc_hint *hint)
         return;
     }
     uint64_t id = ++self->last_id;
-    target->sent[target->sent_count++] = (hint_sent){hint, id, self->now_ms + self->options.timeout_ms};
+    target->sent[target->sent_count++] =
+        (hint_sent){.hint = hint, .id = id, .until_ms = self->now_ms + self->options.timeout_ms};
     leaderless_send_merge(self, target->id, id, p, key, hint->state);
 }
 
@@ -62,7 +65,6 @@ void leaderless_hints_tick(leaderless *self)
             send_hints(self, &self->nodes[i]);
 }
 
-/* Free the hint that was sent to node `from` as request `id`. Returns false if that request was not a hint. */
 bool leaderless_ack_hint(leaderless *self, uint64_t from, uint64_t id)
 {
     node *target = leaderless_find_node(self, from);

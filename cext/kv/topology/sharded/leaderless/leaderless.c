@@ -42,7 +42,7 @@ static bool begins_with(const char *text, const char *prefix) { return strncmp(t
 static const char *validate_space(const fc_leaderless_options *options, uint32_t i)
 {
     const fc_leaderless_space *s = &options->spaces[i];
-    if (!s->prefix[0] || !memchr(s->prefix, 0, sizeof s->prefix))
+    if (!s->prefix[0] || !memchr(s->prefix, 0, sizeof s->prefix)) /* A prefix without its NUL byte is too long. */
         return "the prefix must be 1 to 63 bytes long";
     if (s->kind < FC_CRDT_REGISTER || s->kind > FC_CRDT_COUNTER)
         return "the kind must be register, siblings, set or counter";
@@ -72,8 +72,6 @@ static int check(const fc_leaderless_options *options, fc_leaderless_error *deta
     return 0;
 }
 
-/* Set whether forwarded commands for `prefix` are refused, and replace its read and write quorums `r` and `w`, unless
- * one of them is out of range. */
 void fc_leaderless_adjust(fc_leaderless *self, const char *prefix, uint32_t r, uint32_t w, bool refused)
 {
     for (uint32_t i = 0; i < self->options.spaces_count; i++) {
@@ -100,7 +98,8 @@ static uint32_t name_of(const fc_hash_key *secret, const fc_leaderless_space *s)
 static int make_spaces(leaderless *self)
 {
     const fc_hash_key *alternate = &self->options.alternate_secret;
-    self->spaces = calloc(self->options.spaces_count + 1, sizeof *self->spaces);
+    self->spaces = calloc(self->options.spaces_count + 1, sizeof *self->spaces); /* The 1 avoids a size of 0. */
+    /* The table of commands is at most half full, so that command_new soon finds a free slot. */
     self->commands = calloc(2ull * self->options.commands_max, sizeof *self->commands);
     if (!self->spaces || !self->commands)
         return -ENOMEM;
@@ -126,7 +125,7 @@ static int choose_actor(leaderless *self)
     uint64_t seed = self->options.seed;
     if (!seed && getrandom(&seed, sizeof seed, 0) != sizeof seed)
         return -EIO;
-    self->actor = (fc_hash_mix(seed) >> 16) + 1;
+    self->actor = (fc_hash_mix(seed) >> 16) + 1; /* The 1 keeps the ID from being 0. */
     /* Start request IDs at a random value, so that a late response from before a restart matches no new request. */
     self->last_id = fc_hash_mix(seed + 1) >> 8;
     return 0;
@@ -139,8 +138,8 @@ static int open_store(leaderless *self, fc_disk *disk, fc_leaderless_error *deta
     fc_store_options default_options = FC_STORE_OPTIONS;
     fc_damage damage = {0};
     default_options.defaults.memtable_bytes = 16u << 20;
-    default_options.log.segment_bytes = 16u
-                                        << 20; /* Keep segments small, because the WAL preallocates three of them. */
+    /* Keep segments small, because the WAL preallocates three of them. */
+    default_options.log.segment_bytes = 16u << 20;
     default_options.log.record_bytes_max = 8u << 20;
     default_options.log.buffer_bytes_max = 16u << 20;
     const fc_store_options *options = self->options.store ? self->options.store : &default_options;

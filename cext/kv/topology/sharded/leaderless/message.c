@@ -37,8 +37,6 @@ void leaderless_message_send(leaderless *self, uint64_t to)
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-/* Decode a varint and advance *message. On truncated input, message->p becomes NULL, and this and all further fields
- * read as zero. */
 uint64_t leaderless_get_varint(fc_slice *message)
 {
     uint64_t value = 0;
@@ -80,8 +78,8 @@ partition *leaderless_get_partition(leaderless *self, fc_slice *message)
     return NULL;
 }
 
-/* Like leaderless_get_partition, but also return NULL if the sender used the keyspace's alternate name. It then hashes
- * keys with another secret, so the two Merkle trees cannot be compared. */
+/* A sender with another secret uses the keyspace's alternate name, which leaderless_get_partition accepts too. So the
+ * name is decoded a second time here, and must be the primary one. */
 partition *leaderless_get_sync_partition(leaderless *self, fc_slice *message)
 {
     fc_slice unread = *message;
@@ -94,7 +92,7 @@ partition *leaderless_get_sync_partition(leaderless *self, fc_slice *message)
 
 bool leaderless_validate_state(leaderless *self, const partition *p, fc_slice state)
 {
-    uint64_t latest = fc_hlc_latest(&self->clock, self->wall_ms);
+    uint64_t latest = fc_hlc_latest(&self->clock, self->wall_ms); /* A later timestamp makes the state invalid. */
     bool valid = state.n == 0 || fc_crdt_check(state, p->keyspace->settings->kind, latest) == 0;
     if (!valid)
         self->stats.rejected_messages++;
@@ -118,7 +116,7 @@ void fc_leaderless_receive(leaderless *self, uint64_t from, fc_slice message)
         [MSG_HANDOFF_OFFER] = leaderless_on_handoff_offer,
         [MSG_HANDOFF_DONE] = leaderless_on_handoff_done,
     };
-    uint8_t kind = message.n ? (uint8_t)message.p[0] : 0;
+    uint8_t kind = message.n ? (uint8_t)message.p[0] : 0; /* The kind 0 has no handler. */
     fc_slice fields = message.n ? (fc_slice){message.p + 1, message.n - 1} : message;
     uint64_t sender_clock = leaderless_get_varint(&fields);
     if (!fields.p || kind >= MSG_KIND_COUNT || !HANDLERS[kind] || sender_clock > FC_HLC_MAX) {

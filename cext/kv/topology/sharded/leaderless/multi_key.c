@@ -42,7 +42,7 @@ static void finish(multi_key *multi)
     fc_resp_out out = fc_resp_out_growing(SIZE_MAX / 4, multi->protocol);
     for (uint32_t i = 0; i < multi->count && !reply.p; i++) {
         const fc_grow *part = &multi->all[i].reply;
-        if (!part->len)
+        if (!part->len) /* No reply is empty, so on_subcommand_reply had no memory to store it. */
             reply = (fc_slice){NO_MEMORY, sizeof NO_MEMORY - 1};
         else if (part->p[0] == FC_RESP_ERROR)
             reply = slice_of(part);
@@ -87,6 +87,7 @@ void leaderless_multi_key_begin(leaderless *self, const command_def *def, const 
         .on_reply = on_reply, .ctx = ctx, .protocol = protocol, .sums = sums, .count = count, .left = count + 1};
     /* `left` has one extra count, so that subcommands that reply at once cannot finish the command during the loop. */
     for (uint32_t i = 0; i < count; i++) {
+        /* A command such as DEL runs itself for each key, whereas MGET runs GET. */
         const fc_slice sub_args[2] = {sums ? args[0] : (fc_slice){"GET", 3}, args[i + 1]};
         multi->all[i].parent = multi;
         leaderless_dispatch(self, sub_args, 2, protocol, /* forwarded */ false, on_subcommand_reply, &multi->all[i]);

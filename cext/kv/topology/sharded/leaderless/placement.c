@@ -67,7 +67,8 @@ void leaderless_encode_partition(fc_batch *b, const partition *p)
     end = fc_put_varint(end, (p->is_replica ? IS_REPLICA : 0) | (p->joined ? JOINED : 0));
     for (uint32_t i = 0; i < p->peers_count; i++)
         end = fc_put_varint(end, p->peers[i].id);
-    fc_batch_put(b, 0, (fc_slice){key, prefix_length + 1}, (fc_slice){record, (size_t)(end - record)}, 0);
+    fc_batch_put(b, /* default keyspace */ 0, (fc_slice){key, prefix_length + 1},
+                 (fc_slice){record, (size_t)(end - record)}, /* expires_ms */ 0);
 }
 
 static void update_horizon_peers(partition *p)
@@ -110,8 +111,10 @@ static void choose_replicas(const leaderless *self, partition *p)
             ids[all.n] = self->nodes[i].id;
             hashes[all.n++] = fc_hash_mix(self->nodes[i].id);
         }
+    uint64_t partition_hash = fc_hash_mix(p->number + 1);
+    uint32_t exclude_none = all.n;
     p->replicas_count =
-        fc_rendezvous_find_n(&all, fc_hash_mix(p->number + 1), all.n, order, p->keyspace->settings->quorum.n);
+        fc_rendezvous_find_n(&all, partition_hash, exclude_none, order, p->keyspace->settings->quorum.n);
     for (uint32_t i = 0; i < p->replicas_count; i++)
         p->replicas[i] = ids[order[i].node];
 }
@@ -205,7 +208,8 @@ void fc_leaderless_set_nodes(leaderless *self, const fc_leaderless_node *nodes, 
         new_nodes[i].leaves = nodes[i].leaves;
         if (new_nodes[i].connected && !was_connected)
             schedule_anti_entropy(self, new_nodes[i].id);
-        /* Purging of expired values waits until a peer has had time to reveal a wrong wall clock. */
+        /* Expired values are not purged until this node's wall clock could be compared with a peer's. The time for that
+         * starts when the first peer connects, or at once if there are no peers. */
         bool is_peer_or_alone = new_nodes[i].id != self->options.id || count == 1;
         if (!self->wall_checked_ms && new_nodes[i].connected && is_peer_or_alone)
             self->wall_checked_ms = self->now_ms + self->options.ahead_ms;

@@ -1,8 +1,6 @@
 /* Read repair: a quorum read sends the merged state to every replica whose response was stale. */
 #include "internal.h"
 
-/* Merge the responses to a command's quorum read, and give the result to each replica whose response was stale. Returns
- * 0 or an error. */
 int leaderless_read_repair(leaderless *self, command *c)
 {
     fc_crdt_side responses[FC_QUORUM_REPLICAS];
@@ -24,9 +22,10 @@ int leaderless_read_repair(leaderless *self, command *c)
             continue;
         self->stats.read_repairs++;
         if (ids[i] == self->options.id)
-            error = leaderless_merge(self, c->partition, c->args[1], (fc_crdt_side){slice_of(&merged), 0});
+            error = leaderless_merge(self, c->partition, c->args[1], (fc_crdt_side){.state = slice_of(&merged)});
         else
-            leaderless_send_merge(self, ids[i], 0, c->partition, c->args[1], slice_of(&merged));
+            leaderless_send_merge(self, ids[i], /* no acknowledgement */ 0, c->partition, c->args[1],
+                                  slice_of(&merged));
     }
     fc_grow_reset(&merged, 0);
     return error < 0 ? error : 0;

@@ -56,9 +56,9 @@ static bool needs_purge_entry(fc_slice state) { return state.n && !fc_crdt_exist
 static int write_batch(leaderless *self, fc_batch *b)
 {
     fc_write_result result;
-    int error = fc_store_write(self->store, b, 0, &result);
+    int error = fc_store_write(self->store, b, /* flags */ 0, &result);
     if (!error)
-        self->written = result.pos;
+        self->written = result.pos; /* leaderless_when_durable waits for this log position. */
     fc_batch_free(b);
     return error;
 }
@@ -70,7 +70,7 @@ static void put_entry(leaderless *self, fc_batch *b, const partition *p, fc_slic
     if (!build_key(self, p, key, family))
         b->error = -ENOMEM;
     else if (value)
-        fc_batch_put(b, p->keyspace->id, slice_of(&self->key_buffer), *value, 0);
+        fc_batch_put(b, p->keyspace->id, slice_of(&self->key_buffer), *value, /* expires_ms */ 0);
     else
         fc_batch_delete(b, p->keyspace->id, slice_of(&self->key_buffer));
 }
@@ -84,14 +84,12 @@ static void put_clock(const leaderless *self, fc_batch *b)
 
 static void on_clock_durable(leaderless *self, const wait *w) { self->durable_time = w->time; }
 
-/* Persist the hybrid logical clock, at most twice per anti-entropy interval. Anti-entropy may report only timestamps
- * that survive a restart. */
 void leaderless_save_clock(leaderless *self)
 {
     if (self->now_ms < self->clock_save_ms)
         return;
     self->clock_save_ms = self->now_ms + self->options.anti_entropy_ms / 2;
-    uint64_t timestamp = fc_hlc_next(&self->clock, self->wall_ms, 1);
+    uint64_t timestamp = fc_hlc_next(&self->clock, self->wall_ms, /* count */ 1);
     fc_batch b = {0};
     put_clock(self, &b);
     if (write_batch(self, &b) == 0)
@@ -121,7 +119,7 @@ static int store_state(leaderless *self, partition *p, fc_slice key, fc_slice be
     if (same && !saves_horizon)
         return 0;
     if (!same)
-        put_entry(self, &b, p, key, 0, after.n ? &after : NULL);
+        put_entry(self, &b, p, key, /* family */ 0, after.n ? &after : NULL); /* An empty state deletes the key. */
     /* Keep the index of tombstones and expiring values in step. A NULL value deletes an entry. */
     if (needs_purge_entry(before) != needs_purge_entry(after))
         put_entry(self, &b, p, key, PURGE_INDEX, needs_purge_entry(after) ? &(fc_slice){"", 0} : NULL);
@@ -212,7 +210,7 @@ static int read_entry(leaderless *self, uint32_t keyspace, fc_slice key, fc_grow
     int error = fc_read_begin(self->store, keyspace, NULL, &r);
     if (error)
         return error;
-    int found = fc_read_get(&r, key, false, &v);
+    int found = fc_read_get(&r, key, /* memory_only */ false, &v);
     if (found == 1) {
         found = fc_grow_add(out, v.value.p, v.value.n) ? 1 : -ENOMEM;
         fc_value_release(&v);
@@ -232,8 +230,9 @@ int leaderless_get(leaderless *self, partition *p, fc_slice key, fc_grow *out)
 /* Open an iterator that starts in `leaf` after the key `after`, and ends before the leaf `beyond`. */
 static int leaves_open(leaderless *self, partition *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
 {
+    /* A storage key starts with the partition number and the leaf, big-endian. */
     const char end[KEY_HEADER] = {(char)p->number, (char)(beyond >> 8), (char)beyond};
-    if (!build_leaf_key(self, p, leaf, after, 0))
+    if (!build_leaf_key(self, p, leaf, after, /* family */ 0))
         return -ENOMEM;
     if (after.n && !fc_grow_add(&self->key_buffer, "", 1)) /* With a NUL byte appended, it is the next possible key. */
         return -ENOMEM;
@@ -257,7 +256,6 @@ int leaderless_partition_open(leaderless *self, partition *p, fc_slice after, le
     return leaves_open(self, p, first_leaf, UINT16_MAX, after, out);
 }
 
-/* Advance the iterator. Returns 1 if it is at a key, 0 at the end, or an error. */
 int leaderless_leaf_next(leaf_scan *scan)
 {
     fc_view *view = fc_scan_view(scan->scan);
@@ -277,20 +275,22 @@ void leaderless_leaf_close(leaf_scan *scan) { fc_scan_close(scan->scan); }
 
 /* --- tombstone purging -------------------------------------------------------------------------------------------- */
 
-/* Purge the key of an index entry if that has become safe. Merging an empty state makes that check. */
+/* Purge the key of an entry in the purge index, if that has become safe. */
 static void sweep_one(leaderless *self, space *keyspace, fc_slice entry)
 {
     partition *p = &keyspace->partitions[partition_number_of(entry)];
     if (!p->tree || !p->is_replica)
         return;
-    fc_horizon_of(&p->horizon, self->clock.last);
-    leaderless_merge(self, p, without_header(entry), (fc_crdt_side){{0}, 0});
+    fc_horizon_of(&p->horizon, self->clock.last); /* This call brings the horizon up to date. */
+    /* Merging an empty state changes no value, but leaderless_merge purges the key if the horizon allows it. */
+    const fc_crdt_side empty = {{0}, 0};
+    leaderless_merge(self, p, without_header(entry), empty);
 }
 
 /* Check the next batch of tombstones and expiring values, resuming at the cursor and wrapping around at the end. */
 static void sweep(leaderless *self, space *keyspace)
 {
-    const char first = (char)PURGE_INDEX;
+    const char first = (char)PURGE_INDEX; /* The index starts at this storage key, after all values. */
     fc_slice from = keyspace->purge_cursor.len ? slice_of(&keyspace->purge_cursor) : (fc_slice){&first, 1};
     const fc_scan_options options = {.bounded_below = true, .lower = from};
     fc_scan *scan;
@@ -329,7 +329,7 @@ static int rehash_entry(leaderless *self, space *keyspace, fc_slice old, fc_slic
     int error;
     /* This runs during startup, so it can block for as long as the store is too busy to take the write. */
     for (;;) {
-        error = fc_store_write(self->store, &b, 0, &(fc_write_result){0});
+        error = fc_store_write(self->store, &b, /* flags */ 0, &(fc_write_result){0});
         if (error != FC_STORE_EBUSY)
             break;
         error = fc_store_wait_writable(self->store, UINT64_MAX);
@@ -358,6 +358,7 @@ static int load_entry(leaderless *self, space *keyspace, fc_slice stored, fc_sli
         /* New writes must get later timestamps than stored ones, even if the wall clock was set back. */
         fc_hlc_advance(&self->clock, fc_crdt_latest(state));
     }
+    /* Bytes 1 and 2 of a storage key hold its leaf, big-endian. It is out of date if the hash secret has changed. */
     uint32_t leaf = (uint32_t)(uint8_t)stored.p[1] << 8 | (uint8_t)stored.p[2];
     if (leaf != fc_hash_tree_leaf(p->tree, key))
         return rehash_entry(self, keyspace, stored, state, purge_entry);
@@ -386,6 +387,7 @@ static int load_partitions(leaderless *self, space *keyspace)
                 status = -ENOMEM;
         }
         fc_grow_reset(&record, 0);
+        /* New writes must be later than the horizon, or peers would take them for values that were deleted. */
         fc_hlc_advance(&self->clock, p->horizon.horizon);
         if (status < 0)
             return status;
@@ -419,7 +421,7 @@ static int record_quorum(leaderless *self, space *keyspace)
         keyspace->partitions[i].joined = false;
         leaderless_encode_partition(&b, &keyspace->partitions[i]);
     }
-    fc_batch_put(&b, METADATA, key, (fc_slice){(char[]){n, w}, 2}, 0);
+    fc_batch_put(&b, METADATA, key, (fc_slice){(char[]){n, w}, 2}, /* expires_ms */ 0);
     return write_batch(self, &b);
 }
 
@@ -490,7 +492,7 @@ static int record_kind(leaderless *self, const space *keyspace, fc_leaderless_er
     for (uint32_t i = 0; found && i < PARTITIONS; i++)
         leaderless_encode_partition(&b, &keyspace->partitions[i]);
     const char kind = (char)settings->kind;
-    fc_batch_put(&b, METADATA, key, (fc_slice){&kind, 1}, 0);
+    fc_batch_put(&b, METADATA, key, (fc_slice){&kind, 1}, /* expires_ms */ 0);
     return write_batch(self, &b);
 }
 
@@ -501,7 +503,7 @@ static int load_clock(leaderless *self)
     fc_grow_init(&encoded, FC_VARINT64_MAX);
     int found = read_entry(self, METADATA, CLOCK_KEY, &encoded);
     fc_slice rest = slice_of(&encoded);
-    fc_hlc_advance(&self->clock, leaderless_get_varint(&rest));
+    fc_hlc_advance(&self->clock, leaderless_get_varint(&rest)); /* A missing value reads as 0, which has no effect. */
     fc_grow_reset(&encoded, 0);
     return found < 0 ? found : 0;
 }
@@ -512,7 +514,7 @@ int leaderless_load(leaderless *self, fc_leaderless_error *detail)
     for (uint32_t i = 0; i < self->options.spaces_count && !error; i++) {
         space *keyspace = &self->spaces[i];
         fc_slice prefix = {keyspace->settings->prefix, strlen(keyspace->settings->prefix)};
-        error = fc_store_keyspace(self->store, prefix, NULL, true, &keyspace->id);
+        error = fc_store_keyspace(self->store, prefix, /* options */ NULL, /* create */ true, &keyspace->id);
         if (!error)
             error = record_kind(self, keyspace, detail);
         if (!error)

@@ -22,9 +22,6 @@ static int walk(const leaderless *self, leaf_scan *scan, fc_resp_out *names, uin
     }
 }
 
-/* Write one page of the keys of partition `number` that follow `after`. The reply has the read quorum, the key after
- * which to continue (empty at the end), and the keys. Returns 0, -EREMOTE if this node is not a synchronized replica,
- * or another error. */
 int fc_leaderless_list(leaderless *self, const fc_leaderless_space *keyspace, uint32_t number, fc_slice after,
                        fc_resp_out *out)
 {
@@ -35,7 +32,7 @@ int fc_leaderless_list(leaderless *self, const fc_leaderless_space *keyspace, ui
     int status = leaderless_partition_open(self, p, after, &scan);
     if (status)
         return status;
-    fc_resp_out names = fc_resp_out_growing(2ull * STEP_BYTES + FC_KEY_MAX, 2);
+    fc_resp_out names = fc_resp_out_growing(2ull * STEP_BYTES + FC_KEY_MAX, /* protocol */ 2);
     fc_grow last;
     fc_grow_init(&last, FC_KEY_MAX);
     uint64_t count = 0;
@@ -45,8 +42,9 @@ int fc_leaderless_list(leaderless *self, const fc_leaderless_space *keyspace, ui
         status = -ENOMEM;
     if (status >= 0) {
         bool has_more = status > 0;
+        /* The keys follow the read quorum and the cursor, which is empty at the end of the partition. */
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
-        fc_resp_put_integer(out, leaderless_quorum_of(p, false));
+        fc_resp_put_integer(out, leaderless_quorum_of(p, /* writes */ false));
         fc_resp_put_blob(out, has_more ? last.p : "", last.len);
         if (count)
             fc_resp_put_raw(out, names.p, names.n);
