@@ -112,6 +112,7 @@ static bool is_in_all(const request *r, zset_item *item)
     for (uint32_t i = 1; i < r->n; i++) {
         if (!find_in(&r->from[i], item->name, &score))
             return false;
+        /* As in Redis, only the first input's product is passed through `weighted`, which turns NaN into 0. */
         item->score = aggregate_scores(r->aggregate, item->score, r->from[i].weight * score);
     }
     return true;
@@ -189,6 +190,7 @@ static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const
     for (uint32_t i = 0; i < r->n; i++) {
         const entry *e = ks_find_source(k, keys[i], call);
         r->from[i] = (source){.weight = 1, .index = i};
+        /* The commands for sorted sets also accept plain sets as inputs. */
         if (e && entry_type(e) == KV_SET) {
             r->from[i].plain = entry_value(e);
         } else if (e && entry_type(e) == r->type) {
@@ -258,11 +260,12 @@ static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, ui
         return false;
     if (numkeys < 1)
         return ks_reply_error(out, no_keys);
-    if (numkeys > argc - at - 1)
+    uint32_t args_left = argc - at - 1;
+    if (numkeys > args_left)
         return ks_reply_syntax(out);
     r->n = (uint32_t)numkeys;
     const fc_slice *keys = args + at + 1;
-    return find_sources(k, keys, r, call, out) && read_options(keys + numkeys, argc - at - 1 - r->n, r, allowed, out);
+    return find_sources(k, keys, r, call, out) && read_options(keys + numkeys, args_left - r->n, r, allowed, out);
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
@@ -297,14 +300,15 @@ static void reply_cardinality(const request *r, fc_resp_out *out)
 static int combine_sets(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         set_operation *operation, const char *event)
 {
-    uint32_t first_input = event ? 2 : 1;
+    bool stores = event != NULL;
+    uint32_t first_input = stores ? 2 : 1;
     request r = {.type = KV_SET, .n = argc - first_input};
     if (find_sources(k, args + first_input, &r, call, out) &&
         ks_reserve_memory(k, result_bytes(&r, operation), call, out)) {
         dict *result = dict_new(false, ks_hash_key(k));
         dict_item item;
         operation(result, &r);
-        if (event) {
+        if (stores) {
             fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, result, event, call));
         } else {
             fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(result));

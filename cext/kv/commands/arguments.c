@@ -11,7 +11,7 @@ bool ks_read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out)
 {
     if (!ks_read_integer_or_reply(text, v, out))
         return false;
-    if (*v == INT64_MIN)
+    if (*v == INT64_MIN) /* Callers negate a negative count, which would overflow for this one. */
         return ks_reply_error(
             out, "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
     return true;

@@ -17,7 +17,7 @@ bool bitmap_parse_offset(fc_slice text, uint32_t width, uint64_t *offset)
     int64_t n;
     if (!ks_read_integer(text, &n))
         return false;
-    if (__builtin_mul_overflow(n, scaled ? width : 1, offset))
+    if (__builtin_mul_overflow(n, scaled ? width : 1, offset)) /* This also rejects a negative offset. */
         return false;
     return *offset / 8 < FC_STRING_MAX;
 }
@@ -209,6 +209,7 @@ static wide wrap(const field_operation *op, wide value)
  * the value overflows under OVERFLOW FAIL. */
 static void run_operation(bitmap_edit *change, const field_operation *op, fc_resp_out *out)
 {
+    /* `wide` has more than 64 bits, so an overflow of the field shows as a value outside [min, max]. */
     wide old = 0;
     if (change->e != NULL)
         old = wrap(op, bitmap_read(string_of(change->e), op->offset, op->width));

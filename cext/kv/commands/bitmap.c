@@ -24,12 +24,12 @@ static int setbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     uint64_t offset;
     int64_t bit;
-    if (!bitmap_parse_offset(args[2], 0, &offset))
+    if (!bitmap_parse_offset(args[2], /*width=*/0, &offset))
         return ks_reply_error(out, BAD_BIT_OFFSET);
     if (!ks_read_integer(args[3], &bit) || (bit != 0 && bit != 1))
         return ks_reply_error(out, "ERR bit is not an integer or out of range");
     bitmap_edit change;
-    if (!bitmap_edit_begin(&change, k, args[1], offset + 1, call, out))
+    if (!bitmap_edit_begin(&change, k, args[1], /*bits=*/offset + 1, call, out))
         return 0;
     fc_resp_put_integer(out, bit_at(string_of(change.e), offset));
     bitmap_write(&change, offset, 1, (uint64_t)bit);

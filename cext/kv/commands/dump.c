@@ -143,12 +143,15 @@ static void store(const restore_request *request, rdb_value *v)
         e = ks_add_collection(k, request->key, v->type, v->collection, request->call);
         v->collection = NULL;
     }
+    /* FREQ applies only under an LFU eviction policy, and IDLETIME only under the others. A negative value means that
+     * the option was not given. */
     if (request->frequency >= 0 && counts_accesses(k))
         ks_set_frequency(k, e, (uint8_t)request->frequency);
     if (request->idle_seconds >= 0 && !counts_accesses(k))
         ks_set_idle_seconds(k, e, (uint64_t)request->idle_seconds);
     if (request->expires)
         ks_set_expiry(k, e, (uint64_t)request->expires_ms);
+    /* Clients can block only on these types. */
     if (v->type == KV_LIST || v->type == KV_ZSET || v->type == KV_STREAM)
         ks_signal_ready(k, request->key);
     ks_notify(k, FC_NOTIFY_GENERIC, "restore", request->key);

@@ -157,10 +157,12 @@ typedef struct cell_span {
     uint32_t first, last;
 } cell_span;
 
+#define ROUNDING_MARGIN 1e-5 /* In degrees. */
+
 /* Returns the cells from `low` to `high`, with a margin for rounding errors. */
 static cell_span span_of(double low, double high, double limit)
 {
-    return (cell_span){cell_of(low - 1e-5, limit), cell_of(high + 1e-5, limit)};
+    return (cell_span){cell_of(low - ROUNDING_MARGIN, limit), cell_of(high + ROUNDING_MARGIN, limit)};
 }
 
 static bool is_too_fine(cell_span s, uint32_t shift) { return (s.last >> shift) - (s.first >> shift) >= COVER_SPAN; }
@@ -179,16 +181,18 @@ static uint32_t merge_ranges(geo_score_range *ranges, uint32_t n)
     return distinct;
 }
 
-/* Stores ascending ranges of scores that cover the area's bounding box, and returns their number. The reaches are in
- * degrees from the centre. */
+/* Stores ascending ranges of scores that cover the area's bounding box, and returns their number. */
 uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
 {
     geo_point center = area->center;
+    /* A reach is how far the box extends from its centre, in degrees. */
     double latitude_reach = degrees(area->half_height / EARTH_RADIUS);
     double longitude_reach = GEO_LONGITUDE_MAX;
     /* The area spans the most longitude on the parallel that is nearest to a pole. */
     double parallel_radius = cosine(radians(clamp(fabs(center.latitude) + latitude_reach, GEO_LATITUDE_MAX)));
     double half_angle = area->half_width / EARTH_RADIUS / 2;
+    /* Solve the haversine formula for the difference in longitude. Without a solution, the area spans all
+     * longitudes. */
     if (half_angle < M_PI_2 && sine(half_angle) < parallel_radius)
         longitude_reach = degrees(2 * (double)arcsine(sine(half_angle) / parallel_radius));
 
@@ -198,7 +202,7 @@ uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
     cell_span columns[2] = {
         span_of(center.longitude - longitude_reach, center.longitude + longitude_reach, GEO_LONGITUDE_MAX),
         span_of(wrapped - longitude_reach, wrapped + longitude_reach, GEO_LONGITUDE_MAX)};
-    uint32_t spans = fabs(center.longitude) + longitude_reach + 1e-5 < GEO_LONGITUDE_MAX ? 1 : 2;
+    uint32_t spans = fabs(center.longitude) + longitude_reach + ROUNDING_MARGIN < GEO_LONGITUDE_MAX ? 1 : 2;
 
     /* Cover the area with a few squares of 2^shift cells per side. The geohashes in a square are consecutive. */
     uint32_t shift = 0;

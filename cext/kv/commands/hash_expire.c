@@ -97,7 +97,7 @@ static bool read_request(request *r, const fc_slice *args, uint32_t argc, uint32
         if (fc_arg_is(args[i], "fields")) {
             if (!read_field_list(r, args + i + 1, argc - i - 1, step, out))
                 return false;
-            i += 1 + r->count * step;
+            i += 1 + r->count * step; /* Skip the count and the fields. */
             continue;
         }
         unsigned option;
@@ -165,7 +165,7 @@ static int change_fields(fc_keyspace *k, entry *e, const request *r, bool replie
         else if (replies_values)
             fc_resp_put_null(out);
         int outcome = exists ? REFUSED : NO_FIELD;
-        if (exists && r->options)
+        if (exists && r->options) /* HGETEX without options only reads. */
             outcome = change_field(change.value, r->fields[i], r, time_of(k, call->now_ms));
         if (!replies_values)
             fc_resp_put_integer(out, outcome);
@@ -186,7 +186,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     request r = {.command = name, .allowed = CONDITIONS};
     entry *e = ks_find(k, args[1], call);
     if (!ks_check_type(e, KV_HASH, out) || !read_time(&r, args[2], time_option, call, out) ||
-        !read_request(&r, args + 3, argc - 3, 1, call, out))
+        !read_request(&r, args + 3, argc - 3, /*step=*/1, call, out))
         return 0;
     r.options |= time_option;
     return change_fields(k, e, &r, false, call, out);

@@ -170,7 +170,7 @@ static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded,
 static void store(fc_keyspace *k, fc_slice key, entry *e, const sketch *s, const fc_call *call)
 {
     char encoded[DENSE_BYTES] = "HYLL";
-    size_t length = s->dense ? 0 : encode_sparse(s, encoded);
+    size_t length = s->dense ? 0 : encode_sparse(s, encoded); /* 0 means that it must be dense. */
     if (length > 0) {
         encoded[ENCODING_AT] = SPARSE;
     } else {

@@ -91,15 +91,17 @@ static void reply_matches(const match *matches, size_t count, uint32_t length, c
 /* Backtracks through the table and replies. The order of matches (last first) and tie-breaking follow Redis. */
 static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const options *o, fc_resp_out *out)
 {
+    /* The cell in row i and column j is the length of the LCS of the first i bytes of `a` and the first j bytes of
+     * `b`. */
     size_t row_length = b.n + 1;
     size_t i = a.n;
     size_t j = b.n;
     size_t match_count = 0;
     uint32_t length = table[i * row_length + j];
-    uint32_t unmatched = length;
+    uint32_t remaining = length;
     char *common = ks_malloc(length + 1);
     match *matches = ks_malloc((length + 1) * sizeof *matches);
-    while (unmatched > 0) {
+    while (remaining > 0) {
         if (a.p[i - 1] != b.p[j - 1]) {
             if (table[(i - 1) * row_length + j] > table[i * row_length + j - 1])
                 i--;
@@ -109,8 +111,9 @@ static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const optio
         }
         i--;
         j--;
-        unmatched--;
-        common[unmatched] = a.p[i];
+        remaining--;
+        common[remaining] = a.p[i];
+        /* The walk goes backwards, so this byte extends the latest match if it directly precedes it in both strings. */
         bool extends_match =
             match_count > 0 && matches[match_count - 1].a == i + 1 && matches[match_count - 1].b == j + 1;
         if (extends_match)

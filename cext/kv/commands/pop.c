@@ -243,6 +243,7 @@ int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     bool from_back, to_back;
     if (!read_sides(args + 3, &from_back, &to_back, out))
         return 0;
+    /* `move` returns 1 where BLMOVE would block, and has then written no reply. */
     bool source_is_missing = move(k, args[1], args[2], from_back, to_back, call, out) == 1;
     if (source_is_missing)
         fc_resp_put_null(out);

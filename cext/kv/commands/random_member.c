@@ -25,7 +25,7 @@ static void reply_member(const sampler *sample, uint32_t index)
         return;
     }
     dict_item item = dict_at(sample->value, index);
-    if (sample->with_values && sample->out->protocol > 2)
+    if (sample->with_values && sample->out->protocol > 2) /* RESP3 nests each pair, while RESP2 has a flat list. */
         fc_resp_put_aggregate(sample->out, FC_RESP_ARRAY, 2);
     ks_reply_text(sample->out, item.name);
     if (sample->with_values)
@@ -69,7 +69,7 @@ static void reply_distinct(const sampler *sample, uint32_t n, uint32_t wanted, u
 static void reply_with_repeats(const sampler *sample, uint32_t n, uint64_t count, uint64_t rng)
 {
     fc_resp_out *out = sample->out;
-    if (out->max && count > out->max / ELEMENT_BYTES_MIN) {
+    if (out->max && count > out->max / ELEMENT_BYTES_MIN) { /* Even the shortest elements would not fit. */
         out->failed = true;
         return;
     }

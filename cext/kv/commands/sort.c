@@ -145,7 +145,9 @@ static void reverse_items(item *items, size_t n)
 static bool sort_by_weights(fc_keyspace *k, const request *r, item *items, size_t n, const fc_call *call)
 {
     for (size_t i = 0; i < n; i++) {
-        items[i].weight = r->by.p != NULL ? look_up(k, r->by, items[i].text, call, true) : items[i].text;
+        bool has_by_pattern = r->by.p != NULL;
+        items[i].weight = has_by_pattern ? look_up(k, r->by, items[i].text, call, true) : items[i].text;
+        /* In a numeric sort, a missing or empty weight counts as 0. */
         if (!r->alpha && items[i].weight.n > 0 && !ks_read_double(items[i].weight, &items[i].number))
             return false;
     }

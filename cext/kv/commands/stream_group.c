@@ -150,8 +150,10 @@ static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     entry *e = find_group(k, args, call, &g, out);
     if (e == NULL)
         return 0;
+    /* The longest valid form has seven arguments. Redis reports the errors above first. */
     if (argc > 7)
         return ks_reply_subcommand_syntax(out, "xgroup", args[1]);
+    /* "$" is the stream's last ID. "-" and "+" are the lowest and highest possible IDs, and always parse. */
     if (is_symbol(args[4], '$'))
         g.last_id = stream_last(entry_value(e));
     else if (is_symbol(args[4], '-') || is_symbol(args[4], '+'))
@@ -295,16 +297,17 @@ static void transfer(claim *c, stream_pending p, list_pos at)
 {
     bool created = false;
     uint64_t now_ms = c->x.call->now_ms;
-    if (c->consumer == 0)
+    if (c->consumer == 0) /* Consumers are numbered from 1, so it has not been looked up yet. */
         c->consumer = stream_consumer_touch(c->x.value, &c->group, c->name, now_ms, &created);
     if (created)
         ks_notify(c->x.k, FC_NOTIFY_STREAM, "xgroup-createconsumer", entry_key(c->x.e));
     p.consumer = c->consumer;
+    /* IDLE or TIME may set the delivery time, but not to the future. */
     bool has_past_time = c->delivered_ms >= 0 && (uint64_t)c->delivered_ms < now_ms;
     p.delivered_ms = has_past_time ? (uint64_t)c->delivered_ms : now_ms;
     if (c->deliveries >= 0)
         p.deliveries = (uint64_t)c->deliveries;
-    else if (!c->just_ids)
+    else if (!c->just_ids) /* JUSTID does not count as a delivery. */
         p.deliveries++;
     stream_pending_put(c->x.value, &c->group, &p);
     if (c->just_ids)
@@ -373,7 +376,7 @@ static void claim_id(claim *c, stream_id id)
         c->changed |= stream_pending_remove(c->x.value, &c->group, id);
         return;
     }
-    stream_pending p = {.id = id, .deliveries = 1};
+    stream_pending p = {.id = id, .deliveries = 1}; /* What FORCE creates if the entry is not pending. */
     bool is_pending = stream_pending_find(c->x.value, &c->group, id, &p);
     bool may_claim = is_pending ? is_idle_enough(c, &p) : c->force;
     if (may_claim)

@@ -224,6 +224,7 @@ static void put_full_group(const stream *s, const stream_group *g, fc_slice name
         fc_resp_put_aggregate(out, FC_RESP_MAP, 5);
         ks_reply_text(field(out, "name"), name);
         put_count(out, "seen-time", c.seen_ms);
+        /* A consumer stores only one time, so it is reported for both fields. */
         put_count(out, "active-time", c.seen_ms);
         put_pending(s, g, &c, limit, out);
     }

@@ -236,6 +236,7 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (at_ms != 0 && at_ms <= (int64_t)time_of(k, call->now_ms)) {
         ks_delete_key(k, e);
     } else if (at_ms != 0 || ((o.given & PERSIST) && entry_expires(e) != 0)) {
+        /* Nothing lies between these calls: the first saves the old state, and the second sets the key's version. */
         ks_before_change(k, e);
         ks_after_change(e, call);
         ks_set_expiry(k, e, (uint64_t)at_ms);
@@ -287,7 +288,7 @@ static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    if (argc % 2 == 0)
+    if (argc % 2 == 0) /* The command's name and complete pairs make an odd number. */
         return ks_reply_error(out, "ERR wrong number of arguments for 'msetnx' command");
     bool all_absent = true;
     for (uint32_t i = 1; i < argc && all_absent; i += 2)

@@ -71,6 +71,7 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         return 0;
     fc_slice s = string_of(e);
     int64_t length = (int64_t)s.n;
+    /* Test this before clamping, which could turn both indexes into 0 and so select the first byte. */
     bool backwards = from < 0 && to < 0 && from > to;
     if (from < 0)
         from += length;

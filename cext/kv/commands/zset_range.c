@@ -113,7 +113,7 @@ static zset_iter walk(const zset *z, const range *r, uint32_t from, uint32_t to)
 static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool directed, bool *scores, fc_resp_out *out)
 {
     bool limited = false;
-    r->limit = -1;
+    r->limit = -1; /* No limit. */
     for (uint32_t i = 3; i < argc; i++) {
         if (scores && fc_arg_is(args[i], "withscores")) {
             *scores = true;
@@ -201,6 +201,7 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 /* --- counting and removing ---------------------------------------------------------------------------------------- */
 
+/* Implements ZCOUNT and ZLEXCOUNT, as the difference between the ranks at which the range begins and ends. */
 static int count(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, kind by)
 {
     range r = {.kind = by, .limit = -1};

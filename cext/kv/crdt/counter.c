@@ -19,6 +19,8 @@ static int64_t zigzag_decode(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)
 /* Decode the next actor's entry. Returns false, leaving `s` unchanged, at the end or on malformed input. */
 static bool next_entry(fc_slice *s, actor_entry *entry)
 {
+    /* The time of the deletion is stored as its distance (`age`) from the entry's time, which makes a shorter
+     * varint. */
     uint64_t age, sum, deleted;
     fc_slice at = *s;
     bool complete = crdt_get_varint(&at, &entry->actor) && crdt_get_varint(&at, &entry->time) &&
@@ -148,6 +150,7 @@ static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
     const actor_entry own = {.actor = stamp.actor, .time = stamp.time, .deleted_time = stamp.time};
+    /* Entries are sorted by actor, so the writer's own is inserted at its place, and replaces its earlier one. */
     bool own_written = false;
     for (actor_entry entry; next_entry(&body, &entry);) {
         if (!own_written && entry.actor >= own.actor) {

@@ -55,6 +55,7 @@ const char *fc_crdt_kind_name(fc_crdt_kind kind)
 
 int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest)
 {
+    /* A state is one byte for its kind, followed by a body that is not empty. */
     if (state.n < 2 || state.p[0] < FC_CRDT_REGISTER || state.p[0] > FC_CRDT_COUNTER)
         return FC_CRDT_EFORMAT;
     if (state.p[0] != (char)kind)

@@ -1,6 +1,8 @@
 /* Validation, merging and iteration for the set and siblings CRDTs. */
 #include "members.h"
 
+/* Read the next dot of a member. Returns false at the end of the list, and on truncated input, which also sets s->p to
+ * NULL. */
 bool crdt_next_dot(fc_slice *s, fc_stamp *dot)
 {
     if (crdt_get_varint(s, &dot->actor)) {
@@ -59,8 +61,9 @@ static bool validate_member(fc_slice *s, const context *known, fc_slice *text)
             return false;
         last = dot;
     }
-    bool is_complete = s->p != NULL;
-    return is_complete && last.actor != 0;
+    bool is_complete = s->p != NULL; /* crdt_next_dot clears `s` if the input is truncated. */
+    bool has_dots = last.actor != 0;
+    return is_complete && has_dots;
 }
 
 /* Validate a state: no time in its context may exceed `latest_allowed`, and its members must be valid and ascend.

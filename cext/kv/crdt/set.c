@@ -26,14 +26,15 @@ static fc_slice *sorted(const fc_slice *members, uint32_t *count)
  * delta with this context cancels those earlier additions. */
 static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, uint32_t count)
 {
-    crdt_split_context(&body);
+    crdt_split_context(&body); /* Skip the set's own context. */
     /* Both lists are sorted, so walk them side by side. */
     member m;
     for (bool more = crdt_next_member(&body, &m); more && count;) {
         int order = fc_slice_compare(m.text, *members);
         if (order == 0)
             for (fc_stamp dot; crdt_next_dot(&m.dots, &dot);)
-                crdt_context_add(seen, (dot_range){dot.actor, dot.time - 1, dot.time});
+                crdt_context_add(seen,
+                                 (dot_range){dot.actor, dot.time - 1, dot.time}); /* The range excludes its start. */
         if (order <= 0)
             more = crdt_next_member(&body, &m);
         if (order >= 0) {

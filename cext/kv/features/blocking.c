@@ -135,12 +135,14 @@ static bool finds_nothing(client *c, shard *sh, const fc_command *command, const
  * first for BLMPOP and BZMPOP. */
 static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    fc_slice text = args[command->keys[0].search == FC_SEARCH_COUNTED ? 1 : argc - 1];
-    char digits[64];
+    bool has_numkeys = command->keys[0].search == FC_SEARCH_COUNTED; /* BLMPOP or BZMPOP. */
+    fc_slice text = args[has_numkeys ? 1 : argc - 1];
+    char digits[64]; /* strtod needs a copy that ends with NUL. */
     size_t length = text.n < sizeof digits - 1 ? text.n : sizeof digits - 1;
     memcpy(digits, text.p, length);
     digits[length] = 0;
     double seconds = strtod(digits, NULL);
+    /* Round up, so that a tiny timeout does not become 0, which would mean none. */
     return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
 }
 
@@ -187,7 +189,8 @@ static bool must_yield(const membership *m)
 {
     const client *c = m->client;
     for (const remote_clients *remote = m->entry->remote; remote; remote = remote->next) {
-        uint8_t remote_db = (uint8_t)remote->value; /* The value is a waiter_rank. */
+        /* The value is a waiter_rank: the time at which the wait began, with the database in the lowest byte. */
+        uint8_t remote_db = (uint8_t)remote->value;
         bool has_waited_longer = remote_db == c->db && remote->value < waiter_rank(m->since_us, c->db);
         if (!has_waited_longer || reads_streams(c->blocked->command))
             continue;
@@ -510,6 +513,8 @@ static void on_key_ready(server *s, uint8_t db, fc_slice key)
 static void on_remote_waiter_changed(server *s, fc_slice key)
 {
     registry_entry *entry = kvs_registry_find(s, BLOCKING_KEYS, key);
+    /* yielded_ms is 0 unless a local client has let another node's client go first. While a script runs, the keyspace
+     * holds uncommitted changes and must not be examined. */
     if (!entry || !entry->yielded_ms || s->scripting)
         return;
     entry->yielded_ms = 0;

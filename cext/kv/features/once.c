@@ -39,6 +39,7 @@ static const char *validate(const server *s, const fc_slice *args, uint32_t argc
     int64_t ms;
     if (!args[TOKEN_AT].n || args[TOKEN_AT].n > TOKEN_BYTES_MAX)
         return "ERR the ONCE token must have 1 to 512 bytes";
+    /* The upper limit leaves room to add the current time without overflow. */
     if (!arg_number(args[TTL_AT], &ms) || ms <= 0 || ms > INT64_MAX / 2)
         return "ERR the time to keep the reply of ONCE must be a positive number of milliseconds below 2^62";
     if (!can_wrap(inner, args + WRAPPED_AT, argc - WRAPPED_AT))
@@ -63,6 +64,7 @@ static bool put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64
 {
     once_record record;
     fc_slice reply = {NULL, 0};
+    /* Build the SET command that would store a reply, only to obtain the key under which it is stored. */
     record_reply(&record, args, reply);
     fc_slice key = record.args[1];
     /* Check the version first, so that a new token does not count as a miss. */
@@ -98,7 +100,7 @@ static void run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *c
     kvs_run_command(sh, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT, call);
     fc_resp_out reply = *out;
     *out = client_out;
-    if (reply.failed) {
+    if (reply.failed) { /* The reply did not fit, so an error replaces it. */
         reply.failed = false;
         reply.n = 0;
         PUT_ERROR(&reply, "ERR the command was executed, but its reply exceeded ONCE's 64 MB limit and was discarded");

@@ -142,7 +142,7 @@ static void invalidate_all(shard *sh)
         return;
     for (client *c = sh->s->connections.first; c; c = c->next)
         if (tracking_of(c)) {
-            send_invalidation(c, (fc_slice){NULL, 0});
+            send_invalidation(c, (fc_slice){NULL, 0}); /* A NULL key stands for all keys. */
             kvs_registry_remove_all(c, TRACKED_KEYS);
         }
 }
@@ -151,6 +151,7 @@ static void invalidate_all(shard *sh)
 static void on_key_changed(shard *sh, fc_slice key, bool by_command)
 {
     server *s = sh->s;
+    /* A client with NOLOOP is not told about its own writes. */
     const client *writer = by_command ? s->current : NULL;
     if (!key.p) {
         invalidate_all(sh);

@@ -159,14 +159,17 @@ static void report_writes(server *s, const batch *b)
  * The transaction must then wait for the expiry to be logged, so that the key cannot reappear after a failover. */
 static bool reads_overdue_key(client *c, shard *sh, const batch *b)
 {
-    if (b->entry.len || !kvs_shard_may_have_overdue_keys(sh))
+    bool has_writes = b->entry.len > 0;
+    if (has_writes || !kvs_shard_may_have_overdue_keys(sh))
         return false;
     for (uint32_t i = 0; i < b->count; i++) {
         uint32_t argc;
+        /* Only commands that the keyspace executes have `run`. */
         const fc_slice *args = b->items[i].command->run ? kvs_batch_args(c->s, b, &b->items[i], &argc) : NULL;
         if (args && kvs_has_overdue_key(sh, b->items[i].db, b->items[i].command, args, argc))
             return true;
     }
+    /* The watched keys are not examined, so assume that one of them may be overdue. */
     return c->multi.watched_count > 0;
 }
 
@@ -305,6 +308,7 @@ static void put_denial(client *c, const fc_slice *args, uint32_t argc)
 /* Adds a queued command to `checked`, or its error if it is no longer allowed. Returns false if memory is exhausted. */
 static bool add_checked(client *c, batch *checked, const item *it)
 {
+    /* A refused command is replaced with this one, which replies with the error that is its only argument. */
     static const server_command denied = {.c.name = "denied", .run = put_denial};
     uint32_t argc;
     const fc_slice *args = kvs_batch_args(c->s, c->multi.commands, it, &argc);
@@ -317,6 +321,7 @@ static bool add_checked(client *c, batch *checked, const item *it)
     }
     if (!kvs_batch_add(checked, c, it->command, ITEM_COMMAND, args, argc))
         return false;
+    /* A queued SELECT changes the database of the commands after it. */
     kvs_predict_select(c->s, it->command, args, &c->multi.db);
     return true;
 }

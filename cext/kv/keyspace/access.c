@@ -110,6 +110,7 @@ void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
     fc_slice key;
     const char *p = report.p;
     const char *end = p + report.n;
+    /* Each record is one byte for the database, one for the access frequency, and the length-prefixed key. */
     while (end - p > 2) {
         uint8_t db = (uint8_t)p[0];
         uint8_t reported_frequency = (uint8_t)p[1];
@@ -119,7 +120,7 @@ void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
         if (p == NULL)
             break;
         use_database(k, db);
-        entry *e = ks_peek(k, key, 0);
+        entry *e = ks_peek(k, key, /*now_ms=*/0);
         if (e == NULL)
             continue;
         uint8_t local_frequency = ks_frequency(k, e);

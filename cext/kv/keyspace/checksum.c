@@ -90,6 +90,7 @@ static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes
     /* A hash, set or sorted set starts with its member count, which is 0 if a pack follows instead. */
     if (!packed && !v->started) {
         uint32_t member_count = 0;
+        /* An intset, or a hash with expiry times, has a mark before that count. */
         if (type != KV_ZSET && dict_has_mark(p, bytes->len))
             p += DICT_MARK_BYTES;
         p = fc_get_varint32(p, end, &member_count);

@@ -25,7 +25,8 @@
 #include "list.h"
 #include "zset.h"
 
-enum { LARGE_DICT = 1, INTSET = 2 };
+/* The flags in the low FORM_BITS bits of the varint that holds the logical size. */
+enum { LARGE_DICT = 1, INTSET = 2, FORM_BITS = 2 };
 
 /* The low bits of an item's varint. An even varint is an integer instead, shifted left by one bit. */
 enum { TAG_BITS = 2, TAG_MASK = 3, TAG_BYTES = 1, TAG_NEGATIVE = 3, TAG_HUNDREDTHS = 1, TAG_DOUBLE = 3 };
@@ -98,9 +99,10 @@ static packs packs_of(kv_type type, const void *value)
             return (packs){0};
         return (packs){.at = l->packs + l->first, .n = l->used, .items = l->count, .bytes = l->bytes};
     }
+    /* Only the pointer that matches `type` is used. */
     const zset *z = value;
     const dict *d = value;
-    if (type == KV_SET && d->width)
+    if (type == KV_SET && dict_is_intset(d))
         return (packs){0};
     pack *const *p = type == KV_ZSET ? &z->pack : &d->pack;
     if (*p == NULL)
@@ -118,25 +120,30 @@ static bool has_integers(packs held)
            ks_read_integer(pack_get(last, pack_before(last, last->end), NULL), &v);
 }
 
-/* Returns whether a collection is within the limits of the compact form. */
+/* Returns whether a collection is within the limits of the compact form. The limits keep a conversion fast, so they
+ * depend on how the collection is stored. */
 static bool is_small(kv_type type, const void *value)
 {
     if (type == KV_STRING || type == KV_STREAM)
         return false;
     packs held = packs_of(type, value);
     const dict *d = value;
-    if (type == KV_HASH && dict_deadline_count(d) > 0)
+    if (type == KV_HASH && dict_deadline_count(d) > 0) /* The compact form cannot store expiry times of fields. */
         return false;
-    if (type == KV_SET && d->width)
+    if (type == KV_SET && dict_is_intset(d))
         return dict_count(d) <= INTSET_MEMBERS_MAX;
     /* Of the collections without packs, only a small hash table of a hash or set qualifies. */
     if (held.n == 0) {
         if (type != KV_HASH && type != KV_SET)
             return false;
-        return d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL && dict_bytes(d) <= TEXT_BYTES_MAX;
+        if (d->table->view != NULL) /* A snapshot is still reading the table. */
+            return false;
+        return d->table->count <= TABLE_MEMBERS_MAX && dict_bytes(d) <= TEXT_BYTES_MAX;
     }
     if (held.items > ITEMS_MAX || held.bytes > BYTES_MAX)
         return false;
+    /* Numbers, including scores, shrink more than text does, so a collection that has them may exceed the lower limit
+     * for text. */
     return held.bytes <= TEXT_BYTES_MAX || type == KV_ZSET || has_integers(held);
 }
 
@@ -165,14 +172,14 @@ static unsigned form_of(kv_type type, const void *value)
     const dict *d = value;
     if (d->large)
         return LARGE_DICT;
-    return d->width ? INTSET : 0;
+    return dict_is_intset(d) ? INTSET : 0;
 }
 
 /* Writes the compact form of a small collection, without its length. Returns the end. */
 static char *encode(char *p, kv_type type, const void *value)
 {
     packs held = packs_of(type, value);
-    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 2 | form_of(type, value));
+    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << FORM_BITS | form_of(type, value));
     for (uint32_t i = 0; i < held.n; i++) {
         if (held.n > 1) {
             p = fc_put_varint(p, NODE_START);
@@ -266,6 +273,7 @@ static pack *get_pack(reader *r, kv_type type, uint64_t capacity)
         double score = type == KV_ZSET ? get_score(r) : 0;
         fc_slice text = get_text(r, digits + sizeof digits);
         if (type == KV_ZSET) {
+            /* In a pack, a sorted set's item is its raw score followed by its name. */
             memcpy(scored, &score, sizeof score);
             fc_slice_write(scored + sizeof score, text);
             text = (fc_slice){scored, sizeof score + text.n};
@@ -294,7 +302,7 @@ static void *decode(const entry *e, const fc_hash_key *key)
 {
     reader r = read_form(e);
     uint64_t head = get_varint(&r);
-    uint64_t logical_bytes = head >> 2;
+    uint64_t logical_bytes = head >> FORM_BITS;
     if (e->type == KV_LIST)
         return get_list(&r, logical_bytes);
     if (head & INTSET) {

@@ -36,6 +36,7 @@ static dict *new_table(bool has_values, const fc_hash_key *key)
 dict *dict_new(bool has_values, const fc_hash_key *key)
 {
     dict *d = new_pack(pack_new(), has_values, key);
+    /* A set starts as an intset of the narrowest width. A hash is never an intset. */
     d->width = has_values ? 0 : intset_width(0);
     return d;
 }
@@ -66,10 +67,11 @@ uint64_t dict_bytes(const void *value)
     if (d->pack == NULL)
         return bytes + members_bytes(d->table);
     if (!d->large) {
-        uint32_t items = d->width ? d->pack->count * INTEGER_COST : pack_used(d->pack);
+        uint32_t items = dict_is_intset(d) ? d->pack->count * INTEGER_COST : pack_used(d->pack);
         return bytes + sizeof *d->pack + items;
     }
-    /* The size that the same fields have in a hash table. */
+    /* A large hash that is still packed must report the size that it would have as a hash table. So for each field,
+     * the overhead of a table's pair replaces that of its two pack entries. */
     return bytes + MEMBERS_LOGICAL_OVERHEAD + pack_used(d->pack) + dict_count(d) * (PAIR_COST - 2 * PACK_SHORT_COST);
 }
 
@@ -194,7 +196,7 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value_at)
             *value_at = next;
             return at;
         }
-        if (d->has_values)
+        if (d->has_values) /* Skip the value. */
             pack_get(p, next, &next);
     }
     return p->end;
@@ -204,7 +206,7 @@ bool dict_find(const dict *d, fc_slice name, fc_slice *value)
 {
     int64_t integer;
     uint32_t at;
-    if (d->width)
+    if (dict_is_intset(d))
         return ks_read_integer(name, &integer) && intset_find(d->pack, d->width, integer, &at);
     if (d->pack) {
         if (find_packed(d, name, &at) == d->pack->end)
@@ -282,7 +284,7 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
 {
     int64_t integer;
     uint32_t at;
-    if (d->width && ks_read_integer(name, &integer)) {
+    if (dict_is_intset(d) && ks_read_integer(name, &integer)) {
         if (intset_find(d->pack, d->width, integer, &at))
             return false;
         if (d->pack->count < DICT_INTSET_COUNT) {
@@ -292,7 +294,7 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
             return true;
         }
     }
-    if (d->width)
+    if (dict_is_intset(d))
         /* The name is not an integer, or the set of integers is full. */
         convert_integers(d, 0);
     if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
@@ -360,7 +362,7 @@ static bool remove_text(dict *d, fc_slice name)
 
 bool dict_remove(dict *d, fc_slice name)
 {
-    bool removed = d->width ? remove_integer(d, name) : remove_text(d, name);
+    bool removed = dict_is_intset(d) ? remove_integer(d, name) : remove_text(d, name);
     if (FC_UNLIKELY(d->deadlines != NULL) && removed)
         zset_remove(d->deadlines, name);
     return removed;
@@ -406,7 +408,7 @@ bool dict_next(const dict *d, dict_iter *iter, dict_item *item)
 {
     if (iter->index >= dict_count(d))
         return false;
-    if (d->width) {
+    if (dict_is_intset(d)) {
         size_t n = fc_resp_format_integer(iter->digits, intset_at(d->pack, d->width, iter->index));
         *item = (dict_item){.name = {iter->digits, n}};
     } else if (d->pack) {
@@ -425,7 +427,7 @@ bool dict_next(const dict *d, dict_iter *iter, dict_item *item)
 dict_iter dict_from(const dict *d, uint32_t index)
 {
     dict_iter iter = {.index = index};
-    if (d->pack && !d->width)
+    if (d->pack && !dict_is_intset(d))
         iter.offset = pack_offset(d->pack, d->has_values ? 2 * index : index);
     return iter;
 }
@@ -528,7 +530,7 @@ int dict_write(const void *value, fc_grow *out)
 {
     const dict *d = value;
     bool timed = dict_deadline_count(d) > 0;
-    bool marked = timed || d->width;
+    bool marked = timed || dict_is_intset(d);
     /* A count of 0 announces a pack. See write_item for the formats. */
     if (!d->large && !marked) {
         bool written = fc_grow_add(out, "\0", 1) && pack_write(d->pack, out);
@@ -639,7 +641,7 @@ static const char *encoding_of(const void *value)
     const dict *d = value;
     if (d->large)
         return "hashtable";
-    if (d->width)
+    if (dict_is_intset(d))
         return "intset";
     return dict_deadline_count(d) ? "listpackex" : "listpack";
 }

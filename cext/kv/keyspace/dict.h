@@ -49,6 +49,9 @@ dict *dict_clone(const dict *d);
 bool dict_free(void *d, uint32_t items);
 uint64_t dict_bytes(const void *d);
 
+/* Returns whether the dict is a set of integers that is stored as a sorted array (intset.h). */
+static inline bool dict_is_intset(const dict *d) { return d->width != 0; }
+
 static inline uint32_t dict_count(const dict *d)
 {
     if (d->pack == NULL)

@@ -86,7 +86,7 @@ static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capa
     entry *e = ks_malloc(HEADER_BYTES + key.n + capacity);
     e->hash = hash;
     e->key_n = (uint32_t)key.n;
-    e->type = type & 7;
+    e->type = type & 7; /* The bit field has three bits. */
     e->compact = false;
     e->queued = false;
     e->counted = false;
@@ -426,7 +426,8 @@ static entry *add_entry_like(fc_keyspace *k, const entry *from, fc_slice key, vo
 {
     bool is_inline = from->type == KV_STRING && !(from->flags & EXTERNAL);
     fc_slice inlined = is_inline ? string_of(from) : (fc_slice){NULL, 0};
-    entry *e = add_entry(k, key, from->type, is_inline ? inline_capacity((uint32_t)key.n, inlined.n) : 0);
+    uint32_t capacity = is_inline ? inline_capacity((uint32_t)key.n, inlined.n) : 0;
+    entry *e = add_entry(k, key, from->type, capacity);
     e->flags |= from->flags & (EXTERNAL | EDITED);
     e->version = call->index;
     if (is_inline) {

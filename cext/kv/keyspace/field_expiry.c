@@ -41,6 +41,7 @@ bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
     uint64_t last_deadline_ms = 0;
     uint32_t observed = k->observed;
     while (*limit > 0) {
+        /* d->deadlines is sorted by expiry time, which is stored as the score, so its first field expires first. */
         zset_item item;
         zset_iter iter = zset_from(d->deadlines, 0, false);
         if (!zset_next(&iter, &item) || (uint64_t)item.score > k->now_ms)

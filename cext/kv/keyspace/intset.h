@@ -51,6 +51,7 @@ static inline bool intset_find(const pack *p, uint8_t width, int64_t v, uint32_t
 /* REQUIRES: intset_width(v) <= width. */
 static inline void intset_insert(pack **p, uint8_t width, uint32_t index, int64_t v)
 {
+    /* The encoding is little-endian, so the first `width` bytes hold the whole value. */
     char bytes[8];
     fc_put64(bytes, (uint64_t)v);
     uint32_t at = pack_open_gap(p, (*p)->begin + index * width, width);

@@ -113,12 +113,14 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
             fc_keyspace_set_time(k, call->now_ms);
         k->index = call->index;
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
-            ks_lazy_free_step(k, 16);
+            ks_lazy_free_step(k, /*items=*/16); /* Each write frees a little of the deleted data. */
         if (is_out_of_memory(k, c, args, argc, call))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
     } else if (has_fields_expiring_by(k, call->now_ms)) {
+        /* A read must not see expired hash fields, but only a write may remove them for good. */
         return read_ahead(k, c, args, argc, call, out);
     }
+    /* The retry of a blocked command does not count as another hit or miss. */
     k->count_lookups = (c->flags & FC_COMMAND_READS) && !call->waited;
     int waits = c->run(k, args, argc, call, out);
     k->count_lookups = false;

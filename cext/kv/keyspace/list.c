@@ -323,6 +323,7 @@ list_pos list_remove(list *l, list_pos where)
     if (p->count > 0)
         return normalize_pos(l, where);
     drop_pack(l, where.pack);
+    /* The next node has taken the index of the dropped one. If there is none, the position is the end of the list. */
     if (where.pack < l->used)
         where.at = (*pack_at(l, where.pack))->begin;
     else if (l->used > 0)

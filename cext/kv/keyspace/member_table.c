@@ -305,7 +305,7 @@ void members_view_end(members *t)
     if (view == NULL)
         return;
     for (uint32_t i = 0; i <= view->count / MEMBER_SLOTS; i++) {
-        for (uint32_t at = 0; view->segments[i] && at < MEMBER_SLOTS; at++)
+        for (uint32_t at = 0; view->segments[i] != NULL && at < MEMBER_SLOTS; at++)
             free(view->segments[i][at]);
         free(view->segments[i]);
     }

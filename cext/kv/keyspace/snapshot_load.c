@@ -58,10 +58,12 @@ static const char *load_header(fc_keyspace *k, const char *p, const char *end)
     return p;
 }
 
+/* Appends the part record at `p` to the large value that is being loaded. Returns the end of the record, or NULL. */
 static const char *load_part(fc_keyspace *k, const char *p, const char *end)
 {
     fc_slice part;
-    p = read_long_slice(p + 1, end, &part);
+    const char *after_tag = p + 1;
+    p = read_long_slice(after_tag, end, &part);
     if (p != NULL && !fc_grow_add(&k->parts, part.p, part.n))
         fc_out_of_memory(0);
     return p;
@@ -102,6 +104,7 @@ static bool is_valid(const fc_keyspace *k, const record *r)
     bool in_parts = r->flags & SNAPSHOT_IN_PARTS;
     if (r->type == KV_STRING)
         return r->value.n <= FC_STRING_MAX && !in_parts;
+    /* The parts of a large collection come before its record, so they must have been loaded. */
     return !in_parts || k->parts.len > 0;
 }
 

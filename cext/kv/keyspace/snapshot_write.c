@@ -216,7 +216,8 @@ static bool emit_buffered(fc_keyspace *k, fc_grow *out)
         return false;
     k->snapshot.emitted += LENGTH_BYTES + length;
     if (k->snapshot.emitted == buffered->len) {
-        fc_grow_reset(buffered, 1u << 16);
+        const size_t kept_capacity = 1u << 16;
+        fc_grow_reset(buffered, kept_capacity);
         k->snapshot.emitted = 0;
     }
     return true;
@@ -279,7 +280,8 @@ void fc_keyspace_snapshot_end(fc_keyspace *k)
 {
     while (k->snapshot.view_n > 0)
         ks_end_first_view(k);
-    if (k->snapshot.checksum.counted)
+    bool is_checksum_running = k->snapshot.checksum.counted != NULL;
+    if (is_checksum_running)
         ks_checksum_end(k);
     if (k->snapshot.on)
         ks_free_collection(k, KV_SET, k->snapshot.saved);

@@ -142,7 +142,8 @@ static uint64_t find_number(const list *l, uint64_t scope, fc_slice name)
 static uint64_t add_number(list *l, uint64_t scope, fc_slice name)
 {
     char encoded_number[WORD];
-    /* STATE records sort by number, so the scope's last one has the highest. */
+    /* STATE records sort by number, so the scope's last one has the highest. To find it, seek to where the next kind
+     * of record would start, and step back. */
     list_pos after_states = seek(l, prefix(scope, STATE + 1));
     fc_slice last_state = match(l, list_before(l, after_states), prefix(scope, STATE));
     uint64_t number = last_state.p ? word_at(last_state, 0) + 1 : 1;
@@ -204,9 +205,10 @@ bool stream_group_find(const stream *s, fc_slice name, stream_group *g)
     return number && load_group(s->groups, number, g);
 }
 
+/* Writes the group's STATE record: its last ID, its number of pending entries and its count of entries read. */
 void stream_group_save(stream *s, const stream_group *g)
 {
-    record key = state_key(0, g->number);
+    record key = state_key(/*scope=*/0, g->number);
     record r = with_id(key, g->last_id);
     r = with_word(r, g->pending);
     r = with_word(r, (uint64_t)g->entries_read);
@@ -339,6 +341,7 @@ uint64_t stream_consumer_touch(stream *s, const stream_group *g, fc_slice name, 
 void stream_consumer_delete(stream *s, stream_group *g, const stream_consumer *c, fc_slice name)
 {
     list *l = s->groups;
+    /* An OWNED record holds the consumer's number in word 0, and then the ID of one of its pending entries. */
     record owned = owned_prefix(g->number, c->number);
     /* Removing the PENDING record invalidates `at`, so each round searches again. */
     for (list_pos at = seek(l, owned); match(l, at, owned).p; at = seek(l, owned)) {
@@ -376,6 +379,7 @@ static bool read_pending(fc_slice item, stream_pending *p)
 {
     if (item.p == NULL)
         return false;
+    /* The record consists of words, of which the ID takes the first two. */
     *p = (stream_pending){.id = id_at(item, 0),
                           .consumer = word_at(item, 2),
                           .delivered_ms = word_at(item, 3),
@@ -449,7 +453,7 @@ stream_iter stream_pending_from(const stream *s, const stream_group *g, uint64_t
 
 bool stream_next_pending(stream_iter *it, stream_pending *p)
 {
-    if (it->consumer == 0)
+    if (it->consumer == 0) /* The iterator covers the whole group. */
         return read_pending(next_item(it, prefix(it->group, PENDING)), p);
     /* A consumer's OWNED record holds only the entry's ID, which leads to its PENDING record. */
     fc_slice owned = next_item(it, owned_prefix(it->group, it->consumer));

@@ -120,19 +120,21 @@ bool fc_keyspace_needs_sweep(const fc_keyspace *k)
  * passed. Returns the number of removed keys and fields. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
 {
+    enum { EXPIRIES_PER_BATCH = 64, FREES_PER_BATCH = 1024 };
     uint32_t total_removed = 0;
     uint64_t deadline_ns = fc_monotonic_ns() + budget_ns;
     bool more = true;
-    if (k->trial.on)
+    if (k->trial.on) /* A suspended script has uncommitted changes, which must be rolled back first. */
         return 0;
     k->now_ms = time_of(k, now_ms);
     ks_compact_queued(k, true);
     while (more) {
-        uint32_t removed = (uint32_t)ks_remove_expired(k, 64);
+        uint32_t removed = (uint32_t)ks_remove_expired(k, EXPIRIES_PER_BATCH);
         total_removed += removed;
-        bool freed = ks_lazy_free_step(k, 1024);
+        bool freed = ks_lazy_free_step(k, FREES_PER_BATCH);
         more = (removed > 0 || freed) && fc_monotonic_ns() < deadline_ns;
     }
+    /* Clients may be blocked on a key that has just expired, such as the readers of a stream's group. */
     if (k->ready.len > 0)
         ks_report_ready(k);
     return total_removed;

@@ -30,6 +30,7 @@ static bucket *alloc_segment(uint32_t i)
     return memset(p, 0, bytes);
 }
 
+/* Frees segment `i`, which has 2^i buckets. A large segment was allocated with mmap. */
 static void free_segment(bucket *p, uint32_t i)
 {
     size_t bytes = sizeof(bucket) << i;
@@ -138,8 +139,8 @@ static void shrink(table *t)
     uint64_t last = t->buckets;
     rehash_bucket(t, bucket_at(t, last));
     uint32_t segment = segment_of(last);
-    bool starts_segment = last + 1 == UINT64_C(1) << segment;
-    if (starts_segment) {
+    uint64_t first_of_segment = (UINT64_C(1) << segment) - 1;
+    if (last == first_of_segment) {
         free_segment(t->segment[segment], segment);
         t->segment[segment] = NULL;
     }
@@ -202,6 +203,8 @@ entry *table_find_hash(const table *t, uint64_t hash)
 
 void table_prefetch(const table *t, const uint64_t *hashes, uint32_t n)
 {
+    /* Request all buckets before reading any, so that their cache misses overlap. Then request the entries whose tags
+     * match. */
     for (uint32_t i = 0; i < n; i++)
         __builtin_prefetch(home_of(t, hashes[i]));
     for (uint32_t i = 0; i < n; i++) {

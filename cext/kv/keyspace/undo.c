@@ -196,6 +196,7 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     FOR_DATABASES (k, db) /* Removing expired keys may have advanced the timer wheels. */
         fc_wheel_rewind(&k->tables[db]->wheel, t->now_ms);
     use_database(k, t->db);
+    /* Undo the changes from the newest to the oldest. */
     const undo_record *records = (void *)t->log.p;
     while (t->log.len > 0) {
         t->log.len -= sizeof *records;

@@ -150,7 +150,7 @@ static void remove_ranked(zset *z, rank_node *m)
     z->table->bytes -= cost_of(member_name(&m->member));
     ranks_remove(z->ranks, m);
     members_remove(z->table, &m->member);
-    if (FC_UNLIKELY(z->table->tracked))
+    if (FC_UNLIKELY(z->table->tracked)) /* In a trial, the undo log keeps the node for the rollback. */
         undo_add((undo_record){undo_remove_ranked, z, m, 0}, cost_of(member_name(&m->member)));
     else
         free(m);
@@ -268,7 +268,7 @@ bool zset_next(zset_iter *iter, zset_item *item)
     if (iter->z->pack) {
         uint32_t next;
         *item = packed_item(iter->z->pack, iter->offset, &next);
-        if (iter->left > 0)
+        if (iter->left > 0) /* A reverse iterator must not step before the first item. */
             iter->offset = iter->reverse ? pack_before(iter->z->pack, iter->offset) : next;
     } else {
         *item = (zset_item){member_name(&iter->at->member), iter->at->score};

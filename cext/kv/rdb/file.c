@@ -76,7 +76,8 @@ static void read_header(fc_rdb_parser *p, rdb_reader *r)
     if (version_at > 0)
         for (; at < HEADER_BYTES && header.p[at] >= '0' && header.p[at] <= '9'; at++)
             p->version = p->version * 10 + (uint64_t)(header.p[at] - '0');
-    if (at < HEADER_BYTES || p->version == 0)
+    bool is_parsed_whole = at == HEADER_BYTES;
+    if (!is_parsed_whole || p->version == 0)
         rdb_fail(r, header.p, "the file does not start with an RDB header, such as REDIS0010");
     else if (!rdb_is_known_version(p->version))
         rdb_fail_unsupported(r, header.p + version_at,
@@ -229,6 +230,7 @@ fc_rdb_status fc_rdb_parse(fc_rdb_parser *p, fc_slice input, fc_rdb_record *reco
             return FC_RDB_MORE;
         if (r.error != NULL)
             return r.unsupported ? FC_RDB_UNSUPPORTED : FC_RDB_CORRUPT;
+        /* The record is complete, so it now counts towards the file's checksum and offset. */
         size_t consumed = (size_t)(r.p - r.start);
         p->crc = rdb_crc64(p->crc, r.start, consumed);
         p->offset += consumed;

@@ -66,6 +66,7 @@ rdb_reader rdb_open_payload(fc_slice payload)
         rdb_fail(&r, r.end, "the payload ends before its version and checksum");
         return r;
     }
+    /* The footer is a little-endian version of 2 bytes, then an 8-byte checksum of everything before the checksum. */
     r.end -= RDB_FOOTER_BYTES;
     const char *checksum_at = r.end + 2;
     unsigned version = (uint8_t)r.end[0] | (unsigned)(uint8_t)r.end[1] << 8;
@@ -220,7 +221,8 @@ fc_slice rdb_read_string(rdb_reader *r, fc_grow *buffer)
 {
     const char *at = r->p;
     uint8_t first = at < r->end ? (uint8_t)*at : 0;
-    if (first < STRING_INT8 || first > STRING_LZF) {
+    bool is_plain = first < STRING_INT8 || first > STRING_LZF;
+    if (is_plain) {
         uint64_t n = rdb_read_length(r);
         if (n > FC_STRING_MAX)
             rdb_fail(r, at, TOO_LONG);
@@ -229,7 +231,7 @@ fc_slice rdb_read_string(rdb_reader *r, fc_grow *buffer)
     r->p++;
     if (first == STRING_LZF)
         return read_compressed(r, at, buffer);
-    unsigned width = 1u << (first - STRING_INT8);
+    unsigned width = 1u << (first - STRING_INT8); /* The tags for 1, 2 and 4 bytes are consecutive. */
     int number = (int)rdb_read_signed(r, width);
     const size_t capacity = sizeof "-2147483648";
     int length = snprintf(resize(buffer, capacity), capacity, "%d", number);

@@ -77,7 +77,7 @@ static rdb_item read_listpack_data(rdb_reader *p)
     if (tag < 0xE0) { /* A signed 13-bit integer. */
         const int sign_bit = 0x1000;
         int bits = (tag & 0x1F) << 8 | rdb_read_byte(p);
-        return integer_item((bits ^ sign_bit) - sign_bit);
+        return integer_item((bits ^ sign_bit) - sign_bit); /* Sign extension. */
     }
     if (tag < 0xF0) /* A string with a 12-bit length. */
         return text_item(p, (uint64_t)(tag & 0x0F) << 8 | rdb_read_byte(p));

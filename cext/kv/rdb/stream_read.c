@@ -74,6 +74,7 @@ static void add_entry(loader *l, stream_id id)
 {
     const rdb_item *items = (const rdb_item *)(void *)l->entry.p;
     size_t count = l->entry.len / sizeof *items;
+    /* The scratch buffer holds an array of slices, followed by room for the digits of each item. */
     size_t scratch = count * (sizeof(fc_slice) + RDB_DIGITS_MAX);
     size_t bytes = 0;
     for (size_t i = 0; i < count; i++)

@@ -178,7 +178,8 @@ static void write_group(rdb_writer *w, const stream *s, const stream_group *g)
     write_id(w, g->last_id);
     rdb_write_length(w, (uint64_t)g->entries_read);
     rdb_write_length(w, g->pending);
-    for (stream_iter it = stream_pending_from(s, g, 0, STREAM_ID_MIN); stream_next_pending(&it, &p);) {
+    /* Consumer 0 selects the pending entries of the whole group. */
+    for (stream_iter it = stream_pending_from(s, g, /*consumer=*/0, STREAM_ID_MIN); stream_next_pending(&it, &p);) {
         write_raw_id(w, p.id);
         rdb_write_le(w, p.delivered_ms, 8);
         rdb_write_length(w, p.deliveries);

@@ -54,7 +54,8 @@ static uint64_t read_trailing_deadline(rdb_items *it, uint8_t type)
 {
     if (type == RDB_TYPE_VALKEY_HASH_TTL) {
         int64_t at_ms = rdb_read_signed(it->r, 8);
-        /* Valkey stores -1 for none. Other times that are not positive are in the past, as 1 is. */
+        /* Valkey stores -1 for none. Any other time below 1 has expired. It is returned as 1, which has also expired,
+         * because 0 would mean none. */
         if (at_ms == -1)
             return 0;
         return at_ms > 0 ? (uint64_t)at_ms : 1;
@@ -62,7 +63,8 @@ static uint64_t read_trailing_deadline(rdb_items *it, uint8_t type)
     if (type != RDB_TYPE_HASH_LISTPACK_TTL)
         return 0;
     rdb_item at = rdb_items_require(it);
-    if (at.text.p != NULL || at.integer < 0)
+    bool is_integer = at.text.p == NULL;
+    if (!is_integer || at.integer < 0)
         rdb_items_fail(it, "the expiry time of a hash field is invalid");
     return (uint64_t)at.integer;
 }

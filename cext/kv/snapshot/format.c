@@ -69,6 +69,7 @@ int kvs_snapshot_reader_next(snapshot_reader *r)
 {
     char block_header[BLOCK_HEADER_BYTES], expected[BLOCK_HEADER_BYTES];
     fc_grow *block = &r->block;
+    /* r->header.bytes counts the bytes read so far, so it is the offset of the next block. */
     uint64_t data_at = r->header.bytes + sizeof block_header;
     int64_t bytes_left = fc_file_size(r->file) - (int64_t)data_at;
     if (bytes_left < 0)
@@ -78,7 +79,7 @@ int kvs_snapshot_reader_next(snapshot_reader *r)
         return error;
     uint32_t size = fc_get32(block_header);
     block->len = 0;
-    if (size > bytes_left || !fc_grow_reserve(block, size + 1))
+    if (size > bytes_left || !fc_grow_reserve(block, size + 1)) /* With 1 more, even an empty block has a buffer. */
         return -EILSEQ;
     error = size ? fc_file_read(r->file, block->p, size, data_at) : 0;
     if (error)

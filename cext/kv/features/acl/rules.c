@@ -126,7 +126,7 @@ static const char *add_key_pattern(fc_grow *keys, fc_slice rule)
     if (allows_all(keys, "~* "))
         return "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any "
                "effect. Try 'resetkeys' to start with an empty list of patterns";
-    if (!access)
+    if (!access) /* kvs_key_pattern could not parse the rule. */
         return SYNTAX;
     for (fc_slice rest = list_text(keys), word; kvs_next_word(&rest, &word);) {
         if (!fc_slice_equal(kvs_key_pattern(word, &old_access), pattern))

@@ -65,9 +65,12 @@ void kvs_acl_create_users(server *s)
     acl_state *a = acl_of(s);
     a->s = s;
     a->default_user = new_user(DEFAULT_USER, (fc_slice){"", 0});
+    /* The control plane's user has the name of the default user, but all permissions. */
     a->internal_user = new_user(DEFAULT_USER, (fc_slice){ALL_PERMISSIONS, strlen(ALL_PERMISSIONS)});
     a->internal_user->principal.is_internal = true;
     a->log_max = DEFAULT_LOG_ENTRIES;
+    /* A login is unconfirmed if its login.at_ms is at least confirmed_ms. Starting just above the special value
+     * LOGIN_CONFIRMED makes every login with a real timestamp unconfirmed, and no other. */
     a->confirmed_ms = LOGIN_CONFIRMED + 1;
     a->protected_mode = true;
 }
@@ -215,7 +218,10 @@ static bool may_keep_listening(const client *c)
         for (const membership *m = c->memberships[kind].first; m; m = m->client_next)
             if (!kvs_acl_allows_channel(user_of(c), registry_entry_name(m->entry), kind == PATTERNS))
                 return false;
-    return !is_monitor(c) || !kvs_acl_check(user_of(c), &(fc_slice){"monitor", 7}, 1).reason;
+    if (!is_monitor(c))
+        return true;
+    const fc_slice monitor_request[] = {{"monitor", sizeof "monitor" - 1}};
+    return kvs_acl_check(user_of(c), monitor_request, 1).reason == DENIED_NOTHING;
 }
 
 /* Returns whether the user still permits the command in which the client is blocked, whose arguments are stored
@@ -287,13 +293,14 @@ void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t c
     for (uint32_t i = 0; i < a->count; i++)
         a->users[i]->deleted = a->users[i] != a->default_user;
     for (const user_definition *d = definitions; d < definitions + count; d++) {
-        if (!d->value.n || d->name.n > USER_NAME_MAX)
+        bool is_deleted = d->value.n == 0;
+        if (is_deleted || d->name.n > USER_NAME_MAX)
             continue;
         acl_user *u = fc_slice_equal(d->name, DEFAULT_USER) ? a->default_user : kvs_acl_find_user(s, d->name);
         if (!u) {
             u = new_user(d->name, d->value);
         } else {
-            u->references++;
+            u->references++; /* For the new array. The old array's reference is released below. */
             u->deleted = false;
         }
         if (!fc_slice_equal(d->value, (fc_slice){u->definition, strlen(u->definition)}))
@@ -301,13 +308,14 @@ void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t c
         users[kept++] = u;
     }
     for (uint32_t i = 0; i < a->count; i++) {
-        if (a->users[i]->deleted)
+        if (a->users[i]->deleted) /* Clients may still refer to it, so it loses all permissions. */
             redefine(a, a->users[i], (fc_slice){"", 0}, generation);
         release(a->users[i]);
     }
     free(a->users);
     a->users = users;
     a->count = kept;
+    /* `redefine` stores the new generation in each user that it changes, and in `a`. */
     if (a->generation == generation)
         s->users_version = s->settings_version;
     for (client *c = s->connections.first, *next; c; c = next) {

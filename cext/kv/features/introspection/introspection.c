@@ -211,7 +211,7 @@ static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
     }
     fc_slice subcommand = {bar + 1, name.n - length - 1};
     const fc_command *row = kvs_find_subcommand(kvs_spec_find(name_of(c)), subcommand);
-    if (!row || !row->syntax)
+    if (!row || !row->syntax) /* A subcommand without a syntax has nothing to document. */
         return false;
     if (out)
         put_doc(out, c, row, false);

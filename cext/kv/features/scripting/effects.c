@@ -112,12 +112,16 @@ void kvs_script_execute(scripts *engine, const fc_command *command, const fc_sli
     call.memory = engine->memory;
     call.no_touch = engine->client->no_touch;
     call.db = engine->db;
-    if (engine->flags & SCRIPT_ALLOW_OOM)
+    if (engine->flags & SCRIPT_ALLOW_OOM) /* A limit of 0 is no limit. */
         call.memory.soft = 0;
+    /* A write keeps the seed of its log entry, so that replicas repeat its random choices. Each read needs a new
+     * one. */
     if (!writes)
         call.seed = fc_hash_next(&engine->s->rng);
     else if (!admit_write(engine, command, total_bytes(args, argc), before.bytes))
         return;
+    /* Record the keys that are read if the client tracks them, or if a CLIENT command earlier in its transaction may
+     * turn tracking on. */
     if (engine->follows_client_command || engine->client->caches_reads)
         kvs_each_read_key(engine->client, command, args, argc, record_read);
     bool would_block = fc_keyspace_run(k, command, args, argc, &call, out) == 1;
@@ -126,7 +130,8 @@ void kvs_script_execute(scripts *engine, const fc_command *command, const fc_sli
     if (!writes)
         return;
     if (is_oom_error(out)) {
-        if (engine->applied != engine->applied_before) /* An error would leave only some of the writes done. */
+        /* If the script has already written, an error would leave it half done, so abort it as a whole. */
+        if (engine->applied != engine->applied_before)
             engine->stop = TOO_MUCH_DATA;
     } else if (fc_keyspace_trial_stats(k).changes != before.changes) {
         /* Once a script has written, its remaining writes are admitted too, so that it does not stop halfway. */
@@ -142,6 +147,7 @@ void kvs_script_publish(scripts *engine, const fc_slice *args)
     const uint32_t argc = 3; /* PUBLISH channel message */
     if (!effects_fit(engine, total_bytes(args, argc)))
         return;
+    /* The message goes into the log entry only if that is how it reaches the other nodes. */
     fc_grow *to = engine->s->topology->logs_broadcasts ? &engine->output->entry : &engine->output->unlogged;
     require_memory(kvs_args_pack(to, 0, args, argc));
 }
@@ -256,6 +262,7 @@ static void run_script(scripts *engine, const item *it)
         run_script_once(engine, args, argc);
     else
         kvs_script_run(engine, it->command, args, argc);
+    /* Measure from the start of the script, even if its commands have moved the timer's starting point. */
     s->timing.last_ns = started_ns;
     uint64_t took_us;
     if (kvs_record_timing(s, it->command, &took_us))
@@ -275,7 +282,7 @@ static void copy_command(scripts *engine, const item *it)
         fc_call call = entry_call(engine->output->entry.p, engine->output->entry.len, engine->applied + 1);
         call.waited = it->kind == ITEM_RETRY;
         call.db = it->db;
-        if (!call.waited)
+        if (!call.waited) /* The retry of a blocked command has no memory limit. */
             call.memory = engine->memory;
         kvs_run_command(s->scripting, it->command, args, argc, &call);
         /* The output batch is applied without memory limits, so a refused write must be replaced with its error. */
@@ -285,10 +292,14 @@ static void copy_command(scripts *engine, const item *it)
             return;
         }
         engine->applied++;
+        /* Discard the reply. The client gets the one that is produced when the output batch is applied. */
         s->out.n = 0;
         s->out.failed = false;
     }
+    /* Only commands that the keyspace executes have `run`. CLIENT runs later, and may then turn on the tracking of keys
+     * that the following scripts have read. */
     engine->follows_client_command |= !it->command->run && !strcmp(it->command->name, "client");
+    /* A read may show a key as expired, and the batch then needs a log entry (see run_trial). */
     engine->has_plain_reads |= !it->logged && it->command->run;
     require_memory(kvs_batch_add_copy(s, engine->output, engine->input, it));
 }
@@ -509,8 +520,8 @@ static bool is_busy(const scripts *engine)
     return !engine->stop && threshold_ms && kvs_coarse_ns() - engine->started_ns >= threshold_ms * FC_NS_PER_MS;
 }
 
-/* Schedules the next time slice of a trial that has yielded. A script that has run too long is aborted on a follower or
- * during shutdown, and makes the server reply BUSY. */
+/* Schedules the next time slice of a trial that has yielded. If the script has run for too long, a follower or a server
+ * that is shutting down aborts it, and any other server starts to reply BUSY. */
 static void suspend_trial(scripts *engine)
 {
     server *s = engine->s;
@@ -527,7 +538,7 @@ static void suspend_trial(scripts *engine)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "a script has run for %" PRIu32 " ms, so clients receive BUSY; %s KILL stops it",
                      s->settings.script_busy_ms, engine->function ? "FUNCTION" : "SCRIPT");
-        kvs_clients_release_all_held(s);
+        kvs_clients_release_all_held(s); /* The clients that were waiting now get BUSY. */
     }
     fc_loop_later(s->loop, &engine->resume);
 }

@@ -39,11 +39,11 @@ static int find_task(lua_State *L)
 static int store_task(lua_State *L)
 {
     task *t = lua_touserdata(L, 1);
-    find_task(L);
+    find_task(L); /* This pushes the cache and the script's entry in it. */
     if (!t->found) {
         void *stored = lua_newuserdata(L, t->source.n);
         memcpy(stored, t->source.p, t->source.n);
-        lua_setfield(L, -3, t->name);
+        lua_setfield(L, -3, t->name); /* cache[name] = stored */
     }
     return 0;
 }

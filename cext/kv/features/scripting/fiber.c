@@ -52,6 +52,7 @@ static __attribute__((noinline)) bool prepare(fiber *f)
     if (mprotect(f->mapping + GUARD_BYTES, STACK_BYTES, PROT_READ | PROT_WRITE) < 0 || getcontext(&f->own) < 0)
         return false;
     f->own.uc_stack = (stack_t){.ss_sp = f->mapping + GUARD_BYTES, .ss_size = STACK_BYTES};
+    /* makecontext passes only ints, so the fiber's address is split into two arguments. */
     makecontext(&f->own, (void (*)(void))fiber_main, 2, (unsigned)(address >> 32), (unsigned)address);
     return true;
 }

@@ -260,7 +260,8 @@ const char *kvs_script_parse_keys(script_call *call)
     int64_t keys;
     if (!arg_number(call->args[2], &keys))
         return call->is_function ? "ERR Bad number of keys provided" : "ERR value is not an integer or out of range";
-    if (keys > (int64_t)call->argc - 3)
+    int64_t args_after_numkeys = (int64_t)call->argc - 3;
+    if (keys > args_after_numkeys)
         return "ERR Number of keys can't be greater than number of args";
     call->keys = (uint32_t)keys;
     return keys < 0 ? "ERR Number of keys can't be negative" : NULL;

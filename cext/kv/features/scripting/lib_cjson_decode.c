@@ -174,6 +174,7 @@ static void fill_array(decoder *d, int depth)
 /* Reads the rest of an object into the table on top of the stack. */
 static void fill_object(decoder *d, int depth)
 {
+    /* The second argument lists the allowed tokens, where 's' is a string. Reading a string pushes it as the key. */
     if (read_token(d, "s}", "object key string") == '}')
         return;
     for (;;) {
@@ -217,7 +218,7 @@ int kvs_script_decode_json(lua_State *L)
                  .text = text,
                  .p = text};
     lua_pushnil(L); /* This reserves the slot BUFFER. */
-    push_value(&d, VALUE_TOKENS, 1);
-    read_token(&d, "$", "the end");
+    push_value(&d, VALUE_TOKENS, /*depth=*/1);
+    read_token(&d, "$", "the end"); /* Only the end of the input may follow the value. */
     return 1;
 }

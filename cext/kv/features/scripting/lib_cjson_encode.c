@@ -91,6 +91,7 @@ static int array_length(lua_State *L, const json_settings *settings)
     }
     if (count == 0 || highest > INT_MAX)
         return 0;
+    /* As in lua-cjson, a ratio of 0 allows any gaps, and an array no longer than sparse_safe is always accepted. */
     bool is_too_sparse =
         settings->sparse_ratio && highest > count * settings->sparse_ratio && highest > settings->sparse_safe;
     if (!is_too_sparse)

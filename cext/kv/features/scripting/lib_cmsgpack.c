@@ -139,16 +139,18 @@ static void pack_value(packer *w, int depth)
     if (type == LUA_TSTRING) {
         size_t n;
         const char *p = lua_tolstring(L, -1, &n);
-        put_size(w, n, FIXSTR, 32, STR8, 1);
+        put_size(w, n, FIXSTR, /*fixed_end=*/32, STR8, /*width=*/1);
         kvs_pack_bytes(w, p, n);
     } else if (type == LUA_TNUMBER) {
         pack_number(w, lua_tonumber(L, -1));
     } else if (type == LUA_TTABLE && depth < PACK_DEPTH_MAX) {
         pack_table(w, depth);
     } else if (type == LUA_TBOOLEAN) {
-        put_head(w, BOOLEAN + (unsigned)lua_toboolean(L, -1), 0, 0);
+        /* The type byte of true follows that of false. */
+        put_head(w, BOOLEAN + (unsigned)lua_toboolean(L, -1), /*value=*/0, /*width=*/0);
     } else {
-        put_head(w, NIL, 0, 0);
+        /* As in Redis, any other type, and a table that is nested too deeply, becomes nil. */
+        put_head(w, NIL, /*value=*/0, /*width=*/0);
     }
     lua_pop(L, 1);
 }

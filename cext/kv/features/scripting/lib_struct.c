@@ -137,7 +137,7 @@ static void add_number(const format *f, luaL_Buffer *out, double number)
     uint64_t bits = encode_number(f, number);
     for (size_t i = 0; i < f->size; i++) {
         size_t byte = significance(f, i);
-        luaL_addchar(out, byte < 8 ? bits >> (8 * byte) : 0);
+        luaL_addchar(out, byte < 8 ? bits >> (8 * byte) : 0); /* A field wider than 64 bits is padded with zeros. */
     }
 }
 

@@ -123,10 +123,12 @@ static fc_slice read_class(matcher *m, const char *p)
     return (fc_slice){p, length};
 }
 
+/* Returns whether `c` matches one pattern item: a literal character or ".", a named class such as "%a", or a set such
+ * as "[a-z]". */
 static bool in_class(matcher *m, char c, fc_slice class)
 {
     const unsigned char *p = (const unsigned char *)class.p;
-    charge(m, class.n);
+    charge(m, class.n); /* A long set takes longer to test, so it counts as more steps. */
     if (class.n == 1)
         return *p == '.' || *p == (unsigned char)c;
     if (*p == '%')
@@ -338,6 +340,7 @@ static void push_capture(matcher *m, int index, fc_slice whole)
     }
 }
 
+/* Pushes the captures and returns their number. If the pattern has none and `at_least` is 1, pushes the whole match. */
 static int push_captures(matcher *m, fc_slice whole, int at_least)
 {
     int count = m->count > at_least ? m->count : at_least;

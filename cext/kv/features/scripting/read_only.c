@@ -20,21 +20,22 @@ static int refuse_read(lua_State *L)
  * hidden metatable. With `strict`, reading a missing field is an error. */
 int kvs_script_new_view(lua_State *L)
 {
-    if (lua_toboolean(L, 2)) {
+    bool strict = lua_toboolean(L, 2);
+    if (strict) {
         lua_createtable(L, 0, 1);
         lua_pushcfunction(L, refuse_read);
         lua_setfield(L, -2, "__index");
         lua_setmetatable(L, 1);
     }
-    lua_newtable(L);
-    lua_createtable(L, 0, 3);
+    lua_newtable(L);          /* The view. */
+    lua_createtable(L, 0, 3); /* Its metatable. */
     lua_pushvalue(L, 1);
     lua_setfield(L, -2, "__index");
     lua_pushcfunction(L, refuse_write);
     lua_setfield(L, -2, "__newindex");
     lua_pushboolean(L, false);
-    lua_setfield(L, -2, "__metatable");
-    lua_pushvalue(L, -1);
+    lua_setfield(L, -2, "__metatable"); /* This keeps scripts from reading or replacing the metatable. */
+    lua_pushvalue(L, -1);               /* lua_setmetatable pops this copy, and the original is returned. */
     lua_setmetatable(L, -3);
     return 2;
 }

@@ -145,7 +145,7 @@ static bool put_verbatim(lua_State *L, fc_resp_out *out)
     fc_slice format, text;
     bool valid = kvs_script_string_field(L, "format", &format) && kvs_script_string_field(L, "string", &text);
     if (valid) {
-        char padded[3] = {' ', ' ', ' '};
+        char padded[3] = {' ', ' ', ' '}; /* In RESP, the format has exactly three characters. */
         memcpy(padded, format.p, format.n < sizeof padded ? format.n : sizeof padded);
         fc_resp_put_verbatim(out, padded, text.p, text.n);
     }
