@@ -134,7 +134,7 @@ static void unite(void *to, const request *r)
 {
     zset_item item;
     double earlier_score;
-    if (r->type == KV_ZSET)
+    if (r->type == KV_ZSET) /* Add the scores in the same order as Redis, so that the sums round alike. */
         qsort(r->from, r->n, sizeof *r->from, smaller_first);
     for (uint32_t i = 0; i < r->n; i++)
         for (source_iter iter = begin(&r->from[i]); next(&r->from[i], &iter, &item);) {
@@ -168,7 +168,9 @@ static void subtract(void *to, const request *r)
 {
     zset_item item;
     /* With many small inputs, removing their members is cheaper than looking up each member of the first in them. */
-    bool by_removal = r->sizes.first / 16 > r->sizes.distinct / r->n;
+    const uint64_t size_ratio_min = 16;
+    uint64_t average_size = r->sizes.distinct / r->n;
+    bool by_removal = r->sizes.first / size_ratio_min > average_size;
     for (source_iter iter = begin(r->from); next(r->from, &iter, &item);)
         if (by_removal || !is_in_another(r, item.name))
             put(to, r, item);
@@ -350,14 +352,16 @@ static int combine_sorted(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
                           set_operation *operation, options allowed, const char *event, const char *no_keys)
 {
     request r;
-    bool may_run = read_request(k, args, argc, event ? 2 : 1, &r, allowed, call, out, no_keys);
-    if (may_run && event)
+    bool stores = event != NULL;
+    uint32_t numkeys_at = stores ? 2 : 1; /* A destination comes first. */
+    bool may_run = read_request(k, args, argc, numkeys_at, &r, allowed, call, out, no_keys);
+    if (may_run && stores)
         may_run = ks_reserve_memory(k, result_bytes(&r, operation), call, out);
     if (may_run) {
         zset *result = zset_new(ks_hash_key(k));
         zset_item item;
         operation(result, &r);
-        if (event) {
+        if (stores) {
             fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, result, event, call));
         } else {
             ks_reply_scored_head(zset_count(result), r.scores, out);
@@ -380,7 +384,7 @@ KS_VARIANT(ks_cmd_zdiffstore, combine_sorted, subtract, 0, "zdiffstore", NO_KEYS
 int ks_cmd_zintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     request r;
-    if (read_request(k, args, argc, 1, &r, LIMIT, call, out, NO_KEYS("zintercard")))
+    if (read_request(k, args, argc, /*at=*/1, &r, LIMIT, call, out, NO_KEYS("zintercard")))
         reply_cardinality(&r, out);
     free(r.from);
     return 0;

@@ -73,7 +73,7 @@ static bit_range resolve_range(fc_slice s, bit_range r, int64_t unit)
         r.last = length - 1;
 
     if (r.first > r.last)
-        return (bit_range){1, 0};
+        return (bit_range){.first = 1, .last = 0}; /* An empty range. */
     return (bit_range){r.first * unit, (r.last + 1) * unit - 1};
 }
 
@@ -123,11 +123,11 @@ static int64_t find_bit(fc_slice s, bit_range r, bool bit)
 static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
-    bit_range r = {0, -1};
+    bit_range r = {.first = 0, .last = -1}; /* The whole string. */
     int64_t bits_per_unit = 8;
     if (e == NULL)
         return 0;
-    if (argc == 3 || argc > 5)
+    if (argc == 3 || argc > 5) /* A start needs an end. */
         return ks_reply_syntax(out);
     if (argc > 2 && !ks_read_integer_or_reply(args[2], &r.first, out))
         return 0;
@@ -148,7 +148,7 @@ static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 /* Implements `BITPOS key bit [start [end [BYTE|BIT]]]`. A missing key counts as a string of zeros. */
 static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    bit_range r = {0, -1};
+    bit_range r = {.first = 0, .last = -1}; /* The whole string. */
     int64_t bit;
     int64_t bits_per_unit = 8;
     if (!ks_read_integer_or_reply(args[2], &bit, out))
@@ -164,6 +164,7 @@ static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return ks_reply_syntax(out);
     if (argc > 3 && !ks_read_integer_or_reply(args[3], &r.first, out))
         return 0;
+    /* Redis checks the unit before the end, which decides the error if both are invalid. */
     if (argc > 5 && !read_unit(args[5], &bits_per_unit, out))
         return 0;
     if (argc > 4 && !ks_read_integer_or_reply(args[4], &r.last, out))

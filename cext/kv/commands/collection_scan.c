@@ -57,6 +57,8 @@ static void reply_small(scan *s, const void *value)
 static uint64_t reply_batch(scan *s, const void *value, uint64_t cursor)
 {
     uint64_t count = ks_collection_count(s->type, value);
+    /* The scan runs backwards, because a removal moves the last member into the gap, where a forward scan would miss
+     * it. */
     uint64_t end = cursor == 0 || cursor > count ? count : cursor;
     uint64_t start = end > s->options.count ? end - s->options.count : 0;
     if (s->type == KV_ZSET) {

@@ -10,7 +10,7 @@ bool ks_read_database(fc_slice text, uint8_t *db, fc_resp_out *out)
     int64_t number;
     if (!ks_read_integer_or_reply(text, &number, out))
         return false;
-    if (number != (int32_t)number)
+    if (number != (int32_t)number) /* Redis has a different error for a number beyond 32 bits. */
         return ks_reply_error(out, "ERR value is out of range, value must between -2147483648 and 2147483647");
     if (number < 0 || number >= FC_DATABASES)
         return ks_reply_error(out, OUT_OF_RANGE);
@@ -38,7 +38,7 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
             ks_signal_database_ready(k, db); /* Readers of consumer groups stop waiting. */
         }
     }
-    if (all || call->db != FC_SYSTEM_DB)
+    if (all || call->db != FC_SYSTEM_DB) /* Clients cannot see the system database. */
         ks_notify_flushed(k);
     return ks_reply_ok(out);
 }
@@ -49,6 +49,7 @@ static KS_VARIANT(flushdb, flush, false);
 static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t a, b;
+    /* Redis parses the indexes as 32-bit integers, and has a different error for a number that does not fit. */
     if (!ks_read_integer(args[1], &a) || a != (int32_t)a)
         return ks_reply_error(out, "ERR invalid first DB index");
     if (!ks_read_integer(args[2], &b) || b != (int32_t)b)
@@ -56,13 +57,13 @@ static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (a < 0 || a >= FC_DATABASES || b < 0 || b >= FC_DATABASES)
         return ks_reply_error(out, OUT_OF_RANGE);
     if (a != b) {
-        ks_notify_expired(k);
+        ks_notify_expired(k); /* Otherwise the events of expired keys would name the wrong database. */
         ks_exchange_tables(k, (uint8_t)a, (uint8_t)b);
         if (k->trial.on)
             ks_trial_tables_exchanged(k, (uint8_t)a, (uint8_t)b);
         ks_signal_database_ready(k, (uint8_t)a);
         ks_signal_database_ready(k, (uint8_t)b);
-        ks_notify_flushed(k);
+        ks_notify_flushed(k); /* As after a flush, any key may have changed. */
     }
     return ks_reply_ok(out);
 }

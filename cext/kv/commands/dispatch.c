@@ -37,6 +37,8 @@ static inline name read_name(fc_slice text)
 {
     const uint64_t lower = 0x2020202020202020ull;
     name name = {0, 0, text.n};
+    /* The key is the length with the first and last bytes, which may overlap. It covers a name of up to 16 bytes
+     * whole. */
     if (text.n >= 8) {
         memcpy(&name.first, text.p, 8);
         memcpy(&name.last, text.p + text.n - 8, 8);

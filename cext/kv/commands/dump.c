@@ -18,7 +18,8 @@ static int dump(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     }
     rdb_value v = rdb_value_of(e);
-    rdb_writer w = rdb_writer_of(out->max > 0 ? out->max : out->capacity);
+    size_t reply_max = out->max > 0 ? out->max : out->capacity; /* A buffer without `max` cannot grow. */
+    rdb_writer w = rdb_writer_of(reply_max);
     rdb_write_payload(&w, &v);
     if (w.failed)
         out->failed = true; /* Like any other reply that exceeds the output limit. */
@@ -43,6 +44,7 @@ typedef struct restore_request {
 /* Parses the options of RESTORE; IDLETIME and FREQ exclude each other. Returns false after an error reply. */
 static bool read_options(restore_request *request, const fc_slice *args, uint32_t argc, bool *absolute)
 {
+    /* `frequency` and `idle_seconds` are negative until their option has been read. */
     for (uint32_t i = 4; i < argc; i++) {
         if (fc_arg_is(args[i], "replace")) {
             request->replace = true;
@@ -73,6 +75,7 @@ static bool read_request(restore_request *request, const fc_slice *args, uint32_
     bool absolute = false;
     int64_t ttl;
     request->key = args[1];
+    /* -1 means that the option is not given. */
     request->idle_seconds = -1;
     request->frequency = -1;
     if (!read_options(request, args, argc, &absolute))
@@ -83,7 +86,7 @@ static bool read_request(restore_request *request, const fc_slice *args, uint32_
         return false;
     if (ttl < 0)
         return ks_reply_error(request->out, "ERR Invalid TTL value, must be >= 0");
-    request->expires = ttl > 0;
+    request->expires = ttl > 0; /* A TTL of 0 means no expiry. */
     return ks_read_expiry(args[2], MILLISECONDS, !absolute, "restore", request->call, &request->expires_ms,
                           request->out);
 }
@@ -190,7 +193,8 @@ static int restorefrom(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     if (payload.failed)
         fc_out_of_memory(payload.out.len);
     rdb_value v = {0};
-    if (decode(&request, (fc_slice){payload.out.len > 0 ? payload.out.p : "", payload.out.len}, &v)) {
+    fc_slice joined = {payload.out.len > 0 ? payload.out.p : "", payload.out.len}; /* Its pointer is never NULL. */
+    if (decode(&request, joined, &v)) {
         ks_remove_entry(k, ks_find(k, args[3], call));
         ks_notify(k, FC_NOTIFY_GENERIC, "del", args[3]);
         store(&request, &v);

@@ -111,6 +111,7 @@ static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     int64_t until;
     if (ks_read_expiry(args[1], MILLISECONDS, true, "pauseexpiry", call, &until, out)) {
         k->paused_until_ms = until > (int64_t)call->now_ms ? (uint64_t)until : 0;
+        /* If the pause has just ended, the keyspace's time catches up now. */
         fc_keyspace_set_time(k, call->now_ms);
         ks_reply_ok(out);
     }

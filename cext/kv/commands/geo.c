@@ -15,7 +15,7 @@ bool geo_read_point(const fc_slice *args, geo_point *p, fc_resp_out *out)
         return ks_reply_not_float(out);
     if (fabs(p->longitude) <= GEO_LONGITUDE_MAX && fabs(p->latitude) <= GEO_LATITUDE_MAX)
         return true;
-    char error[768];
+    char error[768]; /* %f prints a huge double with more than 300 digits. */
     snprintf(error, sizeof error, "ERR invalid longitude,latitude pair %f,%f", p->longitude, p->latitude);
     return ks_reply_error(out, error);
 }
@@ -78,12 +78,13 @@ static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
             xx = true;
         else if (!fc_arg_is(args[at], "ch"))
             break;
-    if ((argc - at) % 3 || (nx && xx))
+    bool has_whole_triples = (argc - at) % 3 == 0;
+    if (!has_whole_triples || (nx && xx))
         return ks_reply_syntax(out);
     /* Each `longitude latitude member` becomes `score member`, after the same key and options. */
     fc_slice *zadd_args = ks_malloc(argc * sizeof *zadd_args);
     memcpy(zadd_args, args, at * sizeof *args);
-    char (*scores)[21] = ks_malloc(argc / 3 * sizeof *scores);
+    char (*scores)[sizeof "18446744073709551615"] = ks_malloc(argc / 3 * sizeof *scores);
     uint32_t zadd_argc = at;
     for (uint32_t i = 0; at < argc; i++) {
         geo_point p;

@@ -12,6 +12,9 @@ typedef enum search_form {
     BY_OPTIONS,    /* GEOSEARCH */
 } search_form;
 
+/* The order of the matches. by_distance uses the value as its sign. Unsorted matches are in order of score. */
+enum { FARTHEST_FIRST = -1, UNSORTED = 0, NEAREST_FIRST = 1 };
+
 typedef struct search {
     search_form form;
     bool writes;
@@ -20,7 +23,7 @@ typedef struct search {
     double unit; /* Metres per unit of the distances in the request and the reply. */
     bool from_member, from_point, by_radius;
     bool with_distance, with_hash, with_point;
-    int order;     /* 1: nearest first, -1: farthest first, 0: by score. */
+    int order;     /* NEAREST_FIRST, FARTHEST_FIRST or UNSORTED. */
     int64_t count; /* 0: no limit. */
     bool any;      /* Stop after `count` matches, although others may be nearer. */
     const fc_slice *destination;
@@ -116,7 +119,7 @@ static uint32_t read_option(search *query, const fc_slice *args, uint32_t left, 
         return 1;
     }
     if (fc_arg_is(args[0], "asc") || fc_arg_is(args[0], "desc")) {
-        query->order = fc_arg_is(args[0], "asc") ? 1 : -1;
+        query->order = fc_arg_is(args[0], "asc") ? NEAREST_FIRST : FARTHEST_FIRST;
         return 1;
     }
     if (left >= 2 && fc_arg_is(args[0], "count")) {
@@ -170,14 +173,14 @@ static bool read_search(search *query, const fc_slice *args, uint32_t argc, fc_r
     if (query->form == AROUND_POINT) {
         if (!geo_read_point(args + 2, &query->area.center, out) || !read_radius(query, args + 4, out))
             return false;
-        at = 6;
+        at = 6; /* After `key longitude latitude radius unit`. */
     } else if (query->form == AROUND_MEMBER) {
         /* As in Redis, the radius around a member of a missing key is not validated. */
         if (query->source && (!read_member(query, args[2], out) || !read_radius(query, args + 3, out)))
             return false;
-        at = 5;
+        at = 5; /* After `key member radius unit`. */
     } else {
-        at = query->writes ? 3 : 2;
+        at = query->writes ? 3 : 2; /* After `[destination] key`. */
     }
     while (at < argc) {
         uint32_t used = read_option(query, args + at, argc - at, out);
@@ -186,8 +189,8 @@ static bool read_search(search *query, const fc_slice *args, uint32_t argc, fc_r
         at += used;
     }
     /* COUNT without ANY asks for the nearest members, so it implies ASC. */
-    if (query->count > 0 && query->order == 0 && !query->any)
-        query->order = 1;
+    if (query->count > 0 && query->order == UNSORTED && !query->any)
+        query->order = NEAREST_FIRST;
     return check_options(query, args[0], out);
 }
 
@@ -235,7 +238,7 @@ static match *find_matches(search *query, uint32_t *found)
             matches[(*found)++] = m;
         }
     }
-    if (query->order != 0 && *found > 0)
+    if (query->order != UNSORTED && *found > 0)
         qsort_r(matches, *found, sizeof *matches, by_distance, &query->order);
     if (query->count > 0 && query->count < *found)
         *found = (uint32_t)query->count;

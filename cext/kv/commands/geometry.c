@@ -123,7 +123,7 @@ static double north_south_distance(geo_point a, geo_point b)
 double geo_distance(geo_point a, geo_point b)
 {
     double sin_half_longitude = (double)sine((radians(b.longitude) - radians(a.longitude)) / 2);
-    if (sin_half_longitude == 0)
+    if (sin_half_longitude == 0) /* The points are on the same meridian. */
         return north_south_distance(a, b);
     double sin_half_latitude = (double)sine((radians(b.latitude) - radians(a.latitude)) / 2);
     double haversine = sin_half_latitude * sin_half_latitude + cosine(radians(a.latitude)) *

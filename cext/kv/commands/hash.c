@@ -10,7 +10,7 @@
 static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    const char *arity_error, bool return_count)
 {
-    if (argc % 2)
+    if (argc % 2) /* The command's name, the key and complete pairs make an even number. */
         return ks_reply_error(out, arity_error);
     edit change = edit_begin(k, args[1], KV_HASH, call, out);
     if (change.value == NULL)

@@ -52,9 +52,11 @@ static bool add_option(request *r, fc_slice word, unsigned *option, fc_resp_out 
     char text[160];
     *option = option_named(word) & r->allowed;
     if (*option == 0) {
-        snprintf(text, sizeof text, "ERR unknown argument: %.*s", (int)(word.n < 128 ? word.n : 128), word.p);
+        int shown_bytes = (int)(word.n < 128 ? word.n : 128);
+        snprintf(text, sizeof text, "ERR unknown argument: %.*s", shown_bytes, word.p);
         return ks_reply_error(out, text);
     }
+    /* A command that allows conditions allows nothing else, so any other option so far is another condition. */
     if ((*option & CONDITIONS) && (r->options & ~*option))
         return ks_reply_error(out, "ERR Multiple condition flags specified");
     if ((*option & (FNX | FXX)) && (r->options & (FNX | FXX)))
@@ -205,7 +207,8 @@ static int change_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     entry *e = ks_find(k, args[1], call);
     if (!ks_check_type(e, KV_HASH, out))
         return 0;
-    bool is_valid = option ? read_fields(&r, args, argc, out) : read_request(&r, args + 2, argc - 2, 1, call, out);
+    bool is_valid =
+        option ? read_fields(&r, args, argc, out) : read_request(&r, args + 2, argc - 2, /*step=*/1, call, out);
     if (is_valid)
         change_fields(k, e, &r, replies_values, call, out);
     return 0;
@@ -222,7 +225,7 @@ static bool may_set_fields(const dict *d, const request *r)
         return true;
     bool must_exist = !(r->options & FNX);
     for (uint32_t i = 0; i < r->count; i++)
-        if (dict_find(d, r->fields[2 * i], NULL) != must_exist)
+        if (dict_find(d, r->fields[2 * i], NULL) != must_exist) /* Names and values alternate. */
             return false;
     return true;
 }
@@ -232,7 +235,7 @@ static bool may_set_fields(const dict *d, const request *r)
 static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     request r = {.command = "hsetex", .allowed = FNX | FXX | TIMES | KEEPTTL};
-    if (!read_request(&r, args + 2, argc - 2, 2, call, out))
+    if (!read_request(&r, args + 2, argc - 2, /*step=*/2, call, out))
         return 0;
     edit change = edit_begin(k, args[1], KV_HASH, call, out);
     if (change.value == NULL)
@@ -240,7 +243,7 @@ static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     bool may_set = may_set_fields(change.value, &r);
     for (uint32_t i = 0; may_set && i < r.count; i++) {
         dict_put(change.value, r.fields[2 * i], r.fields[2 * i + 1]);
-        if (!(r.options & (TIMES | KEEPTTL)))
+        if (!(r.options & (TIMES | KEEPTTL))) /* As with HSET, a new value removes the field's TTL. */
             dict_set_deadline(change.value, r.fields[2 * i], 0);
     }
     edit_end_with_event(&change, may_set, "hset");

@@ -76,7 +76,7 @@ static void dense_set(char *encoded, uint32_t index, uint8_t value)
     uint32_t shift = index * 6 % 8;
     uint32_t difference = (uint32_t)(dense_get(encoded, index) ^ value) << shift;
     p[0] ^= (uint8_t)difference;
-    if (shift > 2)
+    if (shift > 2) /* The register continues in the next byte. */
         p[1] ^= (uint8_t)(difference >> 8);
 }
 

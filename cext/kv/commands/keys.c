@@ -125,7 +125,7 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (db == call->db && fc_slice_equal(args[1], args[2]))
         return ks_reply_error(out, SAME_OBJECT);
     entry *e = ks_find_source(k, args[1], call);
-    use_database(k, db);
+    use_database(k, db); /* The target is looked up and created in the destination database. */
     entry *target = e != NULL ? ks_find(k, args[2], call) : NULL;
     bool can_copy = e != NULL && (target == NULL || replace);
     if (!can_copy)
@@ -166,7 +166,7 @@ static const char *encoding_of(const entry *e)
     if (e->type != KV_STRING)
         return ks_ops_of(e->type)->encoding(e->value);
     fc_slice s = string_of(e);
-    if (e->flags & EDITED)
+    if (e->flags & EDITED) /* Redis stores a string as "raw" after a change in place, such as APPEND. */
         return "raw";
     if (ks_read_integer(s, &number))
         return "int";

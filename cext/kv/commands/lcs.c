@@ -143,7 +143,8 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     const fc_slice first = a != NULL ? string_of(a) : nothing;
     const fc_slice second = b != NULL ? string_of(b) : nothing;
     uint32_t *table = NULL;
-    if ((first.n + 1) * (second.n + 1) * sizeof *table <= FC_STRING_MAX)
+    size_t table_bytes = (first.n + 1) * (second.n + 1) * sizeof *table;
+    if (table_bytes <= FC_STRING_MAX)
         table = compare(first, second);
     if (table == NULL)
         ks_reply_error(out, "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");

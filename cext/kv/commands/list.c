@@ -222,7 +222,7 @@ static uint64_t find_positions(const list *l, fc_slice value, const search *s, f
 {
     bool forwards = s->rank > 0;
     uint64_t matches_to_skip = magnitude(s->rank) - 1;
-    uint64_t wanted = s->count == 0 ? UINT64_MAX : (uint64_t)s->count;
+    uint64_t wanted = s->count == 0 ? UINT64_MAX : (uint64_t)s->count; /* COUNT 0 and MAXLEN 0 mean no limit. */
     uint64_t maxlen = s->maxlen && (uint64_t)s->maxlen < l->count ? (uint64_t)s->maxlen : l->count;
     uint64_t found = 0;
     list_pos at = list_seek(l, forwards ? 0 : l->count);

@@ -76,6 +76,7 @@ static int zpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (change.value == NULL)
         return 0;
     uint32_t popped = (uint32_t)at_most(&change, count);
+    /* As in Redis, the pairs are nested only in RESP3, and only if a count is given. */
     shape layout = argc == 3 && out->protocol > 2 ? PAIRS : FLAT;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, layout == PAIRS ? popped : 2ull * popped);
     pop_members(&change, last, popped, layout, out);
@@ -125,6 +126,7 @@ static int pop_first(fc_keyspace *k, kv_type type, pop_request r, const fc_call 
 static int pop_one(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    kv_type type, bool last)
 {
+    /* The count 0 pops one element and selects the reply format of these commands. */
     pop_request r = {.keys = args + 1, .key_n = argc - 2, .last = last, .count = 0};
     if (!ks_check_timeout(args[argc - 1], out))
         return 0;

@@ -32,7 +32,8 @@ static bool has_star(fc_slice pattern) { return memchr(pattern.p, '*', pattern.n
 /* Parses the options. The caller must free r->patterns, also after an error. */
 static bool read_request(const fc_slice *args, uint32_t argc, bool stores, request *r, fc_resp_out *out)
 {
-    *r = (request){.patterns = ks_malloc(argc / 2 * sizeof *args), .count = -1};
+    uint32_t patterns_max = argc / 2;                                                /* Each GET takes two arguments. */
+    *r = (request){.patterns = ks_malloc(patterns_max * sizeof *args), .count = -1}; /* -1 means no LIMIT. */
     for (uint32_t i = 2; i < argc; i++) {
         uint32_t left = argc - i - 1;
         if (fc_arg_is(args[i], "asc")) {
@@ -52,7 +53,7 @@ static bool read_request(const fc_slice *args, uint32_t argc, bool stores, reque
         } else if (fc_arg_is(args[i], "by") && left >= 1) {
             i++;
             r->by = args[i];
-            r->no_sort = !has_star(r->by);
+            r->no_sort = !has_star(r->by); /* Without a "*", all items have the same weight. */
         } else if (fc_arg_is(args[i], "get") && left >= 1) {
             i++;
             r->patterns[r->gets++] = args[i];
@@ -223,6 +224,7 @@ static void store_items(fc_keyspace *k, const request *r, const item *items, siz
     uint64_t bytes = 0;
     for (size_t i = 0; i < count && !ks_exceeds_limit(k, bytes, call->memory.hard); i++)
         emit_item(k, r, &items[i], call, add_size, &bytes);
+    /* Reserve at least one byte, because ks_reserve_memory skips its check for 0, and empty items take memory too. */
     if (count > 0 && !ks_reserve_memory(k, bytes ? bytes : 1, call, out))
         return;
     list *l = list_new();

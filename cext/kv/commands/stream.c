@@ -106,7 +106,7 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
         *i += 1;
         return read_count(args[*i], "ERR The LIMIT argument must be >= 0.", &t->limit, out);
     }
-    if (t->by != ALL)
+    if (t->by != ALL) /* MAXLEN or MINID has already been given. */
         return ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     t->by = by_count ? BY_COUNT : BY_ID;
     *i += 1;
@@ -124,11 +124,12 @@ static bool is_trim(const fc_slice *args, uint32_t argc, uint32_t i)
     return i + 1 < argc && (fc_arg_is(args[i], "maxlen") || fc_arg_is(args[i], "minid") || fc_arg_is(args[i], "limit"));
 }
 
+/* Checks that LIMIT, if given, accompanies an approximate (~) trim. Returns false after an error reply. */
 static bool check_trim(const trim *t, fc_resp_out *out)
 {
     if (!t->limited || t->approximate)
         return true;
-    if (t->by == ALL)
+    if (t->by == ALL) /* Neither MAXLEN nor MINID was given. */
         return ks_reply_error(out, "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
     return ks_reply_error(out, "ERR syntax error, LIMIT cannot be used without the special ~ option");
 }

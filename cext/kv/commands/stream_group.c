@@ -430,6 +430,7 @@ static bool read_autoclaim_options(const fc_slice *args, uint32_t argc, claim *c
         if (i + 1 == argc || !fc_arg_is(args[i], "count"))
             return ks_reply_syntax(out);
         i++;
+        /* The upper bound is that of Redis. */
         if (!ks_read_integer(args[i], limit) || *limit < 1 || *limit > INT64_MAX / 16)
             return ks_reply_error(out, "ERR COUNT must be > 0");
     }

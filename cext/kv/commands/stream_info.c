@@ -18,7 +18,7 @@ static void reply_pending_summary(const stream *s, const stream_group *g, fc_res
     fc_slice name;
     stream_consumer c;
     stream_pending first;
-    stream_iter it = stream_pending_from(s, g, 0, STREAM_ID_MIN);
+    stream_iter it = stream_pending_from(s, g, /*consumer=*/0, STREAM_ID_MIN);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 4);
     fc_resp_put_integer(out, (int64_t)g->pending);
     if (!stream_next_pending(&it, &first)) {
@@ -37,6 +37,7 @@ static void reply_pending_summary(const stream *s, const stream_group *g, fc_res
             continue;
         fc_resp_put_aggregate(&owners, FC_RESP_ARRAY, 2);
         ks_reply_text(&owners, name);
+        /* As in Redis, the count is sent as a string. */
         int length = snprintf(text, sizeof text, "%" PRIu64, c.pending);
         fc_resp_put_blob(&owners, text, (size_t)length);
         count++;
@@ -75,7 +76,7 @@ static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_quer
 static void reply_pending_range(const stream *s, const stream_group *g, const pending_query *query, uint64_t now_ms,
                                 fc_resp_out *out)
 {
-    stream_consumer c = {0};
+    stream_consumer c = {0}; /* The number 0 selects the entries of all consumers. */
     stream_pending p;
     int64_t count = 0;
     if (query->consumer && !stream_consumer_find(s, g, *query->consumer, &c)) {
@@ -201,6 +202,7 @@ static void put_pending(const stream *s, const stream_group *g, const stream_con
     fc_resp_put_aggregate(field(out, "pending"), FC_RESP_ARRAY, left);
     stream_iter it = stream_pending_from(s, g, c ? c->number : 0, STREAM_ID_MIN);
     for (; left > 0 && stream_next_pending(&it, &p); left--) {
+        /* Only the group's list names the owner of each entry. */
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, c ? 3 : 4);
         stream_reply_id(p.id, out);
         if (c == NULL)

@@ -19,7 +19,7 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
             if (!for_group)
                 return ONLY_XREADGROUP("NOACK");
             r->no_ack = true;
-        } else if (i + 1 == argc) {
+        } else if (i + 1 == argc) { /* All other options need a value. */
             break;
         } else if (fc_arg_is(args[i], "streams")) {
             r->first = i + 1;
@@ -35,7 +35,7 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
             i++;
             if (!ks_read_integer(args[i], &number))
                 return "ERR value is not an integer or out of range";
-            r->count = number > 0 ? (uint64_t)number : UINT64_MAX;
+            r->count = number > 0 ? (uint64_t)number : UINT64_MAX; /* A count below 1 means no limit. */
         } else if (fc_arg_is(args[i], "group") && i + 2 < argc) {
             if (!for_group)
                 return ONLY_XREADGROUP("GROUP");
@@ -98,6 +98,7 @@ static int finish(const fc_stream_read *r, uint32_t found, fc_resp_out *streams,
 /* Turns the last seen ID into the first ID to read. Returns false if the stream has nothing to read. */
 static bool find_start(const stream *s, fc_slice last_seen, stream_id *id)
 {
+    /* "+" asks for the stream's newest entry itself, not for what follows it. */
     if (is_symbol(last_seen, '+') && stream_count(s) > 0) {
         *id = stream_top(s);
         return true;
@@ -170,6 +171,7 @@ static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_
         stream_id id;
         stream_group g;
         const entry *e = ks_find_source(k, args[i], call);
+        /* call->waited marks the retry of a blocked client, which gets errors of its own. */
         if (call->waited && (e == NULL || entry_type(e) != KV_STREAM))
             return ks_reply_error(out, "UNBLOCKED the stream key no longer exists");
         if (!ks_check_type(e, KV_STREAM, out))
@@ -186,7 +188,8 @@ static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_
         uint64_t new_pending = adds_pending ? count_new(entry_value(e), &g, r->count) : 0;
         growth += stream_pending_growth(entry_value(e), &g, args[r->group + 1], new_pending);
     }
-    /* The log does not record the memory limits of a retry. */
+    /* A retry is not checked against the memory limits: the log does not record them for it, so replicas could not
+     * repeat the check. */
     return call->waited || ks_reserve_memory(k, growth, call, out);
 }
 
@@ -256,7 +259,7 @@ static bool serve_stream(fc_keyspace *k, const fc_slice *args, const fc_stream_r
     /* check_streams has verified the key, the group and the ID, so these calls cannot fail. */
     stream_group_find(d.s, args[r->group], &d.group);
     read_last_seen(r, args[i + r->keys], &after, out);
-    bool wants_new = stream_compare(after, STREAM_ID_MAX) == 0;
+    bool wants_new = stream_compare(after, STREAM_ID_MAX) == 0; /* ">" was parsed as the maximum ID. */
     if (wants_new && !stream_group_has_new(d.s, &d.group))
         return false;
     edit change = edit_entry(k, e, KV_STREAM, call, out);

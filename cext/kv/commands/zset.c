@@ -105,7 +105,7 @@ static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t
     if (read_scores(pairs, n / 2, scores, out))
         change = edit_begin(k, key, KV_ZSET, call, out);
     if (change.value) {
-        int64_t outcomes[NOT_A_NUMBER + 1] = {0};
+        int64_t outcomes[NOT_A_NUMBER + 1] = {0}; /* The number of members with each outcome. */
         for (uint32_t i = 0; i < n / 2; i++) {
             outcome result = put(change.value, options, pairs[2 * i + 1], &scores[i]);
             outcomes[result]++;
@@ -129,7 +129,7 @@ int ks_cmd_zadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     zadd_options options;
     uint32_t at = read_zadd_options(args, argc, &options, out);
-    if (at == 0)
+    if (at == 0) /* An error reply was written. Otherwise `at` is the position of the first score. */
         return 0;
     return put_all(k, args[1], args + at, argc - at, &options, call, out);
 }
@@ -150,7 +150,7 @@ void ks_reply_scored_head(uint64_t n, bool scores, fc_resp_out *out)
 
 void ks_reply_scored(fc_slice name, double score, bool scores, fc_resp_out *out)
 {
-    if (scores && out->protocol > 2)
+    if (scores && out->protocol > 2) /* RESP3 nests each pair, while RESP2 has a flat list. */
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
     ks_reply_text(out, name);
     if (scores)

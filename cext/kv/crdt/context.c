@@ -107,7 +107,7 @@ uint64_t crdt_context_latest_of(const context *c, uint64_t actor)
 {
     size_t count;
     const dot_range *ranges = ranges_of(c, &count);
-    size_t before = count_ranges_before(ranges, count, (fc_stamp){UINT64_MAX, actor});
+    size_t before = count_ranges_before(ranges, count, (fc_stamp){.time = UINT64_MAX, .actor = actor});
     if (before == 0)
         return 0;
     const dot_range *nearest = &ranges[before - 1];
@@ -134,5 +134,5 @@ bool crdt_context_write(const context *c, fc_grow *out)
             !crdt_put_varint(out, range->to - range->from))
             return false;
     }
-    return !c->error && crdt_put_varint(out, 0);
+    return !c->error && crdt_put_end(out);
 }

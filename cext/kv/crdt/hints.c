@@ -156,7 +156,9 @@ static void merge_into(fc_hints *h, node *n, fc_slice state)
 {
     fc_grow merged;
     fc_grow_init(&merged, h->options.bytes_max);
-    if (fc_crdt_merge((fc_crdt_side){n->hint.state, 0}, (fc_crdt_side){state, 0}, &merged) < 0) {
+    fc_crdt_side queued = {.state = n->hint.state, .horizon = 0};
+    fc_crdt_side incoming = {.state = state, .horizon = 0};
+    if (fc_crdt_merge(queued, incoming, &merged) < 0) {
         fc_grow_reset(&merged, 0);
         drop_hint(h, n);
         return;

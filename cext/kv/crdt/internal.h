@@ -26,6 +26,9 @@ typedef struct crdt_ops {
 
 extern const crdt_ops crdt_register_ops, crdt_members_ops, crdt_counter_ops;
 
+/* Write the actor 0, which ends a list of dots or of ranges. */
+#define crdt_put_end(out) crdt_put_varint(out, 0)
+
 /* Return the state without its kind byte. An empty state has an empty body. */
 static inline fc_slice body_of(fc_slice state)
 {

@@ -122,6 +122,8 @@ static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice
     bool has_a = crdt_next_dot(&a_dots, &a_dot);
     bool has_b = crdt_next_dot(&b_dots, &b_dot);
     bool written = true;
+    /* Merge the two sorted lists. A dot that only one side has survives if it is new to the other side. Otherwise that
+     * side has seen it and removed it. */
     while (written && (has_a || has_b)) {
         if (!has_b || (has_a && compare_dots(a_dot, b_dot) < 0)) {
             if (is_new(b, a_dot))
@@ -138,7 +140,7 @@ static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice
         }
     }
     if (out->len > dots_begin)
-        return written && crdt_put_varint(out, 0);
+        return written && crdt_put_end(out);
     out->len = begin;
     return written;
 }
@@ -233,6 +235,7 @@ void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp)
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
     context seen = crdt_context_read(&body);
+    /* Extend the deleting actor's own range up to the time of this update. */
     crdt_context_add(&seen, (dot_range){stamp.actor, crdt_context_latest_of(&seen, stamp.actor), stamp.time});
     crdt_context_normalize(&seen);
     bool written = crdt_context_write(&seen, delta);

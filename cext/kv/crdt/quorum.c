@@ -41,10 +41,11 @@ static int merge_responses(const fc_crdt_side *responses, uint32_t count, fc_gro
 static int needs_repair(fc_crdt_side response, fc_slice merged, fc_grow *spare, bool *stale)
 {
     spare->len = 0;
-    int error = fc_crdt_merge(response, (fc_crdt_side){merged, 0}, spare);
+    int error = fc_crdt_merge(response, (fc_crdt_side){.state = merged, .horizon = 0}, spare);
     bool changes =
         spare->len != response.state.n || (spare->len && memcmp(spare->p, response.state.p, spare->len) != 0);
-    if (changes && response.state.n == 0)
+    bool lacks_key = response.state.n == 0;
+    if (changes && lacks_key)
         *stale = !fc_crdt_purgeable(merged, response.horizon);
     else
         *stale = changes;

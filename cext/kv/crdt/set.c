@@ -55,13 +55,15 @@ static int change(fc_slice local, fc_stamp stamp, const fc_slice *members, uint3
     fc_stamp last = stamp;
     if (add)
         last.time += count - 1;
+    /* The update's context covers this actor's new timestamps, and the earlier additions of `members`, which it thereby
+     * cancels. */
     crdt_add_own_range(&seen, body_of(local), last);
     add_dots_of(&seen, body_of(local), unique, count);
     crdt_context_normalize(&seen);
     bool written = crdt_put_kind(delta, FC_CRDT_SET) && crdt_context_write(&seen, delta);
     for (uint32_t i = 0; add && written && i < count; i++) {
         fc_stamp dot = {stamp.time + i, stamp.actor};
-        written = crdt_put_text(delta, unique[i]) && crdt_put_dot(delta, dot) && crdt_put_varint(delta, 0);
+        written = crdt_put_text(delta, unique[i]) && crdt_put_dot(delta, dot) && crdt_put_end(delta);
     }
     crdt_context_free(&seen);
     free(unique);

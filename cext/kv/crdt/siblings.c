@@ -38,7 +38,7 @@ static int validate_write(fc_slice local, const context *seen, fc_stamp stamp, c
 {
     if (seen->error)
         return seen->error;
-    if (crdt_context_latest(seen) >= stamp.time)
+    if (crdt_context_latest(seen) >= stamp.time) /* The client claims to have seen a write that is not older. */
         return FC_CRDT_EFUTURE;
     if (value && count_unseen(local, seen, value) >= siblings_max)
         return FC_CRDT_EFULL;
@@ -52,13 +52,14 @@ static int replace(fc_slice local, fc_slice seen_text, fc_stamp stamp, const fc_
 {
     size_t begin = delta->len;
     context seen = crdt_context_read(&seen_text);
-    int error = seen_text.n ? FC_CRDT_EFORMAT : validate_write(local, &seen, stamp, value, siblings_max);
+    bool has_trailing_bytes = seen_text.n > 0;
+    int error = has_trailing_bytes ? FC_CRDT_EFORMAT : validate_write(local, &seen, stamp, value, siblings_max);
     if (!error) {
         crdt_add_own_range(&seen, body_of(local), stamp);
         crdt_context_normalize(&seen);
         bool written = crdt_put_kind(delta, FC_CRDT_SIBLINGS) && crdt_context_write(&seen, delta);
         if (written && value)
-            written = crdt_put_text(delta, *value) && crdt_put_dot(delta, stamp) && crdt_put_varint(delta, 0);
+            written = crdt_put_text(delta, *value) && crdt_put_dot(delta, stamp) && crdt_put_end(delta);
         error = written ? 0 : FC_CRDT_ENOMEM;
     }
     crdt_context_free(&seen);

@@ -89,8 +89,7 @@ static void mark_handled(handled_groups *handled, const client *c)
 /* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
 static bool only_reads(const client *c) { return !(c->blocked->command->flags & FC_COMMAND_WRITES); }
 
-/* Returns whether XREADGROUP asks only for new entries, and there are none. A request with BLOCK may rely on a stale
- * replica, because it is woken when the replica catches up, and its timeout is confirmed. One without BLOCK may not. */
+/* Returns whether XREADGROUP asks only for new entries, and there are none. */
 static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t argc)
 {
     fc_stream_read request;
@@ -105,6 +104,8 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
             fc_keyspace_group_state(sh->keyspace, c->db, keys[i], args[request.group], kvs_clock_ms(c->s));
         if (state != FC_GROUP_IDLE)
             return false;
+        /* With BLOCK, a stale replica may decide this: the client is woken when the replica catches up, and its timeout
+         * is confirmed through Raft. Without BLOCK, the answer is final, so this node must be current. */
         if (request.blocks)
             continue;
         bool is_current = sh->is_leader && exec_mode_of(c, sh, false, kvs_levels_of(c, keys[i]).read) == EXEC_LOCAL;
@@ -280,7 +281,7 @@ static void start_waiting(client *c, blocked_state *blocked, uint64_t timeout)
     server *s = c->s;
     c->blocked = blocked;
     s->stats.blocked++;
-    if (s->stats.blocked == 1)
+    if (s->stats.blocked == 1) /* This feature's hooks run only while some client is blocked. */
         kvs_update_active_features(s);
     kvs_client_hold(c, HELD_BLOCKED);
     /* Keep reading from the socket, so that a disconnect is noticed while the client is blocked. */
@@ -336,7 +337,8 @@ static client *next_client(const membership *link)
 {
     const client *c = link->client;
     fc_slice key = registry_entry_name(link->entry);
-    /* A client without a consumer group is treated like one whose group is gone. An idle group has nothing left. */
+    /* The state of the client's consumer group decides who is next. If the group is idle, it has nothing left to
+     * deliver. If there is no group, or it is gone, any client that the key can serve is next. */
     fc_group_state state = c->blocked->group.p ? group_state(c, key) : FC_GROUP_MISSING;
     if (state == FC_GROUP_IDLE)
         return NULL;
@@ -357,7 +359,7 @@ static client *next_client(const membership *link)
 static uint32_t choose_next_clients(const client *c, client *chosen[KEYS_MAX])
 {
     const membership *first = c->memberships[BLOCKING_KEYS].first;
-    if (!first || only_reads(c))
+    if (!first || only_reads(c)) /* Clients that only read were all woken together. */
         return 0;
     uint32_t count = 0;
     for (const membership *link = first; link; link = link->client_next) {
@@ -410,8 +412,8 @@ static void unblock(client *c, const char *error)
     s->out = fc_resp_out_growing(shared.max, c->protocol);
     put_unblock_reply(&s->out, error);
     clear_blocked(c);
-    kvs_client_finish_reply(c, 0);
-    kvs_client_deliver(c, 0);
+    kvs_client_finish_reply(c, /*from=*/0);
+    kvs_client_deliver(c, /*begin=*/0);
     fc_resp_out_free(&s->out);
     s->out = shared;
     kvs_client_release(c, HELD_BLOCKED);
@@ -433,6 +435,7 @@ static void dismiss_pending_consumers(server *s, const batch *first)
     for (const batch *b = first; b; b = b->next) {
         if (b->origin) /* Its clients are connected to another node. */
             continue;
+        /* The step skips the commands of a transaction, which never block. */
         for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
             if (kvs_request_is_blocking_pop(s, b, &b->items[i]))
                 kvs_client_close_after_reply(b->items[i].client);
@@ -495,6 +498,7 @@ static void on_key_ready(server *s, uint8_t db, fc_slice key)
         const client *c = m->client;
         if (!is_listening(c, db) || is_handled(&handled, c))
             continue;
+        /* One reader per consumer group is enough. If the group is gone, all its readers must get the error. */
         if (c->blocked->group.p && group_state(c, key) != FC_GROUP_MISSING)
             mark_handled(&handled, c);
         if (!can_serve(c, db, key))
@@ -522,7 +526,8 @@ static void on_remote_waiter_changed(server *s, fc_slice key)
         on_key_ready(s, db, key);
 }
 
-/* Serves the clients that have waited for settings.stall_ms for another node to serve its own. */
+/* Stops waiting for other nodes. If a key's local clients have let another node's client go first for longer than
+ * settings.stall_ms, forgets the remote clients of that key and retries the local ones. */
 static void stop_yielding(server *s)
 {
     if (!state_of(s)->yielding || s->scripting)
@@ -537,7 +542,7 @@ static void stop_yielding(server *s)
             if (entry->yielded_ms && fc_loop_now_ms(s->loop) >= entry->yielded_ms + s->settings.stall_ms) {
                 entry->yielded_ms = 0;
                 overdue = true;
-                kvs_registry_drop_remote(s, BLOCKING_KEYS, entry, 0);
+                kvs_registry_drop_remote(s, BLOCKING_KEYS, entry, /*node=*/0); /* 0 means all other nodes. */
             } else if (entry->yielded_ms) {
                 state_of(s)->yielding = true;
             }

@@ -43,7 +43,7 @@ static void add_spike(server *s, const fc_command *command, uint64_t ms)
     if (!state->events)
         return;
     bool is_fast = spec && (spec->flags & FC_COMMAND_FAST);
-    latency_event *event = &state->events[is_fast ? 1 : 0];
+    latency_event *event = &state->events[is_fast ? 1 : 0]; /* In EVENTS, "fast-command" or "command". */
     uint64_t now_s = kvs_clock_ms(s) / 1000;
     if (!event->count || event->samples[event->count - 1].at_s != now_s) {
         if (event->count == SAMPLES_MAX) {
@@ -100,7 +100,7 @@ static double percentile_us(const uint64_t *histogram, double fraction)
         bucket++;
         seen += histogram[bucket];
     }
-    return (double)(1ull << bucket);
+    return (double)(1ull << bucket); /* Bucket i counts the durations up to 2^i microseconds. */
 }
 
 void kvs_info_latencystats(server *s, info_buffer *t)

@@ -80,7 +80,9 @@ static const char *diagnose(server *s)
     if (s->settings.memory_bytes && usage.used > s->settings.memory_bytes / 10 * 9 && !kvs_can_evict(s))
         return "Keys take more than 90% of maxmemory, and none can be evicted, so writes are rejected at 100%. Raise "
                "maxmemory, delete keys, or choose another maxmemory-policy.";
-    if (usage.ratio > 1.5 && usage.resident - usage.used > (128u << 20))
+    const double resident_ratio_max = 1.5;
+    const uint64_t excess_bytes_max = 128u << 20;
+    if (usage.ratio > resident_ratio_max && usage.resident - usage.used > excess_bytes_max)
         return "Resident memory is much larger than the keys. MEMORY PURGE returns entirely free pages to the system; "
                "pages that deleted keys share with others are reused for new keys.";
     return "No memory problems were detected.";

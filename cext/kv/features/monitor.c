@@ -47,6 +47,7 @@ static bool add_quoted(fc_grow *line, fc_slice arg)
     return fc_grow_add(line, "\"", 1) && line->len < MONITOR_LINE_MAX;
 }
 
+/* Sends a line to the monitors of this node, and to each other node that has monitors. */
 static void send_line(server *s, fc_slice line)
 {
     kvs_registry_push(s, MONITORS, ALL_COMMANDS, line);

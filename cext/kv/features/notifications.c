@@ -81,7 +81,7 @@ void kvs_notifications_set(server *s, const char *text)
 static void publish(server *s, const char *kind, uint8_t db, fc_slice suffix, fc_slice text, bool to_peers)
 {
     char stack_buffer[256];
-    size_t capacity = sizeof "__keyspace@15__:" + suffix.n;
+    size_t capacity = sizeof "__keyspace@15__:" + suffix.n; /* No prefix is longer than this one. */
     char *name = capacity <= sizeof stack_buffer ? stack_buffer : malloc(capacity);
     if (!name) /* Pub/Sub delivers at most once, so the message may be dropped. */
         return;

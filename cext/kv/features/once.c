@@ -77,7 +77,7 @@ static bool put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64
 
 static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call call)
 {
-    fc_resp_out ignored = fc_resp_out_growing(1024, 2);
+    fc_resp_out ignored = fc_resp_out_growing(/*max=*/1024, /*protocol=*/2);
     once_record set;
     record_reply(&set, args, reply);
     /* Ignore the memory limits: the command has run, and a retry would run it again unless its reply is stored. */

@@ -75,7 +75,7 @@ static void remove_subscriptions_of_kind(client *c, registry_kind kind, const ch
     while (c->memberships[kind].count) {
         registry_entry *entry = c->memberships[kind].first->entry;
         /* Copy the channel name for the reply, because unsubscribing may free the original. */
-        char *copy = malloc(entry->n + 1);
+        char *copy = malloc(entry->n + 1); /* If this fails, the confirmation has an empty name. */
         fc_slice name = {copy, copy ? entry->n : 0};
         if (copy)
             memcpy(copy, entry->name, entry->n);

@@ -44,11 +44,11 @@ static void background_save(client *c, const fc_slice *args, uint32_t argc)
 static bool save_must_wait(client *c, const fc_slice *args)
 {
     server *s = c->s;
-    if (!save_of(c)->is_waiting) {
+    if (!save_of(c)->is_waiting) { /* This is the first call for this request. */
         FOR_SHARDS (s, sh)
             sh->snapshot_requested = true;
-        c->snapshot_failures = s->snapshots.failures;
-        s->snapshots.retry_ms = 0; /* Only automatic retries back off. */
+        c->snapshot_failures = s->snapshots.failures; /* Only later failures concern this request. */
+        s->snapshots.retry_ms = 0;                    /* Only automatic retries back off. */
     }
     save_of(c)->is_waiting = true;
     if (kvs_snapshot_failed_for(c))
@@ -127,6 +127,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
     } else if (options.abort) {
         kvs_reply_error(&s->out, s->draining_ms ? "ERR A shutdown cannot be aborted" : "ERR No shutdown in progress.");
     } else if (save_of(c)->is_waiting && s->stats.snapshot_error && !options.force) {
+        /* The client has waited for a snapshot, and that failed. */
         PUT_ERROR(&s->out, SNAPSHOT_FAILED);
     } else if (!s->settings.ops || !s->settings.ops->on_shutdown(s->settings.owner)) {
         PUT_ERROR(&s->out, "ERR SHUTDOWN cannot stop the program that runs this server. Send it SIGTERM");

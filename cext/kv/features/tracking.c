@@ -169,7 +169,8 @@ static void on_key_changed(shard *sh, fc_slice key, bool by_command)
 
 /* --- tracking reads ----------------------------------------------------------------------------------------------- */
 
-/* Ends the effect of CLIENT CACHING once its command has run. The next request must wait for that. */
+/* Ends the effect of CLIENT CACHING, which applies to one command or transaction, when the request after that
+ * arrives. */
 static admission end_caching(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     tracking_state *t = tracking_of(c);
@@ -179,7 +180,7 @@ static admission end_caching(client *c, const fc_command *command, fc_slice *arg
     bool follows_client_command = c->info.last_command && !strcmp(c->info.last_command->name, "client");
     if (follows_client_command)
         return ADMIT;
-    if (c->pending)
+    if (c->pending) /* That command has yet to run, and still needs the flag. */
         return admit_later(c, HELD_ORDER);
     t->caching = false;
     update_flags(c);
@@ -315,8 +316,9 @@ static bool reject_overlap(client *c, fc_slice prefix, fc_slice other, const cha
     size_t shorter = prefix.n < other.n ? prefix.n : other.n;
     if (memcmp(prefix.p, other.p, shorter) != 0)
         return false;
-    int prefix_shown = (int)(prefix.n < 128 ? prefix.n : 128);
-    int other_shown = (int)(other.n < 128 ? other.n : 128);
+    const size_t shown_max = 128;
+    int prefix_shown = (int)(prefix.n < shown_max ? prefix.n : shown_max);
+    int other_shown = (int)(other.n < shown_max ? other.n : shown_max);
     kvs_reply_error(&c->s->out,
                     "ERR Prefix '%.*s' overlaps with %s prefix '%.*s'. Prefixes for a single client must not overlap.",
                     prefix_shown, prefix.p, description, other_shown, other.p);
@@ -356,7 +358,7 @@ static bool start(client *c, tracking_request *r)
         if (!state->tracking)
             return false;
         server_of(c->s)->client_count++;
-        if (server_of(c->s)->client_count == 1) {
+        if (server_of(c->s)->client_count == 1) { /* Changes of keys are observed only while some client tracks. */
             kvs_update_observed_events(c->s);
             kvs_update_active_features(c->s);
         }
@@ -397,10 +399,10 @@ void kvs_client_tracking(client *c, const fc_slice *args, uint32_t argc)
         stop(c);
         PUT_OK(&c->s->out);
     } else if (reject_overlaps(c, &r)) {
-        return;
+        return; /* It has replied with the error. */
     } else if (start(c, &r)) {
         PUT_OK(&c->s->out);
-    } else {
+    } else { /* Memory is exhausted, so the client would miss invalidations. */
         kvs_client_close_after_reply(c);
     }
 }
@@ -428,6 +430,7 @@ void kvs_client_tracking_info(client *c)
 {
     static const char *const MODES[] = {NULL, "optin", "optout", "bcast"};
     fc_resp_out *out = &c->s->out;
+    /* A client that does not track is described by an empty state, which has no flags. */
     const tracking_state *t = tracking_of(c) ? tracking_of(c) : &(tracking_state){0};
     const char *flags[5];
     size_t count = 0;

@@ -184,7 +184,7 @@ static bool affects_later_requests(server *s, const batch *commands)
             continue;
         uint32_t argc;
         const fc_slice *args = kvs_batch_args(s, commands, it, &argc);
-        if (!args || !is_batchable(handler, args))
+        if (!args || !is_batchable(handler, args)) /* If memory is exhausted (no `args`), assume that it does. */
             return true;
     }
     return false;
@@ -290,11 +290,14 @@ static bool exec_must_wait(client *c, const fc_slice *args)
         return false;
     if (would_overtake(c, b))
         return true;
-    if (b->entry.len && s->batches.waiting_bytes > s->batches.waiting_bytes_max)
+    bool has_writes = b->entry.len > 0;
+    if (has_writes && s->batches.waiting_bytes > s->batches.waiting_bytes_max)
         return true;
     if (!may_be_paused(s))
         return false;
     for (uint32_t i = 0; i < b->count; i++)
+        /* A pause affects only the commands that the keyspace executes, which have `run`. Writes are those that are
+         * logged. */
         if (b->items[i].command->run && kvs_is_paused(s, b->items[i].logged))
             return true;
     return false;
@@ -411,13 +414,15 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     if (c->user->restricted)
         check_permissions(c);
     batch *commands = c->multi.commands;
-    /* A transaction that runs out of memory halfway must have no effect, which only a trial can ensure. */
+    /* A transaction that runs out of memory halfway must have no effect, which only a trial can ensure. That risk
+     * comes from amplifiers: commands whose result can be far larger than their arguments. */
     if (commands->amplifiers && commands->count > 1 && kvs_may_exhaust_memory(s, commands->amplifiers))
         commands->needs_trial = true;
     levels wanted = transaction_levels(c, commands);
     shard *sh = shard_of(c);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
     bool can_run_here = mode == EXEC_LOCAL || mode == EXEC_VIA_LOG;
+    /* An empty transaction only compares the versions of its watched keys. */
     bool only_checks_watches = !commands->count && sh && !sh->forwards;
     bool needs_no_log = (mode == EXEC_LOCAL && !commands->needs_trial) || only_checks_watches;
     if (c->multi.failed) {
@@ -448,6 +453,7 @@ static bool watch_key(client *c, shard *sh, fc_slice key, uint64_t now_ms)
 {
     server *s = c->s;
     uint64_t version = fc_keyspace_version(sh->keyspace, c->db, key, now_ms);
+    /* The record is the key's length and database in one varint, then the key, then its version. */
     char head[FC_VARINT64_MAX];
     size_t head_length = (size_t)(entry_put_count(head, (uint32_t)key.n, c->db) - head);
     char encoded_version[VERSION_BYTES];
@@ -458,14 +464,15 @@ static bool watch_key(client *c, shard *sh, fc_slice key, uint64_t now_ms)
     fc_grow_add(&c->multi.watched, key.p, key.n);
     fc_grow_add(&c->multi.watched, encoded_version, VERSION_BYTES);
     c->multi.watched_count++;
-    if (version)
+    if (version != 0) /* The key exists. */
         return true;
 
-    /* The key is missing, so this node must look out for its creation. */
+    /* The key is missing. If it were created and deleted again, its version would still be 0, so this node must look
+     * out for its creation. */
     char name[HASH_BYTES];
     if (kvs_registry_add(c, WATCHED_MISSING_KEYS, registry_name(s, c->db, key, name)) < 0)
         invalidate_watches(c);
-    else if (s->registries[WATCHED_MISSING_KEYS].count == 1)
+    else if (s->registries[WATCHED_MISSING_KEYS].count == 1) /* The first such key turns the event on. */
         kvs_update_observed_events(s);
     return true;
 }
@@ -494,7 +501,8 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         unwatch_all(c);
         return;
     }
-    /* Only the leader's clock may expire keys. A follower has just had it logged, if that was needed. */
+    /* Only the leader's clock may expire keys. A follower uses the time of its last applied write, because any expiry
+     * that was due has just been logged. */
     uint64_t now_ms = sh->is_leader ? kvs_clock_ms(s) : sh->written_ms;
     for (uint32_t i = 1; i < argc; i++) {
         if (!watch_key(c, sh, args[i], now_ms)) {

@@ -88,7 +88,8 @@ void ks_track_access(fc_keyspace *k, entry *e)
         count_access(k, e);
     else
         ks_set_idle_seconds(k, e, 0);
-    if (!k->access.options.reports_reads || !k->count_lookups)
+    bool is_read = k->count_lookups; /* Only read commands count their lookups. */
+    if (!k->access.options.reports_reads || !is_read)
         return;
     /* Limit the reports of a hot key: report a read only if the coarse time or the access counter has changed. */
     uint32_t ignored_bits = e->counted ? 0 : REPORT_SHIFT;

@@ -181,7 +181,7 @@ static char *encode(char *p, kv_type type, const void *value)
     packs held = packs_of(type, value);
     p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << FORM_BITS | form_of(type, value));
     for (uint32_t i = 0; i < held.n; i++) {
-        if (held.n > 1) {
+        if (held.n > 1) { /* A list of several nodes keeps their boundaries. */
             p = fc_put_varint(p, NODE_START);
             p = fc_put_varint(p, pack_used(held.at[i]));
         }
@@ -365,7 +365,8 @@ entry *ks_compact(fc_keyspace *k, entry *e)
     e->queued = false;
     if (e->type == KV_STRING || e->value == NULL)
         return e;
-    /* The undo log may refer to the entry's address and value, so a trial only drops copies that it has not seen. */
+    /* In a trial, the undo log may refer to the entry's address and value. So nothing is encoded, which would move the
+     * entry, and an expanded copy is dropped only if the undo log has not saved the entry. */
     if (k->trial.on && (!e->compact || (e->flags & SAVED)))
         return e;
     if (!e->compact) {
@@ -384,6 +385,7 @@ entry *ks_compact(fc_keyspace *k, entry *e)
         e->compact = true;
         ks_count_entry(k, e);
     }
+    /* The compact form is now current, so the expanded value is only a copy. */
     free_copy(e->type, e->value);
     e->value = NULL;
     return e;
@@ -405,5 +407,6 @@ void ks_compact_queued(fc_keyspace *k, bool all)
             }
         }
     use_database(k, selected);
-    fc_grow_reset(&k->expanded, 4 * QUEUE_LENGTH * sizeof(uint64_t));
+    const size_t kept_capacity = 4 * QUEUE_LENGTH * sizeof(uint64_t);
+    fc_grow_reset(&k->expanded, kept_capacity);
 }

@@ -81,7 +81,7 @@ static uint64_t dict_footprint(const void *value)
     uint64_t bytes = ks_chunk_size(sizeof *d);
     bytes += d->pack ? pack_footprint(d->pack) : members_footprint(d->table);
     if (d->deadlines)
-        bytes += ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST; /* With table.expiring. */
+        bytes += ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST; /* The latter is for table.expiring. */
     return bytes;
 }
 
@@ -209,7 +209,7 @@ bool dict_find(const dict *d, fc_slice name, fc_slice *value)
     if (dict_is_intset(d))
         return ks_read_integer(name, &integer) && intset_find(d->pack, d->width, integer, &at);
     if (d->pack) {
-        if (find_packed(d, name, &at) == d->pack->end)
+        if (find_packed(d, name, &at) == d->pack->end) /* Otherwise `at` is now the offset of the value. */
             return false;
         if (value)
             *value = d->has_values ? pack_get(d->pack, at, NULL) : (fc_slice){0};
@@ -267,7 +267,7 @@ static void convert_integers(dict *d, uint8_t width)
     dict old = *d;
     dict_item item;
     d->width = width;
-    if (old.pack->count == 0)
+    if (old.pack->count == 0) /* An empty pack is the same in every encoding. */
         return;
     d->pack = pack_new();
     dict_iter iter = {0};
@@ -295,8 +295,8 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
         }
     }
     if (dict_is_intset(d))
-        /* The name is not an integer, or the set of integers is full. */
-        convert_integers(d, 0);
+        /* The name is not an integer, or the set of integers is full, so convert its members to text. */
+        convert_integers(d, /*width=*/0);
     if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
         convert_to_table(d);
     if (!d->pack)
@@ -304,7 +304,7 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
     if (find_packed(d, name, &at) < d->pack->end) {
         if (d->has_values)
             pack_replace(&d->pack, at, value);
-        limit_pack(d);
+        limit_pack(d); /* A longer value may have made the pack too large. */
         return false;
     }
     append(d, name, value);
@@ -315,7 +315,7 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
 static uint32_t move_last_field(pack *p, uint32_t at)
 {
     char field[2 * (DICT_PACK_TEXT + PACK_SHORT_COST)];
-    uint32_t last = pack_before(p, pack_before(p, p->end));
+    uint32_t last = pack_before(p, pack_before(p, p->end)); /* A field is two entries: its name and its value. */
     uint32_t size = p->end - last;
     memcpy(field, p->bytes + last, size);
     memmove(p->bytes + at + size, p->bytes + at, last - at);
@@ -412,7 +412,7 @@ bool dict_next(const dict *d, dict_iter *iter, dict_item *item)
         size_t n = fc_resp_format_integer(iter->digits, intset_at(d->pack, d->width, iter->index));
         *item = (dict_item){.name = {iter->digits, n}};
     } else if (d->pack) {
-        uint32_t at = iter->index ? iter->offset : d->pack->begin;
+        uint32_t at = iter->index ? iter->offset : d->pack->begin; /* A new iterator has no offset yet. */
         item->name = pack_get(d->pack, at, &at);
         item->value = d->has_values ? pack_get(d->pack, at, &at) : (fc_slice){0};
         iter->offset = at;
@@ -477,7 +477,7 @@ static void dict_track(void *value)
         undo_add((undo_record){undo_from_clone, d, dict_clone(d), 0}, dict_bytes(d));
     else
         members_track(d->table);
-    if (!d->pack && d->deadlines)
+    if (!d->pack && d->deadlines) /* The copy of a pack already includes the deadlines. */
         ks_zset_ops.track(d->deadlines);
 }
 
@@ -497,6 +497,8 @@ static bool write_varint(fc_grow *out, uint64_t v)
  * After DICT_MARK, the items have the format of a large dict, and each value of a hash ends with an 8-byte expiry time.
  */
 
+/* Serializes a member or field. With `timed`, the field's expiry time is appended to its value, as part of that
+ * string. */
 static bool write_item(const dict *d, dict_item item, bool timed, fc_grow *out)
 {
     if (!write_text(out, item.name))
@@ -554,6 +556,8 @@ static void dict_view_begin(void *value)
     members_view_begin(d->table, d->view_needs_mark ? write_timed : write_plain, d);
 }
 
+/* Writes the next part of the dict for an incremental snapshot. If the dict needs DICT_MARK, that precedes the first
+ * part. */
 static int dict_view_write(void *value, size_t bytes, fc_grow *out)
 {
     dict *d = value;
@@ -625,6 +629,7 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
     /* A count of 0 announces a pack. */
     if (count == 0)
         return read_packed(p, end, has_values, key);
+    /* Without a mark, only a large dict is stored item by item. */
     dict *d = small ? dict_new(has_values, key) : dict_from_pack(pack_new(), has_values, true, key);
     if (read_items(d, p, end, count, marked))
         return d;

@@ -152,7 +152,7 @@ void ks_free_collection(fc_keyspace *k, kv_type type, void *value)
 void ks_free_value(fc_keyspace *k, entry *e)
 {
     if (FC_UNLIKELY(e->flags & BORROWED))
-        e->flags &= (uint8_t)~(BORROWED | TRACKED);
+        e->flags &= (uint8_t)~(BORROWED | TRACKED); /* The undo log is now the only owner. */
     else if (e->flags & EXTERNAL)
         free(e->external);
     else if (e->type != KV_STRING && e->value != NULL && !ks_snapshot_adopt(k, e->value))
@@ -329,7 +329,7 @@ static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool keeps_con
         if (keeps_contents)
             memcpy(external->p, e->bytes + e->key_n, e->inlined.n);
         e->flags |= EXTERNAL;
-        e = ks_resize_entry(k, e, 0);
+        e = ks_resize_entry(k, e, /*capacity=*/0); /* Release the space of the inline string. */
     }
     external->n = n;
     e->external = external;
@@ -341,6 +341,7 @@ static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool keeps_con
  * have moved. */
 static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **data)
 {
+    /* Shrink only if more than half of the space is unused. The margin of 64 bytes spares small entries. */
     bool is_oversized = n + 64 < e->inlined.capacity / 2;
     if (n > e->inlined.capacity || is_oversized) {
         uint32_t capacity = inline_capacity(e->key_n, n);
@@ -464,6 +465,7 @@ entry *ks_rename_entry(fc_keyspace *k, entry *e, uint8_t db, fc_slice key, const
     ks_before_change(k, e);
     uint8_t source_db = ks_select(k, db);
     entry *renamed = add_entry_like(k, e, key, e->value, call);
+    /* If the undo log shares the value, that stays true under the new key. */
     renamed->flags |= e->flags & (BORROWED | TRACKED);
     renamed->accessed = e->accessed;
     renamed->counted = e->counted;

@@ -77,6 +77,7 @@ static inline void add_to_pool(eviction_pool *pool, candidate c)
     uint32_t at = pool->count;
     if (pool->count < POOL_SIZE)
         pool->count++;
+    /* Insertion sort. In a full pool, `at` starts past the end, and whatever would land there is dropped. */
     for (; at > 0 && pool->candidates[at - 1].score < c.score; at--)
         if (at < POOL_SIZE)
             pool->candidates[at] = pool->candidates[at - 1];
@@ -170,6 +171,7 @@ bool fc_keyspace_has_victim(fc_keyspace *k) { return !k->trial.on && next_victim
 
 bool fc_keyspace_choose_victim(fc_keyspace *k, fc_victim *victim)
 {
+    /* During a trial, the keyspace holds uncommitted changes, so nothing may be chosen from it. */
     entry *e = k->trial.on ? NULL : next_victim(k, &victim->db);
     if (e == NULL)
         return false;

@@ -57,7 +57,7 @@ uint64_t fc_keyspace_bytes(const fc_keyspace *k)
 
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
 {
-    if (k->trial.on)
+    if (k->trial.on) /* A trial will be rolled back, so report the values from before it. */
         return k->trial.stats;
     fc_keyspace_stats s = k->stats;
     FOR_DATABASES (k, db)

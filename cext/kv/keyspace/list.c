@@ -28,7 +28,7 @@ static void recenter(list *l)
 /* Inserts the list node `p` at index i of the node array, shifting whichever side of the array is shorter. */
 static void link_pack(list *l, uint32_t i, pack *p)
 {
-    if (l->first == 0 || l->first + l->used == l->capacity)
+    if (l->first == 0 || l->first + l->used == l->capacity) /* One end of the array has no free slot. */
         recenter(l);
     pack **at = pack_at(l, i);
     if (i < l->used / 2) {
@@ -124,7 +124,9 @@ static void drop_pack(list *l, uint32_t i)
     l->bytes -= pack_used(p);
     l->count -= p->count;
     l->allocated -= pack_footprint(p);
-    if (FC_UNLIKELY(l->tracked) && p->scratch) { /* The rollback will free it, so a placeholder suffices. */
+    /* A scratch node was created in this trial, so the rollback does not need its items. It only needs some node to
+     * put back and then free, and an empty one takes less memory. */
+    if (FC_UNLIKELY(l->tracked) && p->scratch) {
         free(p);
         p = pack_new();
     }
@@ -297,6 +299,7 @@ void list_set(list *l, list_pos where, fc_slice text)
 {
     fc_slice old = list_get(l, where);
     const pack *p = *pack_at(l, where.pack);
+    /* Replace in place if the text fits in the node. An item that has a node to itself may have any size. */
     if (p->count == 1 || pack_used(p) - pack_cost(old.n) + pack_cost(text.n) <= LIST_PACK) {
         l->bytes = l->bytes - pack_cost(old.n) + pack_cost(text.n);
         pack **owned = begin_resize(l, where.pack);
@@ -462,6 +465,7 @@ static void *read_list(const char *p, size_t n, const fc_hash_key *key)
         if (node->count == 0)
             break;
     }
+    /* The loop stops at an empty node, so only the last one can be empty. */
     if (n > 0 && p == end && (*pack_at(l, l->used - 1))->count > 0)
         return l;
     free_list(l, UINT32_MAX);

@@ -90,6 +90,7 @@ uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
     uint32_t room = front ? p->begin : p->capacity - p->end;
     if (room < n) {
         if (p->capacity - used < n) {
+            /* Grow by only a small fraction, because the unused space counts for every pack. */
             uint32_t spare = used < SMALL_BYTES ? used / 8 : used / 16;
             uint64_t wanted = (uint64_t)used + n + spare;
             p = resize(p, wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted);
@@ -147,7 +148,7 @@ void pack_append(pack *p, fc_slice text)
 void pack_remove(pack **where, uint32_t from, uint32_t to, uint32_t count)
 {
     pack *p = *where;
-    if (from == p->begin) {
+    if (from == p->begin) { /* At the front, nothing needs to move. */
         p->begin = to;
     } else {
         memmove(p->bytes + from, p->bytes + to, p->end - to);

@@ -48,6 +48,7 @@ static inline uint32_t pack_varint_size(uint32_t size)
 static inline fc_slice pack_get(const pack *p, uint32_t at, uint32_t *next)
 {
     uint64_t n = (uint8_t)p->bytes[at];
+    /* Below 127 bytes, the length prefix and the trailer take one byte each. */
     if (FC_LIKELY(n < 127)) {
         if (next)
             *next = at + (uint32_t)n + PACK_SHORT_COST;

@@ -11,6 +11,7 @@ bool ranks_is_before(double score, fc_slice name, const zset_bound *bound)
         return true;
     if (bound->by != BY_NAME && score != bound->score)
         return score < bound->score;
+    /* The scores are equal or irrelevant here. On a tie, bound->after tells whether the bound lies after the member. */
     int cmp = bound->by == BY_SCORE ? 0 : fc_slice_compare(name, bound->name);
     return cmp < 0 || (cmp == 0 && bound->after);
 }

@@ -73,7 +73,7 @@ static const char *load_part(fc_keyspace *k, const char *p, const char *end)
 static const char *read_record(const char *p, const char *end, record *r)
 {
     *r = (record){0};
-    if (end - p >= 2 && *p == SNAPSHOT_DATABASE) {
+    if (end - p >= 2 && *p == SNAPSHOT_DATABASE) { /* Without this prefix, the key is in database 0. */
         r->db = (uint8_t)p[1];
         p += 2;
     }
@@ -195,6 +195,7 @@ static const char *prefetch_records(const fc_keyspace *k, const char *p, const c
         keys[count++] = r.key;
         p = next;
     }
+    /* Prefetching is only a hint, so the last record's database serves for all. A corrupt record may name none. */
     if (r.db <= FC_SYSTEM_DB)
         fc_keyspace_prefetch(k, r.db, keys, count);
     return p;

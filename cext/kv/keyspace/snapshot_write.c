@@ -61,6 +61,7 @@ static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
     if (write_head(db, e, 0, out) && add_length(out)) {
         size_t value_at = out->len;
         if (write_value(e, out)) {
+            /* Fill in the length for which add_length has left room. */
             fc_put64(out->p + value_at - LENGTH_BYTES, out->len - value_at);
             return true;
         }
@@ -127,12 +128,12 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
     static const char head[1 + LENGTH_BYTES] = {SNAPSHOT_PART};
     if (!fc_grow_add(out, head, sizeof head))
         return false;
-    /* `more` is 1 if parts remain, 0 after the last one, and -1 on failure. The part's length is filled in
-     * afterwards. */
+    /* `more` is 1 if parts remain, 0 after the last one, and -1 on failure. */
     int more = ks_ops_of(first->type)->view_write(first->value, bytes, out);
-    fc_put64(out->p + begin + 1, out->len - begin - sizeof head);
+    fc_put64(out->p + begin + 1, out->len - begin - sizeof head); /* Fill in the length after the tag. */
     if (more == 0) {
-        more = fc_grow_add(out, first->head.p, first->head.len) ? 0 : -1;
+        bool wrote_key_record = fc_grow_add(out, first->head.p, first->head.len);
+        more = wrote_key_record ? 0 : -1;
         ks_end_first_view(k);
     }
     return more >= 0;
@@ -160,6 +161,7 @@ static bool write_entry(fc_keyspace *k, uint8_t db, const entry *e, fc_grow *out
     /* Skip a collection that a command has just emptied and is deleting: its original contents were already saved. */
     if (ks_collection_count(e->type, e->value) == 0)
         return true;
+    /* A collection that is already being written in parts stays on that path, even if it has shrunk since. */
     bool large = entry_value_bytes(e) > VIEW_MIN || view_of(k, e->value);
     return large ? ks_queue_view(k, db, e) : write_whole(db, e, out);
 }
@@ -195,10 +197,12 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
     size_t begin = buffered->len;
     if (!is_unsaved(k, k->t, e))
         return;
-    if (k->snapshot.checksum.counted) {
+    bool is_checksum_scan = k->snapshot.checksum.counted != NULL; /* A checksum uses the same scan as a snapshot. */
+    if (is_checksum_scan) {
         ks_checksum_before_change(k, e);
         return;
     }
+    /* Remember the collection, so that it is not serialized a second time. */
     if (e->type != KV_STRING)
         dict_put(k->snapshot.saved, SAVED_ID(k->t, e), (fc_slice){0});
     if (!add_length(buffered) || !write_entry(k, k->t->snapshot_db, e, buffered))

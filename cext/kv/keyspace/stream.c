@@ -300,7 +300,8 @@ static bool is_entry(fc_slice item)
 static bool entries_are_valid(const stream *s)
 {
     stream_id previous_id = STREAM_ID_MIN;
-    if (list_end(s->entries, false).n != ID_BYTES)
+    fc_slice header = list_end(s->entries, false); /* The first item holds only the last ID. */
+    if (header.n != ID_BYTES)
         return false;
     for (list_pos at = stream_after(s, list_seek(s->entries, 0)); !stream_at_end(s, at); at = stream_after(s, at)) {
         if (!is_entry(list_get(s->entries, at)) || stream_compare(previous_id, stream_id_at(s, at)) >= 0)

@@ -21,6 +21,7 @@
 
 enum { NUMBER = 1, NAME, OWNED, PENDING, STATE };
 
+#define GROUPS_SCOPE 0u /* The scope that holds the groups themselves. */
 #define WORD 8u
 #define PREFIX_BYTES (WORD + 1)
 #define GROUP_STATE_BYTES (PREFIX_BYTES + 5 * WORD)
@@ -133,6 +134,7 @@ static uint64_t find_number(const list *l, uint64_t scope, fc_slice name)
     if (l == NULL)
         return 0;
     fc_slice item = get(l, with_name(prefix(scope, NUMBER), name));
+    /* The lookup matches only the scope and kind exactly, so it may have found the next name in order. */
     if (item.p == NULL || !fc_slice_equal(name_in(item), name))
         return 0;
     return number_in(item);
@@ -189,7 +191,7 @@ uint64_t stream_count_names(stream_iter it)
  * the other loaders, returns false for a missing record, which only a corrupt snapshot can cause. */
 static bool load_group(const list *l, uint64_t number, stream_group *g)
 {
-    fc_slice item = get(l, state_key(0, number));
+    fc_slice item = get(l, state_key(GROUPS_SCOPE, number));
     if (item.p == NULL)
         return false;
     *g = (stream_group){.number = number,
@@ -201,14 +203,14 @@ static bool load_group(const list *l, uint64_t number, stream_group *g)
 
 bool stream_group_find(const stream *s, fc_slice name, stream_group *g)
 {
-    uint64_t number = find_number(s->groups, 0, name);
+    uint64_t number = find_number(s->groups, GROUPS_SCOPE, name);
     return number && load_group(s->groups, number, g);
 }
 
 /* Writes the group's STATE record: its last ID, its number of pending entries and its count of entries read. */
 void stream_group_save(stream *s, const stream_group *g)
 {
-    record key = state_key(/*scope=*/0, g->number);
+    record key = state_key(GROUPS_SCOPE, g->number);
     record r = with_id(key, g->last_id);
     r = with_word(r, g->pending);
     r = with_word(r, (uint64_t)g->entries_read);
@@ -222,7 +224,8 @@ stream_group stream_group_create(stream *s, fc_slice name, stream_id last_id, in
         /* The list starts with an empty header item, which stream_search never compares. */
         list_push(s->groups, true, (fc_slice){"", 0});
     }
-    stream_group g = {.number = add_number(s->groups, 0, name), .last_id = last_id, .entries_read = entries_read};
+    stream_group g = {
+        .number = add_number(s->groups, GROUPS_SCOPE, name), .last_id = last_id, .entries_read = entries_read};
     stream_group_save(s, &g);
     return g;
 }
@@ -241,7 +244,7 @@ stream_iter stream_groups(const stream *s) { return names_in(s->groups, 0); }
 
 bool stream_next_group(stream_iter *it, fc_slice *name, stream_group *g)
 {
-    fc_slice item = next_item(it, prefix(0, NUMBER));
+    fc_slice item = next_item(it, prefix(GROUPS_SCOPE, NUMBER));
     if (item.p == NULL)
         return false;
     *name = name_in(item);
@@ -263,8 +266,10 @@ static int64_t added_up_to(const stream *s, stream_id id)
     uint64_t added = s->counters.added;
     int order_to_last = stream_compare(id, stream_last(s));
     int order_to_first = stream_compare(id, stream_first(s));
+    /* All entries ever added are at or before `id`. As in Redis, an emptied stream counts as read to its end. */
     if (added == 0 || order_to_last == 0 || (order_to_last < 0 && stream_count(s) == 0))
         return (int64_t)added;
+    /* Beyond the first entry, or once XDEL has left a gap, the count cannot be derived. */
     if (order_to_last > 0 || order_to_first > 0 || has_gap_from(s, STREAM_ID_MIN))
         return STREAM_READ_UNKNOWN;
     uint64_t before_first = added - stream_count(s);
@@ -472,8 +477,10 @@ stream_id stream_pending_last(const stream *s, const stream_group *g)
 
 uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice consumer, uint64_t entries)
 {
-    uint64_t two_records = 2 * sizeof((record){0}).head;
+    const size_t record_bytes_max = sizeof((record){0}).head; /* Without a name. */
+    uint64_t two_records = 2 * record_bytes_max;
     uint64_t bytes = entries * two_records; /* Each entry has an OWNED and a PENDING record. */
+    /* A new consumer needs records too, and its name is stored twice: in its NUMBER and its NAME record. */
     if (find_number(s->groups, g->number, consumer) == 0)
         bytes += two_records + 2 * consumer.n;
     return bytes;
@@ -488,7 +495,8 @@ static bool is_well_formed(fc_slice item)
 {
     if (item.n < PREFIX_BYTES + WORD)
         return false;
-    switch (item.p[WORD]) {
+    char kind = item.p[WORD]; /* It follows the scope. The top of this file lists the words of each kind. */
+    switch (kind) {
     case NUMBER:
         return number_in(item) > 0 && number_in(item) < INT64_MAX;
     case NAME:
@@ -533,6 +541,7 @@ bool stream_groups_are_valid(const stream *s)
     fc_slice name;
     stream_group g;
     uint64_t expected_records = 1; /* The list's header. */
+    /* The records after the header must be well-formed and in strictly ascending order. */
     for (list_pos at = list_after(l, list_seek(l, 0)); !stream_list_ends_at(l, at); at = list_after(l, at)) {
         fc_slice item = list_get(l, at);
         if (!is_well_formed(item) || fc_slice_compare(previous_key, sort_key(item)) >= 0)

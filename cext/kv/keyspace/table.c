@@ -148,6 +148,7 @@ static void shrink(table *t)
 
 void table_init(table *t, uint64_t now_ms)
 {
+    /* Clear only the fields before the timer wheel, which initializes itself. */
     memset(t, 0, offsetof(table, wheel));
     fc_wheel_init(&t->wheel, now_ms);
     t->next = NULL;
@@ -281,7 +282,7 @@ void table_drop_last(table *t)
         overflow = next;
     }
     uint32_t segment = segment_of(last);
-    bool starts_segment = last + 1 == UINT64_C(1) << segment;
-    if (starts_segment)
+    uint64_t first_of_segment = (UINT64_C(1) << segment) - 1;
+    if (last == first_of_segment)
         free_segment(t->segment[segment], segment);
 }

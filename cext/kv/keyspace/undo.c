@@ -137,6 +137,7 @@ static void undo_flush(const undo_record *r)
 {
     fc_keyspace *k = r->target;
     table *empty = ks_replace_table(k, (uint8_t)r->number, r->old);
+    /* The rollback has rewound the timer wheels of the current tables, but this one was not among them. */
     fc_wheel_rewind(&((table *)r->old)->wheel, k->trial.now_ms);
     while (empty->buckets > 0)
         table_drop_last(empty);

@@ -121,7 +121,8 @@ static fc_slice read_module_data(fc_rdb_parser *p, rdb_reader *r)
 static fc_slice make_payload(fc_rdb_parser *p, uint8_t type, fc_slice encoded)
 {
     rdb_writer *w = &p->payload;
-    fc_grow_reset(&w->out, 1u << 20);
+    const size_t kept_capacity = 1u << 20;
+    fc_grow_reset(&w->out, kept_capacity);
     rdb_write_byte(w, type);
     rdb_write_bytes(w, encoded.p, encoded.n);
     rdb_write_footer(w);
@@ -147,6 +148,7 @@ static bool read_key(fc_rdb_parser *p, rdb_reader *r, const char *type_at, fc_rd
         record->expires_ms = p->expires_ms;
         record->data = make_payload(p, (uint8_t)*type_at, (fc_slice){value_at, (size_t)(r->p - value_at)});
     }
+    /* An expiry time applies to one key. After an error it is kept, because a truncated record is parsed again. */
     if (r->error == NULL)
         p->expires_ms = 0;
     rdb_value_free(&v);
@@ -184,6 +186,7 @@ static fc_rdb_status read_record(fc_rdb_parser *p, rdb_reader *r, fc_rdb_record 
         /* 0 would mean no expiry, so a time that is not positive becomes 1, which is just as much in the past. */
         p->expires_ms = expires > 0 ? (uint64_t)expires : 1;
         break;
+    /* The following records describe the server that wrote the file, or hints for it, and are skipped. */
     case OPCODE_PROPERTY:
         rdb_read_string(r, &p->text);
         rdb_read_string(r, &p->text);

@@ -26,6 +26,7 @@ const char RDB_TRUNCATED[] = "the data ends too early";
 /* crc_table[i][b] is the CRC of the byte b followed by i zero bytes, which allows 8 bytes per step. */
 static uint64_t crc_table[8][256];
 
+/* Builds the tables for the slicing-by-8 CRC: crc_table[n][b] is the CRC of the byte `b` followed by n zero bytes. */
 __attribute__((constructor)) static void build_crc_table(void)
 {
     for (unsigned b = 0; b < 256; b++) {

@@ -114,6 +114,7 @@ static rdb_item read_listpack_item(rdb_reader *p)
 /* Returns the number of bytes in which Redis 7.0 stores the size of a listpack entry. */
 static size_t back_length_bytes(uint64_t size)
 {
+    /* Each byte holds 7 bits. The larger thresholds are one lower than that allows, as they are in Redis. */
     if (size < 128)
         return 1;
     if (size < (1u << 14) - 1)
@@ -185,8 +186,9 @@ static void read_header(rdb_items *it)
             rdb_fail(p, p->start, "an intset has an unknown encoding");
     } else if (it->container == RDB_ZIPMAP) {
         uint8_t pairs = rdb_read_byte(p);
-        it->declared = pairs < 254 ? 2u * pairs : NO_COUNT;
+        it->declared = pairs < 254 ? 2u * pairs : NO_COUNT; /* 254 and above are the placeholder. */
     } else {
+        /* The header is the total size, then in a ziplist the offset of the last entry, and then the count. */
         if (rdb_read_le(p, 4) != (uint64_t)(p->end - p->start))
             rdb_fail(p, p->start, "the size in the header of a ziplist or listpack is wrong");
         it->tail = it->container == RDB_ZIPLIST ? rdb_read_le(p, 4) : 0;
@@ -206,7 +208,7 @@ static bool is_at_end(const rdb_items *it)
 static void check_end(rdb_items *it)
 {
     rdb_reader *p = &it->packed;
-    if (p->end - p->p > 1)
+    if (p->end - p->p > 1) /* Only the one byte of the end mark may remain. */
         rdb_fail(p, p->p, "a container has data after its end mark");
     else if (it->declared != NO_COUNT && it->declared != it->count)
         rdb_fail(p, p->start, "the number of entries in the header of a container is wrong");
@@ -231,6 +233,7 @@ void rdb_items_open(rdb_items *it, rdb_reader *r, rdb_container container)
     }
     it->packed = rdb_reader_of(rdb_read_string(r, &it->buffers[0]));
     bool is_compressed = it->buffers[0].len > 0;
+    /* Offsets in decompressed data mean nothing in the input, so errors are reported at the start of the string. */
     if (is_compressed || r->error != NULL)
         it->compressed_at = at;
     read_header(it);
@@ -255,7 +258,7 @@ static bool next_packed(rdb_items *it, rdb_item *item)
     else if (it->container == RDB_ZIPLIST)
         *item = read_ziplist_item(p, previous_size);
     else if (it->container == RDB_ZIPMAP)
-        *item = read_zipmap_item(p, it->count % 2);
+        *item = read_zipmap_item(p, /*is_value=*/it->count % 2);
     else
         *item = read_intset_item(it);
     return check_packed(it);

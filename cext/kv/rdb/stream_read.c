@@ -107,6 +107,7 @@ static void read_entry(loader *l, rdb_items *it, stream_id base, uint64_t flags)
     uint64_t field_count = flags & RDB_ENTRY_SAME_FIELDS ? l->shared.len / sizeof(rdb_item) : read_field_count(it);
     l->entry.len = 0;
     for (uint64_t i = 0; i < field_count && l->r->error == NULL; i++) {
+        /* The field's name is one of the node's shared names, or is stored in the entry. Its value follows. */
         if (flags & RDB_ENTRY_SAME_FIELDS)
             append(l, &l->entry, l->shared.p + i * sizeof(rdb_item), sizeof(rdb_item));
         else
@@ -233,6 +234,7 @@ static void store_pending_entries(loader *l, stream_group *g, const char *group_
 {
     const stream_pending *pending = (const stream_pending *)(void *)l->pending.p;
     size_t count = l->pending.len / sizeof *pending;
+    /* Each entry enlarges the stream, so its size is checked against the limit in every round. */
     for (size_t i = 0; i < count && check_size(l, 0); i++) {
         if (pending[i].consumer == 0)
             rdb_fail(l->r, group_at, "a pending entry of a group has no consumer");
@@ -272,11 +274,11 @@ static void read_group(loader *l)
 /* Reads the state of XADD's IDMP option. Its two settings and two statistics have no effect without producers. */
 static void read_producers(rdb_reader *r)
 {
-    read_id(r);
+    read_id(r); /* The two settings. Like an ID, they are two lengths. */
     const char *at = r->p;
     if (rdb_read_length(r) != 0)
         rdb_fail_unsupported(r, at, "idempotent producers (XADD IDMP) are not supported; wait until their IDs expire");
-    read_id(r);
+    read_id(r); /* The two statistics. */
 }
 
 void *rdb_read_stream(rdb_reader *r, uint8_t type)

@@ -30,7 +30,7 @@ static void end_item(listpack *p, size_t start)
 static void put_number(listpack *p, uint64_t v)
 {
     size_t start = p->items.out.len;
-    if (v < 0x80) {
+    if (v < 0x80) { /* A 7-bit integer is its own tag. */
         rdb_write_le(&p->items, v, 1);
     } else if (v <= INT16_MAX) {
         rdb_write_byte(&p->items, LISTPACK_INT16);
@@ -49,11 +49,11 @@ static void put_number(listpack *p, uint64_t v)
 static void put_text(listpack *p, fc_slice text)
 {
     size_t start = p->items.out.len;
-    if (text.n < 0x40)
+    if (text.n < 0x40) /* 10xxxxxx */
         rdb_write_byte(&p->items, (uint8_t)(0x80 | text.n));
-    else if (text.n < 0x1000)
+    else if (text.n < 0x1000) /* 1110xxxx xxxxxxxx */
         rdb_write_be(&p->items, 0xE000 | text.n, 2);
-    else
+    else /* The byte 0xF0, and then the length in 4 little-endian bytes. */
         rdb_write_le(&p->items, 0xF0 | text.n << 8, 5);
     rdb_write_bytes(&p->items, text.p, text.n);
     end_item(p, start);
@@ -119,7 +119,7 @@ static uint64_t skip_node(const stream *s, list_pos *at)
     while (!stream_at_end(s, *at) && count < NODE_ENTRIES) {
         stream_texts texts = stream_texts_at(s, *at);
         bytes += (size_t)(texts.end - texts.p);
-        if (count > 0 && bytes > NODE_BYTES)
+        if (count > 0 && bytes > NODE_BYTES) /* A node takes at least one entry, however large. */
             break;
         count++;
         *at = stream_after(s, *at);

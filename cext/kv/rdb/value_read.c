@@ -196,6 +196,7 @@ static const struct {
 
 rdb_value rdb_read_value(rdb_reader *r, const char *type_at, const fc_hash_key *key)
 {
+    /* After an error, `type_at` may lie beyond the input. Reading a string then yields an empty value. */
     uint8_t type = r->error == NULL ? (uint8_t)*type_at : RDB_TYPE_STRING;
     rdb_value v = {.type = LAYOUTS[type].kind, .buffer = {.max = SIZE_MAX}};
     if (type == RDB_TYPE_STRING) {

@@ -14,18 +14,19 @@ static void write_list(rdb_writer *w, const list *l)
         rdb_write_string(w, list_get(l, at));
 }
 
-/* Writes a set or a hash. If fields expire, the earliest time comes first, and each field follows 1 plus its distance
- * from that time, or 0 if it has none. */
+/* Writes a set or a hash. If any field expires, the hash starts with the earliest expiry time, and each field is
+ * preceded by its own: 1 plus its distance from the earliest, or 0 if it does not expire. */
 static void write_dict(rdb_writer *w, const dict *d, bool has_values)
 {
     dict_item item;
     uint64_t first_ms = first_deadline(d->deadlines);
-    if (first_ms != UINT64_MAX)
+    bool has_deadlines = first_ms != UINT64_MAX;
+    if (has_deadlines)
         rdb_write_le(w, first_ms, 8);
     rdb_write_length(w, dict_count(d));
     for (dict_iter walk = {0}; !w->failed && dict_next(d, &walk, &item);) {
         uint64_t at_ms = dict_deadline(d, item.name);
-        if (first_ms != UINT64_MAX)
+        if (has_deadlines)
             rdb_write_length(w, at_ms ? at_ms - first_ms + 1 : 0);
         rdb_write_string(w, item.name);
         if (has_values)

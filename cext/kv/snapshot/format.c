@@ -20,7 +20,7 @@ void kvs_snapshot_encode_header(const snapshot_header *h, char to[SNAPSHOT_HEADE
     fc_put64(to + APPLIED_AT, h->applied);
     fc_put64(to + POSITION_AT, h->position);
     fc_put64(to + KEYS_AT, h->keys);
-    if (h->raft.index) {
+    if (h->raft.index) { /* Only the snapshot of a Raft group has this metadata. */
         uint64_t raft_bytes = fc_raft_snapshot_meta_write(&h->raft, to + RAFT_AT);
         fc_put64(to + RAFT_SIZE_AT, raft_bytes);
     }

@@ -31,11 +31,14 @@ static bool permits(const client *c, const fc_slice *args, uint32_t argc)
 /* Admits the request if the client's user may send it, and otherwise refuses it. */
 static admission check_permissions(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    /* The check trusts the number of arguments, and the name of the internal command that changes settings. */
+    /* Refuse a malformed request first. The permission check assumes a valid number of arguments, and would take a
+     * request that names the internal command for changing settings to be genuine. */
     bool is_valid = command ? has_arity(command, argc) : kvs_spec_of(args, 1) != NULL;
     if (!is_valid)
         return refuse_request(c, command, NULL, args, argc);
-    if (c->pending && !permits(c, args, argc)) /* The denial must be logged only once. */
+    /* A refusal has to wait for the client's earlier requests, and this check then runs again. Wait before calling
+     * kvs_acl_error, so that the denial is logged only once. */
+    if (c->pending && !permits(c, args, argc))
         return admit_later(c, HELD_ORDER);
     acl_context context = c->multi.commands ? IN_TRANSACTION : IN_TOP_LEVEL;
     const char *reason = kvs_acl_error(c, args, argc, context);

@@ -28,7 +28,7 @@ static bool apply_rule(fc_slice rule, command_set *set)
 {
     bool allowed = rule.p[0] == '+';
     if (rule.n > 1 && rule.p[1] == '@') {
-        uint32_t category = kvs_category_find(tail(tail(rule)));
+        uint32_t category = kvs_category_find(tail(tail(rule))); /* The name after "+@" or "-@". */
         if (!category)
             return false;
         for (uint32_t id = 0; id <= SPECS_MAX && kvs_spec_at(id); id++)
@@ -142,6 +142,7 @@ bool kvs_acl_allows_channel(const acl_user *u, fc_slice name, bool is_pattern)
 /* Returns how many arguments after the command's name are channels that require permission. */
 static uint32_t count_channels(const fc_command *spec, uint32_t argc)
 {
+    /* Unsubscribing needs no permission. The names are matched in part, to cover variants such as SSUBSCRIBE. */
     if (!(spec->flags & FC_COMMAND_PUBSUB) || argc < 2 || strstr(spec->name, "unsubscribe"))
         return 0;
     if (strstr(spec->name, "subscribe"))
@@ -170,7 +171,7 @@ static denial check_selector(const acl_selector *sel, const command_set *set, co
         return (denial){DENIED_KEY, {"*", 1}};
     if (is_wrapper(spec) && argc > WRAPPED_AT) {
         const fc_command *inner = kvs_spec_of(args + WRAPPED_AT, argc - WRAPPED_AT);
-        if (!inner || inner == spec)
+        if (!inner || inner == spec) /* A wrapper must not wrap itself, which also bounds the recursion. */
             return (denial){DENIED_COMMAND, args[WRAPPED_AT]};
         return check_selector(sel, set, inner, args + WRAPPED_AT, argc - WRAPPED_AT);
     }
@@ -178,6 +179,7 @@ static denial check_selector(const acl_selector *sel, const command_set *set, co
     key_check keys = {.visitor.visit = check_key, .sel = sel};
     if (kvs_spec_keys(spec, args, argc, &keys.visitor) && keys.denied)
         return (denial){DENIED_KEY, *keys.denied};
+    /* BY and GET of SORT read keys that the request does not name. */
     if (keys.visitor.pattern_option && !reads_all_keys(sel))
         return (denial){DENIED_PATTERN, slice_of(keys.visitor.pattern_option)};
     uint32_t channels = count_channels(spec, argc);
@@ -286,6 +288,8 @@ bool kvs_acl_is_outdated(server *s, const batch *b, const item *it)
         return false;
     uint32_t argc;
     const fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    /* Internal commands have no specification and need no permission, except the one that changes settings for a
+     * client. */
     bool is_request = args && (it->command == &kvs_change_command || kvs_spec_of(args, 1));
     return is_request && kvs_acl_check(user_of(it->client), args, argc).reason != DENIED_NOTHING;
 }

@@ -65,11 +65,14 @@ void kvs_acl_doubt_login(client *c)
     kvs_acl_confirm_logins(c->s);
 }
 
-/* The snapshot does not show whether a user was deleted and created again, so no login counts as confirmed. */
+/* Calls `reload` while every login counts as unconfirmed, because a snapshot does not show whether a user was deleted
+ * and created again. */
 void kvs_acl_reload_after_snapshot(server *s, void (*reload)(server *s))
 {
     acl_state *a = acl_of(s);
     uint64_t confirmed_ms = a->confirmed_ms;
+    /* A login is unconfirmed if its login.at_ms is at least confirmed_ms. LOGIN_CONFIRMED is the lowest such value, so
+     * this covers all logins. */
     a->confirmed_ms = LOGIN_CONFIRMED;
     reload(s);
     a->confirmed_ms = confirmed_ms;

@@ -245,7 +245,7 @@ static void keep_selectors(acl_rules *r, uint32_t count)
 /* Adds a selector from a rule in parentheses. Returns the reason why it is invalid, or NULL. */
 static const char *apply_selector(acl_rules *r, fc_slice rule, bool all_channels)
 {
-    if (r->count > SELECTORS_MAX)
+    if (r->count > SELECTORS_MAX) /* The first selector holds the user's own rules, and does not count. */
         return "A user must have at most 64 selectors";
     acl_selector *sel = add_selector(r, all_channels);
     fc_slice rest = {rule.p + 1, rule.n - 2};
@@ -317,7 +317,7 @@ static const char *apply_to_user(acl_rules *r, fc_slice rule, bool all_channels)
     } else if (fc_arg_is(rule, "skip-sanitize-payload")) {
         r->sanitize = "skip-sanitize-payload";
     } else if (fc_arg_is(rule, "clearselectors")) {
-        keep_selectors(r, 1);
+        keep_selectors(r, 1); /* The first selector holds the user's own rules. */
     } else if (fc_arg_is(rule, "reset")) {
         r->enabled = false;
         r->nopass = false;
@@ -325,7 +325,7 @@ static const char *apply_to_user(acl_rules *r, fc_slice rule, bool all_channels)
         r->passwords.len = 0;
         keep_selectors(r, 0);
         add_selector(r, all_channels);
-    } else if (memchr("><#!", rule.p[0], 4)) {
+    } else if (memchr("><#!", rule.p[0], 4)) { /* These add or remove a password (> <) or its hash (# !). */
         return apply_password(r, rule);
     } else if (rule.p[0] == '(') {
         return apply_selector(r, rule, all_channels);
@@ -349,9 +349,9 @@ bool kvs_rules_apply(acl_rules *r, fc_slice rule, bool all_channels, char error[
 {
     if (!rule.n)
         return true;
-    if (rule.p[0] != '(' || rule.p[rule.n - 1] == ')')
+    bool is_unclosed_selector = rule.p[0] == '(' && rule.p[rule.n - 1] != ')';
+    if (!is_unclosed_selector)
         return report(apply_to_user(r, rule, all_channels), rule, error);
-    /* The rule opens a selector, but does not close it. */
     fc_slice first;
     kvs_next_word(&rule, &first);
     snprintf(error, RULE_ERROR_MAX, "ERR Unmatched parenthesis in acl selector starting at '%.*s'.", shown(first),

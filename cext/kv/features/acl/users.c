@@ -121,9 +121,11 @@ static bool is_protected(const client *c, const acl_user *u)
     return a->protected_mode && u == a->default_user && u->rules.nopass && !is_local(&c->peer);
 }
 
+/* Switches the client to the user `u`. The login counts as confirmed, unless the caller then calls
+ * kvs_acl_doubt_login. */
 static void set_user(client *c, acl_user *u, bool authenticated)
 {
-    u->references++;
+    u->references++; /* This comes first, because `u` may be the user that is released next. */
     if (c->user)
         release(user_of(c));
     c->user = &u->principal;
@@ -157,8 +159,9 @@ void kvs_acl_release_client(client *c) { release(user_of(c)); }
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
 {
     char name_and_token[USER_NAME_MAX + 1 + TOKEN_BYTES_MAX];
-    size_t name_bytes = strlen(c->user->name) + 1;
-    /* The default user's tokens are stored as they are, unless they could be those of another user. */
+    size_t name_bytes = strlen(c->user->name) + 1; /* With the NUL. */
+    /* The default user's tokens are stored as they are. One that starts with the prefix of hashed tokens is hashed
+     * too, because it could otherwise name another user's reply. */
     if (user_of(c) == acl_of(c->s)->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
         return token;
     char *token_at = fc_slice_write(name_and_token, (fc_slice){c->user->name, name_bytes});
@@ -188,7 +191,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
         return false;
     }
     set_user(c, u, true);
-    if (!c->pipeline.caught_up)
+    if (!c->pipeline.caught_up) /* The password was checked against rules that may lag behind the leader's. */
         kvs_acl_doubt_login(c);
     /* kvs_acl_is_revoked checks this again if the user changes before the login is confirmed. */
     memcpy(c->login.hash, hash, sizeof c->login.hash);
@@ -251,9 +254,10 @@ static bool may_stay_blocked(const client *c)
  * fails a blocked command that is not. */
 void kvs_acl_enforce(client *c)
 {
+    /* A pending request may yet block or subscribe, so the rules must be applied again when it completes. */
     c->login.recheck = c->pending > 0;
     bool revoked = kvs_acl_is_revoked(c);
-    if (revoked) /* Its pending requests must fail even after a confirmation. */
+    if (revoked) /* Record this for good, or a later confirmation of the login would let its pending requests run. */
         c->login.at_ms = LOGIN_REVOKED;
     if (revoked || (c->user->restricted && !may_keep_listening(c))) {
         if (c == c->s->current) { /* It must still receive the reply to its command. */

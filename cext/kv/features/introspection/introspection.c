@@ -141,10 +141,12 @@ static void put_info(fc_resp_out *out, const fc_command *spec)
             flags |= FC_COMMAND_MOVABLEKEYS;
             continue;
         }
+        /* A further spec, as for the second key of RENAME, extends the range. Its distance becomes the step. */
         bool extends_range = first != 0 && key_spec->index > last;
         step = extends_range ? key_spec->index - last : key_spec->step;
         if (first == 0)
             first = key_spec->index;
+        /* A negative `last` counts from the end of the arguments, and any other from the spec's first key. */
         last = key_spec->last < 0 ? key_spec->last : key_spec->index + key_spec->last;
     }
     uint32_t subcommands = kvs_spec_subcommands(spec);
@@ -160,6 +162,7 @@ static void put_info(fc_resp_out *out, const fc_command *spec)
     fc_resp_put_aggregate(out, FC_RESP_SET, key_spec_count);
     for (uint32_t i = 0; i < key_spec_count; i++)
         put_key_spec(out, &spec->keys[i]);
+    /* As in Redis, an empty list of subcommands is sent as a set. */
     fc_resp_put_aggregate(out, subcommands ? FC_RESP_ARRAY : FC_RESP_SET, subcommands);
     for (uint32_t i = 0; i < subcommands; i++)
         put_info(out, &spec->subcommands[i]);
@@ -171,7 +174,7 @@ static void put_info(fc_resp_out *out, const fc_command *spec)
 static void put_doc(fc_resp_out *out, const fc_command *c, const fc_command *row, bool has_subcommands)
 {
     kvs_reply_text(out, row->name);
-    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + has_subcommands);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + has_subcommands); /* The caller writes the subcommands. */
     put_text_field(out, "summary", c->summary);
     put_text_field(out, "since", c->since);
     put_text_field(out, "group", c->group);
@@ -251,7 +254,7 @@ static void put_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
     key_writer *w = FC_CONTAINER_OF(v, key_writer, visitor);
     w->count++;
-    if (!w->out)
+    if (!w->out) /* This pass only counts the keys. */
         return;
     if (w->with_flags)
         fc_resp_put_aggregate(w->out, FC_RESP_ARRAY, 2);

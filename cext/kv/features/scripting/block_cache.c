@@ -25,11 +25,12 @@ static size_t bytes_of(size_t size_class) { return SMALLEST_BYTES + STEP_BYTES *
 
 void *kvs_block_resize(block_cache *cache, void *p, size_t n)
 {
-    if (n > LARGEST_BYTES || CACHED_BYTES_MAX == 0)
+    if (n > LARGEST_BYTES || CACHED_BYTES_MAX == 0) /* The block is too large, or the cache is disabled. */
         return realloc(p, n);
     size_t size_class = class_of(n);
     free_block *block = cache->lists[size_class];
-    /* Only a new block can come from the cache. Others get the full size of their class, so that they can be reused. */
+    /* The cache serves only new blocks (p is NULL). Otherwise, allocate the full size of the class, so that the block
+     * can serve any request of that class once it is freed. */
     if (p || !block)
         return realloc(p, bytes_of(size_class));
     cache->lists[size_class] = block->next;

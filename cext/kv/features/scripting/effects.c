@@ -170,6 +170,7 @@ void kvs_script_broadcast(scripts *engine, const fc_slice *args, uint32_t argc)
 {
     if (!engine || !engine->on_fiber || !engine->s->topology->logs_broadcasts)
         return;
+    /* On a full disk, the source could make the log reject the whole entry, so the other nodes go without it. */
     if (arg_is(args[1], "load") && lacks_disk_space(engine))
         return;
     size_t before = engine->output->entry.len;
@@ -210,6 +211,7 @@ static void end_result(scripts *engine, const item *it, script_result *result)
     fc_resp_out *out = &engine->s->out;
     limit_reply(engine);
     require_memory(kvs_batch_add_result(engine->output, it, result, (fc_slice){out->p, out->n}));
+    /* A reply counts against the output limit (`replied`), but not against the limit on the request's writes. */
     engine->output_before += out->n + sizeof *result;
     engine->replied += out->n;
     out->n = 0;
@@ -262,7 +264,7 @@ static void run_script(scripts *engine, const item *it)
         run_script_once(engine, args, argc);
     else
         kvs_script_run(engine, it->command, args, argc);
-    /* Measure from the start of the script, even if its commands have moved the timer's starting point. */
+    /* kvs_record_timing measures from last_ns, which must be the start of this script. */
     s->timing.last_ns = started_ns;
     uint64_t took_us;
     if (kvs_record_timing(s, it->command, &took_us))
@@ -319,7 +321,7 @@ static void run_transaction(scripts *engine, const item *it)
 {
     batch *b = engine->output;
     const fc_grow *from = it->logged ? &engine->input->entry : &engine->input->unlogged;
-    const char *watches = from->p + it->at + 1;
+    const char *watches = from->p + it->at + 1; /* They follow the byte that marks a transaction. */
     if (!kvs_watches_unchanged(engine->s->scripting, &watches, from->p + from->len, batch_time(b))) {
         script_result result = begin_result(engine, it);
         fc_resp_put_null_array(&engine->s->out);
@@ -343,6 +345,7 @@ static void run_transaction(scripts *engine, const item *it)
         else
             copy_command(engine, it + i);
     }
+    /* The transaction is in the log only if it has written something. */
     b->items[transaction_index].logged = b->entry.len > entry_before;
     if (has_scripts) /* This aborts the transaction if its commands together exceed the limit. */
         effects_fit(engine, 0);
@@ -386,6 +389,7 @@ static void run_request(scripts *engine, const item *it)
         copy_command(engine, it);
     if (!engine->stop)
         return;
+    /* The request was aborted, so discard what it has recorded. */
     b->entry.len = entry_before;
     b->unlogged.len = unlogged_before;
     b->count = count_before;
@@ -412,7 +416,7 @@ static void run_trial(void *arg)
     const batch *b = engine->input;
     shard *sh = engine->s->scripting;
     uint64_t until_ns = kvs_coarse_ns() + BATCH_NS;
-    /* Keys can be evicted only between batches. */
+    /* Keys can be evicted only between batches, so under an eviction policy a batch may add only a limited amount. */
     bool evicts = engine->s->settings.eviction.policy != FC_NOEVICTION;
     int64_t growth_max = evicts ? (int64_t)kvs_eviction_margin(engine->s) : INT64_MAX;
     engine->applied = sh->applied;
@@ -421,12 +425,13 @@ static void run_trial(void *arg)
     engine->has_plain_reads = false;
     engine->next_item = b->first;
     fc_keyspace_trial_begin(sh->keyspace);
+    /* Run at the time of the future log entry, so that the same keys have expired as when it is applied. */
     if (batch_time(engine->output) > sh->written_ms)
         fc_keyspace_set_time(sh->keyspace, batch_time(engine->output));
     do {
         const item *it = &b->items[engine->next_item];
         run_request(engine, it);
-        engine->next_item += 1 + it->count;
+        engine->next_item += 1 + it->count; /* A transaction is followed by its it->count commands. */
     } while (engine->next_item < b->count && !engine->stop && !is_budget_spent(engine, until_ns, growth_max));
     bool may_report_expiry = engine->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
@@ -548,7 +553,7 @@ static void continue_trial(fc_loop *loop, fc_task *task)
 {
     scripts *engine = FC_CONTAINER_OF(task, scripts, resume);
     shard *sh = engine->s->scripting;
-    if (!sh)
+    if (!sh) /* The trial was cancelled after this task had been scheduled. */
         return;
     if (!run_until(engine, kvs_coarse_ns() + SLICE_NS)) {
         suspend_trial(engine);

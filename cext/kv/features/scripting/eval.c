@@ -99,7 +99,7 @@ bool kvs_script_run(scripts *engine, const fc_command *command, const fc_slice *
         error = DISABLED;
     else if (!by_digest && !by_source)
         return kvs_function_run(engine, &t.call);
-    else if (by_digest && args[1].n != SCRIPT_NAME_BYTES - 1)
+    else if (by_digest && args[1].n != SCRIPT_NAME_BYTES - 1) /* It does not have the length of a SHA-1 in hex. */
         error = NO_SCRIPT;
     else
         error = kvs_script_parse_keys(&t.call);

@@ -82,6 +82,7 @@ bool kvs_fiber_run(fiber *f)
 {
     void *saved = NULL;
     f->returned = false;
+    /* AddressSanitizer must be told about each change of stack. */
     __sanitizer_start_switch_fiber(&saved, f->mapping + GUARD_BYTES, STACK_BYTES);
     swapcontext(&f->caller, &f->own);
     __sanitizer_finish_switch_fiber(saved, NULL, NULL);

@@ -48,9 +48,9 @@ static int store(lua_State *L)
     scripts *engine = kvs_script_context(L);
     int argc = lua_gettop(L);
     const char *name = argc == 2 ? "set" : "del";
-    const fc_slice args[] = {{name, 3}, slice_at(L, 1), slice_at(L, 2)};
+    const fc_slice args[] = {{name, strlen("set")}, slice_at(L, 1), slice_at(L, 2)};
     engine->db = FC_SYSTEM_DB;
-    engine->flags = SCRIPT_ALLOW_OOM;
+    engine->flags = SCRIPT_ALLOW_OOM; /* run_subcommand has checked the memory limit where it applies. */
     engine->reply.n = 0;
     kvs_script_execute(engine, fc_command_find(args[0]), args, 1 + (uint32_t)argc, &engine->reply);
     if (!engine->stop && is_oom_error(&engine->reply))
@@ -186,7 +186,7 @@ void kvs_function_stats(server *s)
     fc_resp_out *out = &s->out;
     const script_call *running = s->scripting ? existing_scripts(s)->function : NULL;
     shard *sh = any_shard(s);
-    if (!sh)
+    if (!sh) /* Fall back to the first data shard that this node has. */
         sh = shard_next(s, 1);
     inventory counts = {0};
     if (sh)

@@ -42,6 +42,7 @@ void kvs_script_check(lua_State *L)
     if (!kvs_script_must_stop(engine))
         return;
     lua_sethook(L, on_hook, LUA_MASKCOUNT, 1); /* Raise again at the next instruction if pcall catches this. */
+    /* Without engine->stop, the only reason to stop is that loading a library has timed out. NULL pushes nil. */
     lua_pushstring(L, engine->stop ? NULL : "FUNCTION LOAD timeout");
     lua_error(L);
 }
@@ -103,13 +104,14 @@ static bool open_interpreter(scripts *engine)
 {
     if (engine->L)
         return true;
+    /* No limit on memory or time applies while the sandbox is set up. */
     engine->limit = SIZE_MAX;
     engine->last_slice = UINT64_MAX;
     engine->L = lua_newstate(allocate, engine);
     if (!engine->L)
         return false;
     lua_atpanic(engine->L, on_panic);
-    if (call_protected(engine, open_libraries, NULL))
+    if (call_protected(engine, open_libraries, NULL) != 0)
         kvs_script_close_interpreter(engine);
     return engine->L != NULL;
 }
@@ -228,11 +230,13 @@ int kvs_script_raise(lua_State *L, const char *format, ...)
 /* Lua error handler that records where the error occurred, and leaves the error as it is. */
 static int record_position(lua_State *L)
 {
+    enum { FRAMES_MAX = 6 };
     lua_Debug frame;
     /* Walk up a few frames to the innermost one with a line of the script, past C functions and our own Lua code. */
-    for (int level = 1; level <= 6 && lua_getstack(L, level, &frame); level++) {
+    for (int level = 1; level <= FRAMES_MAX && lua_getstack(L, level, &frame); level++) {
         lua_getinfo(L, "Sl", &frame);
-        if (frame.currentline > 0 && strcmp(frame.source, OWN_CHUNK)) {
+        bool is_in_script = frame.currentline > 0 && strcmp(frame.source, OWN_CHUNK) != 0;
+        if (is_in_script) {
             lua_pushfstring(L, ", on %s:%d.", frame.source, frame.currentline);
             lua_replace(L, lua_upvalueindex(1));
             break;
@@ -276,11 +280,11 @@ bool kvs_script_is_over_memory(const scripts *engine)
 /* Returns the error with which a script's declared flags forbid the call, or NULL. */
 static const char *check_flags(const scripts *engine, const script_call *call)
 {
-    if (call->flags & SCRIPT_UNDECLARED)
+    if (call->flags & SCRIPT_UNDECLARED) /* A script without a "#!lua" line has no flags to check. */
         return NULL;
     if ((call->flags & SCRIPT_NO_CLUSTER) && engine->s->topology->cluster_enabled)
         return "ERR Can not run script on cluster, 'no-cluster' flag is set.";
-    if (call->flags & SCRIPT_NO_WRITES)
+    if (call->flags & SCRIPT_NO_WRITES) /* The remaining checks apply only to a script that may write. */
         return NULL;
     if (!(call->command->flags & FC_COMMAND_WRITES))
         return "ERR Can not execute a script with write flag using *_ro command.";
@@ -318,18 +322,20 @@ void kvs_script_invoke(lua_State *L, script_call *call)
     const fc_slice *keys = call->args + 3; /* They follow the command's name, the script and the number of keys. */
     kvs_script_push_strings(L, keys, call->keys);
     kvs_script_push_strings(L, keys + call->keys, call->argc - 3 - call->keys);
-    if (call->is_function) /* A function gets the two tables as arguments, and KEYS and ARGV are nil. */
+    /* kvs_script_set_arguments pops two values into KEYS and ARGV. A function takes the two tables as arguments
+     * instead, so push two nils for it to pop. */
+    if (call->is_function)
         lua_settop(L, lua_gettop(L) + 2);
     kvs_script_set_arguments(L);
     engine->flags = call->flags;
     if (!(call->command->flags & FC_COMMAND_WRITES))
         engine->flags |= SCRIPT_NO_WRITES;
-    engine->protocol = 2;
+    engine->protocol = 2; /* redis.call uses RESP2 until the script calls redis.setresp. */
     engine->random = fc_hash_next(&engine->s->rng);
     call->started = true;
     int status = lua_pcall(L, call->is_function ? 2 : 0, 1, handler);
     if (status == 0) {
-        kvs_script_put_value(L, &engine->s->out, 0);
+        kvs_script_put_value(L, &engine->s->out, /*depth=*/0);
         return;
     }
     error = kvs_script_error_text(L);

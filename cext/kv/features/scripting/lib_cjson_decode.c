@@ -42,6 +42,7 @@ static int parse_code_unit(const char *p)
 static bool is_high_surrogate(int unit) { return unit >= 0xd800 && unit < 0xdc00; }
 static bool is_low_surrogate(int unit) { return unit >= 0xdc00 && unit < 0xe000; }
 
+/* Appends a code point in UTF-8: a lead byte, and up to three continuation bytes (10xxxxxx) with six bits each. */
 static void append_utf8(packer *w, int code_point)
 {
     static const uint8_t LEAD_BITS[] = {0x00, 0xc0, 0xe0, 0xf0};
@@ -108,13 +109,14 @@ static const char *push_number(decoder *d, const char *p)
 {
     char *end;
     const char *digits = p + (*p == '-');
-    bool is_plain = *p == '-' || (*p >= '0' && *p <= '9');
+    bool starts_like_json = *p == '-' || (*p >= '0' && *p <= '9');
     lua_Number number = strtod(p, &end);
-    bool is_inf_or_nan = end > p && *digits > '9';
+    bool is_inf_or_nan = end > p && *digits > '9'; /* strtod has accepted text that starts with a letter. */
     bool is_padded_or_hex = *digits == '0' && digits[1] && strchr("0123456789xX", digits[1]);
     bool is_invalid = *p == '+' || is_inf_or_nan || is_padded_or_hex;
     bool allows_invalid = json_settings_of(d->string.L)->decode_invalid_numbers == JSON_ON;
-    if (!is_plain && !(is_invalid && allows_invalid))
+    /* The two errors are those of lua-cjson: the first character cannot start a number, or the rest is invalid. */
+    if (!starts_like_json && !(is_invalid && allows_invalid))
         fail(d, p, "invalid token");
     if (end == p || (is_invalid && !allows_invalid))
         fail(d, p, "invalid number");
@@ -195,6 +197,7 @@ static bool push_value(decoder *d, const char *allowed, int depth)
     char token = read_token(d, allowed, "value");
     if (token != '{' && token != '[')
         return token != ']';
+    /* Each level of nesting keeps a few values on the Lua stack, such as its table and the current key. */
     if (depth > json_settings_of(L)->decode_max_depth || !lua_checkstack(L, 4))
         luaL_error(L, "Found too many nested data structures (%d) at character %d", depth, (int)(d->p - d->text));
     lua_newtable(L);

@@ -62,7 +62,7 @@ static void put_narrowest(packer *w, unsigned type, unsigned width, uint64_t val
 {
     while (width < 8 && magnitude >> (8 * width) != 0) {
         width *= 2;
-        type++;
+        type++; /* In MessagePack, the variant of twice the width has the next type byte. */
     }
     put_head(w, type, value, width);
 }
@@ -83,11 +83,12 @@ static void pack_number(packer *w, double v)
         uint64_t bits = (uint64_t)(int64_t)v;
         /* A fixint is its own type byte. */
         if (v >= -32 && v < 128)
-            put_head(w, (uint8_t)bits, 0, 0);
+            put_head(w, (uint8_t)bits, /*value=*/0, /*width=*/0);
         else if (v < 0)
-            put_narrowest(w, INT8, 1, bits, ~bits << 1); /* The shift makes room for the sign bit. */
+            /* The complement has the significant bits of a negative number. The shift adds one for the sign. */
+            put_narrowest(w, INT8, /*width=*/1, bits, ~bits << 1);
         else
-            put_narrowest(w, UINT8, 1, bits, bits);
+            put_narrowest(w, UINT8, /*width=*/1, bits, bits);
     } else if (isinf(v) || (fabs(v) <= FLT_MAX && (double)(float)v == v)) {
         put_head(w, FLOAT32, (float_bits){.single = (float)v}.bits32, 4);
     } else {
@@ -233,6 +234,8 @@ static void unpack_value(unpacker *r)
     kvs_script_check(L);
     unsigned type = (unsigned)take_integer(r, 1);
     luaL_checkstack(L, 2, "too many return values at once; use unpack_one or unpack_limit instead.");
+    /* The "fix" types hold a small integer, or their size, in the type byte itself. */
+    /* Types with several widths have consecutive type bytes, and each doubles the width. */
     if (type < FIXMAP || type >= NEGATIVE_FIXINT) {
         lua_pushnumber(L, (int8_t)type);
     } else if (type < FIXARRAY) {

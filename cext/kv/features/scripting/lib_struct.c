@@ -85,8 +85,9 @@ static bool next_field(format *f)
 static size_t padding_at(const format *f, size_t offset)
 {
     size_t unit = f->size < f->alignment ? f->size : f->alignment;
-    if (unit == 0 || f->type == 'c')
+    if (unit == 0 || f->type == 'c') /* Strings are not aligned. */
         return 0;
+    /* The distance to the next multiple of `unit`, computed with a mask as in Lua's struct library. */
     size_t mask = unit - 1;
     return (unit - (offset & mask)) & mask;
 }
@@ -177,9 +178,11 @@ static int struct_pack(lua_State *L)
 /* Pops the value that was unpacked before a "c0" field, and returns it as that field's size. */
 static size_t pop_size(lua_State *L, size_t available)
 {
-    if (lua_gettop(L) == 2 || !lua_isnumber(L, -1))
+    bool has_previous_value = lua_gettop(L) != 2; /* The format and the data are always on the stack. */
+    if (!has_previous_value || !lua_isnumber(L, -1))
         luaL_error(L, "format 'c0' needs a previous size");
     lua_Number size = lua_tonumber(L, -1);
+    /* The size is truncated towards 0, so the bounds admit fractions just outside [0, available]. */
     luaL_argcheck(L, size > -1 && size < (lua_Number)available + 1, 2, "data string too short");
     lua_pop(L, 1);
     return (size_t)size;

@@ -255,13 +255,13 @@ static const char *match_items(matcher *m, const char *s, const char *p)
             return close_capture(m, s, p);
         if (*p == '$' && !p[1])
             return s == m->end ? s : NULL;
-        if (escaped == 'b') {
+        if (escaped == 'b') { /* %bxy matches from an x to its balancing y. */
             s = match_balanced(m, s, p + 2);
             p += 4;
-        } else if (escaped == 'f') {
+        } else if (escaped == 'f') { /* %f[set] matches the position at which characters of the set begin. */
             p += 2;
             s = match_frontier(m, s, &p);
-        } else if (escaped >= '0' && escaped <= '9') {
+        } else if (escaped >= '0' && escaped <= '9') { /* %1 to %9 match the text of an earlier capture again. */
             s = match_repeated_capture(m, s, escaped - '1');
             p += 2;
         } else {
@@ -366,10 +366,11 @@ static int find_or_match(lua_State *L, bool find)
 {
     matcher m;
     fc_slice pattern;
-    begin(&m, L, 1);
+    begin(&m, L, /*subject=*/1);
     pattern.p = luaL_checklstring(L, 2, &pattern.n);
     const char *from = locate(&m, luaL_optinteger(L, 3, 1));
     bool anchored = *pattern.p == '^';
+    /* Lua argument 4 of string.find asks for a plain search. */
     bool plain = find && (lua_toboolean(L, 4) || !strpbrk(pattern.p, "$%(*+-.?[^"));
     fc_slice found;
     if (plain)
@@ -381,10 +382,11 @@ static int find_or_match(lua_State *L, bool find)
         return 1;
     }
     if (!find)
-        return push_captures(&m, found, 1);
+        return push_captures(&m, found, /*at_least=*/1);
+    /* string.find returns the first and last position of the match, counted from 1, and then the captures. */
     lua_pushinteger(L, found.p - m.begin + 1);
     lua_pushinteger(L, found.p + found.n - m.begin);
-    return 2 + push_captures(&m, found, 0);
+    return 2 + push_captures(&m, found, /*at_least=*/0);
 }
 
 static int string_find(lua_State *L) { return find_or_match(L, true); }
@@ -450,14 +452,14 @@ static void add_looked_up(matcher *m, luaL_Buffer *result, fc_slice whole)
         lua_gettable(L, 3);
     } else {
         lua_pushvalue(L, 3);
-        int captures = push_captures(m, whole, 1);
+        int captures = push_captures(m, whole, /*at_least=*/1);
         lua_call(L, captures, 1);
     }
     if (lua_isstring(L, -1)) {
         luaL_addvalue(result);
     } else if (lua_toboolean(L, -1)) {
         luaL_error(L, "invalid replacement value (a %s)", luaL_typename(L, -1));
-    } else {
+    } else { /* nil or false keeps the matched text. */
         lua_pop(L, 1);
         luaL_addlstring(result, whole.p, whole.n);
     }

@@ -205,6 +205,7 @@ static int redis_sha1hex(lua_State *L)
     if (lua_gettop(L) != 1)
         return fail(L, "ERR wrong number of arguments", true);
     text.p = lua_tolstring(L, 1, &text.n);
+    /* A script's name is its SHA-1 in hex. As in Redis, a value that is not a string or number is hashed as "". */
     kvs_script_name(text.p ? text : (fc_slice){"", 0}, name);
     lua_pushstring(L, name);
     return 1;
@@ -257,7 +258,7 @@ static int redis_log(lua_State *L)
     if (!lua_isnumber(L, 1))
         return fail(L, "ERR First argument must be a number (log level).", true);
     lua_Number level = trunc(lua_tonumber(L, 1));
-    if (!(level >= 0 && level <= LOG_WARNING))
+    if (!(level >= 0 && level <= LOG_WARNING)) /* This form also rejects NaN. */
         return fail(L, "ERR Invalid log level.", true);
     if (level < LOG_NOTICE || !may_log(kvs_script_context(L)))
         return 0;

@@ -30,7 +30,8 @@ static const char *push_aggregate(lua_State *L, char type, int count, const char
     /* A map is not presized, because the order of its keys would then differ from that in Redis. */
     lua_createtable(L, is_array ? count : 0, 0);
     for (int i = 1; i <= count; i++) {
-        /* Lua hashes only some bytes of a long string, so many similar strings take quadratic time. */
+        /* Let the script yield or be killed. Lua hashes only some bytes of a long string, so pushing many similar
+         * strings takes quadratic time. */
         if (i % ELEMENTS_PER_CHECK == 0)
             kvs_script_check(L);
         next = kvs_script_push_reply(L, next);

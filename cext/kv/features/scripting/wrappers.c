@@ -63,6 +63,7 @@ static int base_pcall(lua_State *L)
 {
     fc_slice error;
     int results = call_original(L);
+    /* The stack now holds the results of pcall: whether it succeeded and, if not, the error. */
     if (!lua_toboolean(L, 1) && lua_istable(L, -1) && kvs_script_string_field(L, "err", &error)) {
         lua_pushlstring(L, error.p, error.n);
         lua_replace(L, -2);
@@ -82,8 +83,8 @@ static int base_xpcall(lua_State *L)
     if (ok) {
         lua_remove(L, 1);
     } else {
-        kvs_script_check(L);
-        if (lua_pcall(L, 1, 1, 0)) {
+        kvs_script_check(L);              /* A script that has been stopped must not run its handler. */
+        if (lua_pcall(L, 1, 1, 0) != 0) { /* This calls the handler with the error. */
             lua_pop(L, 1);
             lua_pushliteral(L, "error in error handling");
         }
@@ -187,6 +188,7 @@ static int table_foreach(lua_State *L)
     kvs_script_unwrap_view(L, 1);
     if (lua_iscfunction(L, 2)) {
         lua_settop(L, 2);
+        /* The callback becomes the upvalue of run_callback, which takes its place and checks whether to stop. */
         lua_pushcclosure(L, run_callback, 1);
     }
     return call_original(L);
@@ -198,6 +200,7 @@ static int table_sort(lua_State *L)
     check_writable_array(L);
     lua_settop(L, 2);
     if (lua_isnil(L, 2) || lua_iscfunction(L, 2))
+        /* The comparison on top of the stack becomes the upvalue of run_callback, which takes its place. */
         lua_pushcclosure(L, run_callback, 1);
     return call_original(L);
 }
@@ -295,12 +298,14 @@ static const struct {
 int kvs_script_install_wrappers(lua_State *L)
 {
     for (size_t i = 0; i < FC_ARRAY_LEN(WRAPPERS); i++) {
+        /* Replace the library's function with its wrapper, which keeps the original as its upvalue. */
         lua_getglobal(L, WRAPPERS[i].library);
         lua_getfield(L, -1, WRAPPERS[i].name);
         lua_pushcclosure(L, WRAPPERS[i].function, 1);
         lua_setfield(L, -2, WRAPPERS[i].name);
         lua_pop(L, 1);
     }
+    /* pairs() must return the wrapper of next() that was just installed, so it gets that as its upvalue. */
     lua_getglobal(L, "next");
     lua_pushcclosure(L, base_pairs, 1);
     lua_setglobal(L, "pairs");
