@@ -78,7 +78,7 @@ void bitmap_write(bitmap_edit *change, uint64_t offset, uint32_t width, uint64_t
     wide new = (old & ~field_mask) | ((value & mask_of(width)) << bits_after_field);
     if (new == old)
         return;
-    char bytes[9];
+    char bytes[9]; /* An unaligned field of 64 bits touches 9 bytes. */
     for (uint64_t i = end - from; i-- > 0;) {
         bytes[i] = (char)new;
         new >>= 8;

@@ -186,7 +186,7 @@ static inline uint64_t combine_word(bit_operation operation, uint64_t a, uint64_
         return a & b;
     if (operation == BIT_OR)
         return a | b;
-    return a ^ b;
+    return a ^ b; /* XOR, and also NOT, for which `a` is all ones. */
 }
 
 /* Applies the operation to `to` in place, with the bytes of `from`: eight at a time, and then the rest. */
@@ -251,7 +251,7 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (longest > 0) {
         char *result = combine_all(k, operation, args + 3, argc - 3, longest, call);
         entry *stored = ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call);
-        stored->flags |= EDITED;
+        stored->flags |= EDITED; /* OBJECT ENCODING then reports "raw", as in Redis. */
         ks_notify(k, FC_NOTIFY_STRING, "set", args[2]);
         free(result);
     } else if (old != NULL) {

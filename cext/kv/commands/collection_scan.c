@@ -92,6 +92,7 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
         return 0;
 
     const void *value = entry_value(e);
+    /* A large hash may still be packed, so for a dict only `large` tells how it is scanned. */
     bool small = type == KV_ZSET ? ((const zset *)value)->pack != NULL : !((const dict *)value)->large;
     uint64_t next_cursor = 0;
     if (small)

@@ -86,6 +86,7 @@ __attribute__((constructor(101))) static void register_commands(void)
         for (const fc_command *c = TABLES[t]; c->name != NULL; c++) {
             name name = read_name((fc_slice){c->name, strlen(c->name)});
             uint32_t i = find_slot(name);
+            /* The table is kept at most half full, so that probing stays short. */
             if (by_name[i].command != NULL || command_count == SLOTS / 2)
                 abort();
             by_name[i] = (slot){name, c};

@@ -202,6 +202,7 @@ typedef struct match {
     uint32_t rank; /* Breaks ties between distances, so that all replicas store the same members. */
 } match;
 
+/* Orders matches by distance, in the direction that `order` points to. Ties keep the order of the sorted set. */
 static int by_distance(const void *a, const void *b, void *order)
 {
     const match *left = a;

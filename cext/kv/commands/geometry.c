@@ -108,7 +108,7 @@ void geo_write_text(geo_point p, char text[GEO_TEXT_BYTES])
     /* Each character encodes the next 5 of the 52 bits, starting with the highest. */
     static const char BASE32[] = "0123456789bcdefghjkmnpqrstuvwxyz";
     for (uint32_t i = 0; i < GEO_TEXT_BYTES - 1; i++)
-        text[i] = BASE32[(bits >> (47 - 5 * i)) & 31];
+        text[i] = BASE32[(bits >> (52 - 5 * (i + 1))) & 31];
     text[GEO_TEXT_BYTES - 1] = '0'; /* Only two bits are left, which Redis omits. */
 }
 
@@ -142,7 +142,7 @@ bool geo_contains(const geo_area *area, geo_point p, double *metres)
             return false;
     }
     *metres = geo_distance(area->center, p);
-    return area->is_box || *metres <= area->half_width;
+    return area->is_box || *metres <= area->half_width; /* For a circle, half_width is the radius. */
 }
 
 static int by_start(const void *a, const void *b)

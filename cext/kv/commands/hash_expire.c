@@ -148,7 +148,7 @@ static int change_field(dict *d, fc_slice field, const request *r, uint64_t now_
         dict_remove(d, field);
         return DELETED;
     }
-    dict_set_deadline(d, field, (uint64_t)r->at_ms);
+    dict_set_deadline(d, field, (uint64_t)r->at_ms); /* With PERSIST, at_ms is 0, which removes the TTL. */
     return CHANGED;
 }
 

@@ -145,7 +145,7 @@ static size_t encode_sparse(const sketch *s, char *encoded)
          * zeros. */
         if (value != 0) {
             encoded[length++] = (char)(CODE_VALUES | (value - 1) << 2 | (run - 1));
-        } else if (run > 64) {
+        } else if (run > 64) { /* The short code has 6 bits for the length. */
             encoded[length++] = (char)(CODE_LONG_ZEROS | (run - 1) >> 8);
             encoded[length++] = (char)(run - 1);
         } else {
@@ -254,14 +254,15 @@ static double tau(double x)
 static int64_t estimate(const sketch *s)
 {
     const double m = REGISTERS;
-    uint32_t histogram[64] = {0};
+    uint32_t histogram[64] = {0}; /* A register has 6 bits. */
     for (uint32_t i = 0; i < REGISTERS; i++)
         histogram[s->registers[i]]++;
     double z = m * tau((m - histogram[RANK_BITS + 1]) / m);
     for (uint32_t rank = RANK_BITS; rank > 0; rank--)
         z = (z + histogram[rank]) / 2;
     z += m * sigma(histogram[0] / m);
-    double cardinality = 0.5 / M_LN2 * m * m / z;
+    const double alpha_infinity = 0.5 / M_LN2;
+    double cardinality = alpha_infinity * m * m / z;
     return cardinality < 0x1p63 ? llround(cardinality) : INT64_MAX;
 }
 
@@ -329,6 +330,7 @@ static int pfcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
+/* Implements `PFMERGE destination [source ...]`. The destination is itself one of the merged sketches. */
 static int pfmerge(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     sketch s = {0};

@@ -98,7 +98,7 @@ void ks_find_sort_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
                 v->pattern_option = is_by ? "BY" : "GET";
         }
     }
-    if (destination && fc_arg_is(args[0], "sort"))
+    if (destination && fc_arg_is(args[0], "sort")) /* SORT_RO does not accept STORE. */
         v->visit(v, destination, KEY_OW | KEY_UPDATE);
 }
 

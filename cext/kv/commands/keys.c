@@ -200,7 +200,7 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (name == NAMES[ENCODING])
         fc_resp_put_blob(out, encoding_of(e), strlen(encoding_of(e)));
     else if (name == NAMES[REFCOUNT])
-        fc_resp_put_integer(out, 1);
+        fc_resp_put_integer(out, 1); /* Keys never share a value. */
     else if (name == NAMES[IDLETIME] && counts_accesses(k))
         ks_reply_error(out, "ERR An LFU maxmemory policy is selected, idle time" POLICY_NOTE);
     else if (name == NAMES[IDLETIME])

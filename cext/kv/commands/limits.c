@@ -22,7 +22,7 @@ bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     if (!(c->flags & FC_COMMAND_GROWS))
         return false;
-    if (c->run == ks_cmd_bitfield)
+    if (c->run == ks_cmd_bitfield) /* With only GET operations, it writes nothing. */
         return ks_bitfield_length(args, argc) > 0;
     if (strcmp(c->name, "xgroup") == 0)
         return argc < 2 || fc_arg_is(args[1], "create") || fc_arg_is(args[1], "createconsumer");

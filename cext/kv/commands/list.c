@@ -173,7 +173,7 @@ static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
             at = list_before(l, at);
         bool matches = fc_slice_equal(list_get(l, at), args[3]);
         if (matches) {
-            at = list_remove(l, at);
+            at = list_remove(l, at); /* This is now the position of the following item. */
             removals_left--;
         } else if (!backwards) {
             at = list_after(l, at);
@@ -254,6 +254,7 @@ static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     fc_resp_out indexes = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     uint64_t found = find_positions(entry_value(e), args[2], &s, &indexes);
+    /* Without COUNT, the reply is the one index that was found, not an array. */
     if (s.has_count)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
     else if (found == 0)

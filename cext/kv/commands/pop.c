@@ -109,7 +109,8 @@ static int pop_first(fc_keyspace *k, kv_type type, pop_request r, const fc_call 
         if (change.value == NULL)
             return 0;
         uint64_t popped = r.count > 0 ? at_most(&change, r.count) : 1;
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, type == KV_ZSET && r.count == 0 ? 3 : 2);
+        bool is_key_member_score = type == KV_ZSET && r.count == 0;
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, is_key_member_score ? 3 : 2);
         ks_reply_text(out, r.keys[i]);
         if (r.count > 0)
             fc_resp_put_aggregate(out, FC_RESP_ARRAY, popped);
@@ -147,7 +148,7 @@ static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     uint32_t numkeys_at = blocks ? 2 : 1;
     if (!ks_read_at_least(args[numkeys_at], 1, "ERR numkeys should be greater than 0", &numkeys, out))
         return 0;
-    if (numkeys >= argc - numkeys_at - 1)
+    if (numkeys >= argc - numkeys_at - 1) /* One argument must remain for the direction. */
         return ks_reply_syntax(out);
     uint32_t direction_at = numkeys_at + 1 + (uint32_t)numkeys;
     const char *first_end = type == KV_LIST ? "left" : "min";
@@ -183,6 +184,7 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
                 fc_resp_out *out)
 {
     entry *e = ks_find(k, from, call);
+    /* A client that is already blocked keeps waiting if the key now has another type. */
     if (e == NULL || (call->waited && entry_type(e) != KV_LIST))
         return 1;
     edit source = edit_entry(k, e, KV_LIST, call, out);

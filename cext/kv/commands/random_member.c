@@ -48,7 +48,7 @@ static bool take_index(uint32_t *taken, uint32_t mask, uint32_t index)
  * Pearls, CACM 30.9). */
 static void reply_distinct(const sampler *sample, uint32_t n, uint32_t wanted, uint64_t rng)
 {
-    /* The number of slots is a power of two that exceeds 2 * wanted. */
+    /* `taken` is a hash set of the chosen indexes. Its size, mask + 1, is the first power of two above 2 * wanted. */
     uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1);
     size_t bytes = (mask + 1ull) * sizeof(uint32_t);
     uint32_t *taken = ks_malloc(bytes);
@@ -128,12 +128,14 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     int64_t count = 0;
     sampler sample = {.type = type, .with_values = argc > 3, .out = out};
     bool has_count = argc > 2;
+    /* As in Redis, SRANDMEMBER reports extra arguments before an invalid count, and the other commands after it. */
     bool parses_count = values_keyword ? has_count : argc == 3;
     if (parses_count && !ks_read_signed_count(args[2], &count, out))
         return 0;
     uint32_t argc_max = values_keyword ? 4 : 3;
     if (argc > argc_max || (sample.with_values && !fc_arg_is(args[3], values_keyword)))
         return ks_reply_syntax(out);
+    /* With values, the reply has twice `count` elements, which must not overflow. */
     if (sample.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2))
         return ks_reply_error(out, "ERR value is out of range");
     const entry *e = ks_find_typed(k, args[1], type, call, out, has_count ? ks_reply_empty_array : fc_resp_put_null);

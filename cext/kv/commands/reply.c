@@ -65,6 +65,7 @@ bool ks_read_double(fc_slice text, double *v)
     locale_t c_locale = c_locale_if_needed();
     errno = 0;
     *v = c_locale != NULL ? strtod_l(copy, &end, c_locale) : strtod(copy, &end);
+    /* As in Redis, overflow and underflow to 0 are errors, while a subnormal result is not. */
     bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
     return end == copy + text.n && !isnan(*v) && !out_of_range;
 }

@@ -81,7 +81,7 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
     if (star == NULL)
         return value;
     const char *arrow = memmem(star + 1, (size_t)(end - star - 1), "->", 2);
-    if (arrow != NULL && arrow + 2 < end) {
+    if (arrow != NULL && arrow + 2 < end) { /* Without a field after it, "->" is part of the key. */
         field = (fc_slice){arrow + 2, (size_t)(end - arrow - 2)};
         end = arrow;
     }
@@ -102,7 +102,7 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
     ks_expand(k, e);
     if (!dict_find(e->value, field, &value))
         return (fc_slice){NULL, 0};
-    return value.p != NULL ? value : (fc_slice){"", 0};
+    return value.p != NULL ? value : (fc_slice){"", 0}; /* An empty value must not look like a missing one. */
 }
 
 /* --- order -------------------------------------------------------------------------------------------------------- */
@@ -166,9 +166,10 @@ static item *items_of(const entry *e, size_t *count)
 {
     size_t n = 0;
     *count = ks_collection_count(e->type, e->value);
-    /* A set of integers does not store its members as text, so copies follow the items. */
-    bool copies = e->type == KV_SET && ((const dict *)e->value)->width;
-    item *items = ks_malloc((*count + 1) * (sizeof *items + (copies ? FC_RESP_INTEGER_MAX : 0)));
+    /* A set of integers does not store its members as text, so their digits are copied to the end of the array. */
+    bool needs_copies = e->type == KV_SET && dict_is_intset(e->value);
+    size_t bytes_per_item = sizeof(item) + (needs_copies ? FC_RESP_INTEGER_MAX : 0);
+    item *items = ks_malloc((*count + 1) * bytes_per_item);
     char *texts = (char *)(items + *count);
     dict_item member;
     zset_item scored;
@@ -178,7 +179,7 @@ static item *items_of(const entry *e, size_t *count)
     } else if (e->type == KV_SET) {
         for (dict_iter iter = {0}; dict_next(e->value, &iter, &member); n++) {
             items[n].text = member.name;
-            if (copies) {
+            if (needs_copies) {
                 char *copy = texts + n * FC_RESP_INTEGER_MAX;
                 memcpy(copy, member.name.p, member.name.n);
                 items[n].text.p = copy;
@@ -188,6 +189,7 @@ static item *items_of(const entry *e, size_t *count)
         for (zset_iter iter = zset_from(e->value, 0, false); zset_next(&iter, &scored);)
             items[n++].text = scored.name;
     }
+    /* Clear the other fields, and record the original order, which breaks ties in the sort. */
     for (size_t i = 0; i < n; i++)
         items[i] = (item){.text = items[i].text, .at = i};
     return items;

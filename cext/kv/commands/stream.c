@@ -186,6 +186,7 @@ static const char *choose_id(const stream *s, bool auto_id, bool auto_seq, uint6
     if (auto_id && now_ms > last.ms) {
         *id = (stream_id){now_ms, 0};
     } else if (auto_id || (auto_seq && id->ms == last.ms && last.seq < UINT64_MAX)) {
+        /* The time is not after that of the last entry, so continue its sequence. Otherwise "5-*" stays 5-0. */
         *id = last;
         stream_id_increment(id);
     }
@@ -368,7 +369,7 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_empty_array);
     if (e == NULL)
         return 0;
-    if (count <= 0)
+    if (count <= 0) /* Redis replies with null here, not with an empty array. */
         fc_resp_put_null_array(out);
     else
         ks_reply_stream_range(entry_value(e), from, to, back, (uint64_t)count, out);

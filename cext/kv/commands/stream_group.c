@@ -43,6 +43,7 @@ bool ks_reply_subcommand_syntax(fc_resp_out *out, const char *command, fc_slice 
                         QUOTED(name, 128), upper_case(command));
 }
 
+/* Runs the subcommand args[1] from `table`, which ends with a row without a name, or replies with an error. */
 int ks_run_stream_subcommand(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                              const char *command, const stream_subcommand *table)
 {
@@ -125,6 +126,7 @@ static int create(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         reply_key_required(out);
         return 0;
     }
+    /* The longest valid form has eight arguments. Redis reports the errors above first. */
     if (argc > 8)
         return ks_reply_subcommand_syntax(out, "xgroup", args[1]);
     stream_id id = e ? stream_last(entry_value(e)) : STREAM_ID_MIN;
@@ -361,6 +363,8 @@ static bool read_claim_option(const fc_slice *args, uint32_t argc, uint32_t *i, 
             int64_t idle_ms;
             if (!read_claim_number(value, "IDLE option", &idle_ms, out))
                 return false;
+            /* Unsigned arithmetic avoids undefined overflow. `transfer` replaces a negative or future time with the
+             * present. */
             c->delivered_ms = (int64_t)(call->now_ms - (uint64_t)idle_ms);
             return true;
         }
@@ -406,6 +410,7 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (!ks_reserve_memory(k, growth, call, out))
         return 0;
     c.x = edit_entry(k, e, KV_STREAM, call, out);
+    /* LASTID can only move the group's last delivered ID forward. */
     c.changed = stream_compare(last_id, c.group.last_id) > 0;
     if (c.changed)
         c.group.last_id = last_id;
@@ -460,6 +465,7 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     entry *e = ks_find_stream_group(k, args, call, &c.group, out);
     if (e == NULL)
         return 0;
+    /* Only the consumer may be new. The claimed entries are already pending. */
     uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, 0);
     if (!ks_reserve_memory(k, growth, call, out))
         return 0;

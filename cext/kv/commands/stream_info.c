@@ -248,7 +248,7 @@ static int info_stream(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 {
     fc_slice name;
     stream_group g;
-    int64_t count = -1;
+    int64_t count = -1; /* A negative count selects the default. */
     bool full = argc > 3;
     const entry *e = ks_find_typed(k, args[2], KV_STREAM, call, out, ks_reply_no_such_key);
     if (e == NULL)

@@ -168,7 +168,7 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
         ks_reply_ok(out);
     if (!refused) {
         e = put(k, args[1], e, args[2], o.given & KEEPTTL, call);
-        if (at_ms != 0)
+        if (at_ms != 0) /* A time option was given. */
             expire_at(k, e, at_ms, call);
     }
     return 0;

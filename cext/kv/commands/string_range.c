@@ -45,7 +45,7 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
     size_t old_len = e != NULL ? string_of(e).n : 0;
-    if (args[3].n == 0)
+    if (args[3].n == 0) /* As in Redis, an empty value neither creates nor pads the string. */
         return ks_reply_integer(out, (int64_t)old_len);
     uint64_t end = (uint64_t)offset + args[3].n; /* The sum cannot overflow: both terms are below 2**63. */
     if (!fits(end, out))

@@ -34,6 +34,7 @@ static bool read_name(fc_slice text, bool is_max, zset_bound *bound)
 {
     char first = text.n > 0 ? text.p[0] : '\0';
     if (text.n == 1 && (first == '-' || first == '+')) {
+        /* "+" lies after all members. "-" is the empty name, which lies before all members. */
         *bound = (zset_bound){.by = first == '+' ? AFTER_ALL : BY_NAME, .name = {text.p, 0}};
         return true;
     }

@@ -32,7 +32,7 @@ bool crdt_next_member(fc_slice *s, member *m)
     if (!crdt_get_varint(s, &length) || !crdt_get_bytes(s, length, &m->text))
         return false;
     m->dots = *s;
-    for (fc_stamp dot; crdt_next_dot(s, &dot);)
+    for (fc_stamp dot; crdt_next_dot(s, &dot);) /* Skip the dots. */
         ;
     return true;
 }

@@ -31,6 +31,7 @@ static int merge_responses(const fc_crdt_side *responses, uint32_t count, fc_gro
         fc_grow swap = *merged;
         *merged = *spare;
         *spare = swap;
+        /* The merged state has seen all updates that any of its inputs has. */
         horizon = responses[i].horizon > horizon ? responses[i].horizon : horizon;
     }
     return 0;

@@ -102,7 +102,8 @@ const crdt_ops crdt_register_ops = {check, merge, expires_at, latest, delete};
 int fc_register_write(fc_stamp stamp, fc_slice value, uint64_t until_ms, fc_grow *delta)
 {
     size_t begin = delta->len;
-    const content c = {stamp.time, stamp.actor, until_ms < UNTIL_MAX ? until_ms : 0, value};
+    uint64_t stored_until_ms = until_ms < UNTIL_MAX ? until_ms : 0; /* A time that far away is stored as no expiry. */
+    const content c = {stamp.time, stamp.actor, stored_until_ms, value};
     if (crdt_put_kind(delta, FC_CRDT_REGISTER) && write_content(c, delta))
         return 0;
     delta->len = begin;

@@ -126,7 +126,7 @@ static bool finds_nothing(client *c, shard *sh, const fc_command *command, const
         return false;
     int key_count = fc_command_keys(command, args, argc, positions, KEYS_MAX);
     for (int i = 0; i < key_count; i++)
-        if (fc_keyspace_version(sh->keyspace, c->db, args[positions[i]], kvs_shard_read_time(sh)))
+        if (fc_keyspace_version(sh->keyspace, c->db, args[positions[i]], kvs_shard_read_time(sh))) /* It exists. */
             return false;
     /* If `positions` is full, the command may have further keys that were not checked. */
     return key_count > 0 && key_count < (int)KEYS_MAX;
@@ -175,7 +175,7 @@ static void queue_retry_as(client *c, const fc_command *command)
     fc_slice key = registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry);
     fc_kv_write write = kvs_levels_of(c, key).write;
     /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
-    if (is_logged(command) && write < b->write)
+    if (is_logged(command) && write < b->write) /* Lower levels are stricter. */
         b->write = write;
     blocked->retry_pending = true;
     /* A stand-in for the command (confirm_idle_group) only confirms that this node is current, and consumes nothing. */
@@ -313,7 +313,7 @@ static void block(client *c, shard *sh, const fc_command *command, fc_slice *arg
     char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
     fc_stream_read stream = {0};
     blocked_state *blocked = NULL;
-    if (key_count < (int)KEYS_MAX) {
+    if (key_count < (int)KEYS_MAX) { /* If `positions` is full, the command may have further keys. */
         if (reads_streams(command)) {
             resolve_last_ids(sh, c->db, positions, (uint32_t)key_count, args, ids);
             fc_stream_read_parse(args, argc, &stream);
@@ -376,11 +376,14 @@ static void clear_blocked(client *c)
     blocked_state *blocked = c->blocked;
     if (!blocked)
         return;
-    /* If the client disconnects during a retry, the end of that retry cannot wake the next clients. */
+    /* The end of a retry normally wakes the next clients. If this client leaves during its retry, that will not
+     * happen, so wake them here. */
     client *next[KEYS_MAX];
     uint32_t count = blocked->retry_pending ? choose_next_clients(c, next) : 0;
     c->blocked = NULL;
-    c->pipeline.read_ns = c->s->loop->now_ns; /* Requests behind a blocked command waited by their own choice. */
+    /* Count the client's further requests as read just now. Their wait behind the blocked command was the client's
+     * choice, not a delay of the server. */
+    c->pipeline.read_ns = c->s->loop->now_ns;
     kvs_registry_remove_all(c, BLOCKING_KEYS);
     fc_loop_timer_cancel(c->s->loop, &blocked->timer);
     free_blocked_state(blocked);
@@ -578,7 +581,7 @@ static void retry_waiters(server *s, uint8_t db, const fc_command *write, fc_sli
         mark_handled(&handled, c);
         if (!must_yield(m))
             chosen[count++] = c;
-        limit--;
+        limit--; /* An element is also used up if another node's client gets it. */
     }
     queue_retries(chosen, count);
 }
@@ -606,7 +609,8 @@ static void retry_done(client *c, bool served)
     if (!blocked)
         return; /* The client disconnected during the retry. */
     blocked->retry_pending = false;
-    /* Data has arrived during a retry that did not run the command, so run it before the timeout takes effect. */
+    /* A `confirming` retry only checks that this node is current, and does not run the command. If data has arrived
+     * meanwhile, run the command before the timeout takes effect. */
     if (!served && blocked->confirming && can_serve_any_key(c)) {
         queue_retry(c);
         if (c->blocked != blocked || blocked->retry_pending) /* The new retry has ended the wait, or will do so. */
@@ -615,6 +619,7 @@ static void retry_done(client *c, bool served)
     client *next[KEYS_MAX];
     uint32_t count = choose_next_clients(c, next);
     queue_retries(next, count);
+    /* last_retry means that the wait was ended, as by its timeout, while this retry was pending. */
     bool keeps_waiting = !served && !blocked->last_retry && !c->closing;
     if (keeps_waiting)
         return;

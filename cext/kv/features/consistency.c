@@ -17,7 +17,7 @@ static int8_t find_name(const char *const *names, size_t count, fc_slice name)
 static void put_levels(client *c)
 {
     fc_resp_out *out = &c->s->out;
-    levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
+    levels l = kvs_levels_of(c, (fc_slice){NULL, 0}); /* Without a key, no rule for a key prefix applies. */
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     put_text_field(out, "read", READ_LEVELS[l.read]);
     put_text_field(out, "write", l.write == FC_KV_MEMORY ? "memory" : WRITE_LEVELS[l.write]);
@@ -54,7 +54,8 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
             return;
         }
     }
-    if (c->s->settings.write == FC_KV_MEMORY && write >= 0) {
+    bool has_write_level = write >= 0;
+    if (c->s->settings.write == FC_KV_MEMORY && has_write_level) {
         PUT_ERROR(out, "ERR cannot set a write consistency level, because this server has no write-ahead log (it is "
                        "configured with write: memory)");
         return;

@@ -36,6 +36,7 @@ static void put_stats(server *s)
     fc_resp_out *out = &s->out;
     memory_usage m = kvs_memory_usage(s);
     uint64_t keys = fc_kvserver_stats(s).keyspace.keys;
+    /* The memory in use is reported as data alone, so the overheads are 0 and the data set is 100%. */
     fc_resp_put_aggregate(out, FC_RESP_MAP, 12);
     put_integer_field(out, "peak.allocated", (int64_t)m.peak);
     put_integer_field(out, "total.allocated", (int64_t)m.used);

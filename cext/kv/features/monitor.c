@@ -39,7 +39,7 @@ static bool add_quoted(fc_grow *line, fc_slice arg)
             snprintf(escaped, sizeof escaped, "\\x%02x", (uint8_t)arg.p[i]);
         fits = line->len < MONITOR_LINE_MAX && fc_grow_add(line, escaped, strlen(escaped));
     }
-    if (!fits) {
+    if (!fits) { /* Mark the argument as truncated, and close its quote. */
         if (fc_grow_add(line, "...", 3))
             fc_grow_add(line, "\"", 1);
         return false;
@@ -92,14 +92,14 @@ static uint64_t rejections_of(server *s, const fc_command *command)
 /* Refuses keyspace commands from a monitor, and notes for after_command whether monitors should see the request. */
 static admission admit(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    if (is_monitor(c) && command && command->run)
+    if (is_monitor(c) && command && command->run) /* Redis treats a monitor as a replica, hence the wording. */
         return refuse_request(c, command, "ERR Replica can't interact with the keyspace", args, argc);
     const server_command *handler = as_server_command(command);
     bool runs_inside_multi = handler && (handler->flags & CMD_NOT_QUEUED);
     bool is_queued = c->multi.commands && !runs_inside_multi; /* EXEC reports it as a nested command. */
     current_request *request = server_state(c->s, &kvs_monitor_feature);
     request->is_shown = !is_queued && kvs_is_known_request(c->s, command, args, argc);
-    request->rejections_before = rejections_of(c->s, command);
+    request->rejections_before = rejections_of(c->s, command); /* A rise tells after_command of a rejection. */
     return ADMIT;
 }
 

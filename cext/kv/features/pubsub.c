@@ -58,7 +58,8 @@ static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, re
         else
             confirm(c, event, kind, &args[i]);
     }
-    /* Replaying the log recreates keys that expired long ago. Their events were published before the restart. */
+    /* The first subscriber must not get "expired" events for keys that have already expired. Replaying the log
+     * recreates such keys, but their events were published before the restart. */
     if (!c->s->stats.subscribers)
         FOR_SHARDS (c->s, sh)
             fc_keyspace_skip_expired_events(sh->keyspace);
@@ -210,7 +211,8 @@ static uint32_t count_receivers(server *s, bool sharded, fc_slice channel)
     return count;
 }
 
-/* In a sharded cluster, as in Redis Cluster, the reply counts only this node's subscribers. */
+/* Implements PUBLISH and SPUBLISH. In a sharded cluster, as in Redis Cluster, the reply counts only this node's
+ * subscribers. */
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
     bool sharded = arg_is(args[0], "spublish");
@@ -219,6 +221,7 @@ static void publish(client *c, const fc_slice *args, uint32_t argc)
     if (!c->multi.executing && c->replies.mode == REPLY_ON)
         client_release_pushes(c, &c->s->out);
     fc_resp_put_integer(&c->s->out, receivers);
+    /* Forward the message to the other nodes, unless the command is already being broadcast to them. */
     if (!c->is_broadcasting && c->s->topology->publish)
         c->s->topology->publish(c->s, sharded, args[1], args[2]);
 }

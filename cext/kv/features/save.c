@@ -59,6 +59,7 @@ static bool save_must_wait(client *c, const fc_slice *args)
     return s->snapshots.writer != NULL;
 }
 
+/* Replies to SAVE, once save_must_wait has let the snapshots finish. */
 static void save(client *c, const fc_slice *args, uint32_t argc)
 {
     if (c->s->stats.snapshot_error)

@@ -93,12 +93,13 @@ static void report_broken_redirect(client *c)
 /* Tells the client, or its redirect target, that `key` has changed. If key.p is NULL, all keys have. */
 static void send_invalidation(client *c, fc_slice key)
 {
+    /* If the redirect target has disconnected, redirect_id is still set, but `redirect` is NULL. */
     client *to = tracking_of(c)->redirect_id ? tracking_of(c)->redirect : c;
     if (!to) {
         report_broken_redirect(c);
         return;
     }
-    /* A RESP2 connection can receive pushes only while it is subscribed. */
+    /* RESP2 has no pushes, so the message can only go to another connection that is in Pub/Sub mode. */
     if (to->protocol < 3 && (to == c || !subscription_count(to)))
         return;
     fc_resp_out message = fc_resp_out_growing(SIZE_MAX / 2, to->protocol);

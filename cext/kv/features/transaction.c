@@ -116,7 +116,8 @@ static void queue(client *c, const fc_command *command, const fc_slice *args, ui
     if (kvs_has_invalid_subcommand(args, argc)) {
         kvs_reply_subcommand_error(c, args);
         c->multi.failed = true;
-    } else if (c->multi.has_login) { /* The permissions of all commands are checked before the login runs. */
+    } else if (c->multi.has_login) {
+        /* All permissions are checked before the login runs, so this command would be checked for the wrong user. */
         PUT_ERROR(out, "ERR AUTH or HELLO AUTH must be the last command of a transaction. Authenticate before MULTI");
         c->multi.failed = true;
     } else if (bytes > c->s->settings.request_bytes) {
@@ -210,7 +211,8 @@ static bool logs_messages(const server *s, const batch *commands)
  * Returns false if memory is exhausted. */
 static bool add_transaction(client *c, shard *sh, batch *b, const batch *commands, bool logs_time)
 {
-    if (commands->entry.len && !kvs_batch_add_limits(b, sh))
+    bool has_writes = commands->entry.len > 0;
+    if (has_writes && !kvs_batch_add_limits(b, sh))
         return false;
     if (logs_time && !kvs_batch_begin_entry(c->s, b))
         return false;
@@ -222,7 +224,9 @@ static bool add_transaction(client *c, shard *sh, batch *b, const batch *command
 static void submit_transaction(client *c, shard *sh, const batch *commands, bool needs_no_log, fc_kv_write write)
 {
     server *s = c->s;
-    bool logs_time = !c->pipeline.only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
+    /* A transaction that may see a key as expired needs a log entry, whose timestamp makes that expiry permanent.
+     * Behind pending reads, exec_must_wait has already ruled this case out. */
+    bool logs_time = !c->pipeline.only_reads && reads_overdue_key(c, sh, commands);
     bool is_read = !commands->entry.len && !commands->needs_trial && !logs_time;
     bool runs_now = needs_no_log && !logs_time && !c->pending;
     batch *b = runs_now ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
@@ -247,8 +251,8 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
 /* Returns the strictest consistency levels that apply to any of the transaction's keys. */
 static levels transaction_levels(client *c, const batch *commands)
 {
-    levels strictest = kvs_levels_of(c, (fc_slice){NULL, 0});
-    if (!c->s->settings.rules_count)
+    levels strictest = kvs_levels_of(c, (fc_slice){NULL, 0}); /* The client's levels, without a key. */
+    if (!c->s->settings.rules_count)                          /* No key prefix has levels of its own. */
         return strictest;
     for (uint32_t i = 0; i < commands->count; i++) {
         const item *it = &commands->items[i];
@@ -268,9 +272,11 @@ static bool would_overtake(client *c, const batch *b)
     /* A pending write may yet create a watched key, which only this node would notice. */
     if (c->pending && c->memberships[WATCHED_MISSING_KEYS].count)
         return true;
+    /* Messages that go through the log could arrive before the client's earlier ones, which are being relayed. */
     if (c->pipeline.relays_messages && logs_messages(c->s, b))
         return true;
-    /* Pending reads are overtaken by a transaction that does not join them in their read queue. */
+    /* What remains are pending reads, which wait in their shard's read queue. The transaction overtakes them unless it
+     * joins the same queue, which it does not if it needs a log entry or runs on another shard. */
     if (!c->pipeline.only_reads)
         return false;
     shard *sh = shard_of(c);
@@ -335,7 +341,7 @@ static void check_permissions(client *c)
 {
     batch *queued = c->multi.commands;
     batch *checked = kvs_batch_new();
-    c->multi.db = c->db;
+    c->multi.db = c->db; /* add_checked follows the transaction's SELECT commands again from the start. */
     if (!checked)
         c->multi.failed = true;
     for (uint32_t i = 0; !c->multi.failed && i < queued->count; i++)

@@ -31,14 +31,15 @@ uint32_t ks_idle_ticks(const fc_keyspace *k, const entry *e)
     return idle > IDLE_TICKS_MAX ? 0 : idle;
 }
 
-/* The counter loses one for each decay period that has begun since the last access. Counting whole idle periods instead
- * would let a single access per period preserve a high count forever. */
+/* Returns the key's LFU counter, minus one for each decay period that has begun since its last access. Counting whole
+ * idle periods instead would let a single access per period preserve a high count forever. */
 uint8_t ks_frequency(const fc_keyspace *k, const entry *e)
 {
     uint64_t period = (uint64_t)k->access.options.lfu_decay_minutes * 60 * ACCESS_TICKS_PER_S;
-    uint64_t count = e->counted ? e->accessed & FRACTION_MASK : INITIAL_FREQUENCY;
-    if (period == 0)
+    uint64_t count = e->counted ? e->accessed & FRACTION_MASK : INITIAL_FREQUENCY; /* It is in the low bits. */
+    if (period == 0)                                                               /* Decay is turned off. */
         return (uint8_t)count;
+    /* Extending the idle time to the end of the current period makes the division count the boundaries crossed. */
     uint64_t left_in_period = period - 1 - k->access.now % period;
     uint64_t periods = (ks_idle_ticks(k, e) + left_in_period) / period;
     return (uint8_t)(count > periods ? count - periods : 0);
@@ -71,10 +72,11 @@ static void count_access(fc_keyspace *k, entry *e)
 
 /* --- reports of reads: the database and the counter (a byte each) and the length-prefixed name of each key -------- */
 
+/* Adds a key to the report of reads for other replicas: its database, its access counter and its name. */
 static void report_read(fc_keyspace *k, const entry *e)
 {
     fc_grow *reads = &k->access.reads;
-    uint32_t counter = e->counted ? e->accessed & FRACTION_MASK : 0;
+    uint32_t counter = e->counted ? e->accessed & FRACTION_MASK : 0; /* The counter is in the low bits. */
     const char head[] = {(char)k->db, (char)counter};
     size_t before = reads->len;
     if (!fc_grow_add(reads, head, sizeof head) || !write_text(reads, entry_key(e)))

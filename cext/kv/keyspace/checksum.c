@@ -125,7 +125,7 @@ static void add_key(fc_keyspace *k, uint8_t db, const entry *e)
     } else if (entry_value_bytes(e) > VIEW_MIN) {
         if (!ks_queue_view(k, db, e))
             fc_fatal("cannot compute a replica checksum: out of memory; aborting");
-        k->snapshot.views[k->snapshot.view_n - 1].checksum = v;
+        k->snapshot.views[k->snapshot.view_n - 1].checksum = v; /* The view that was just queued. */
         return;
     } else {
         c->scratch.len = 0;
@@ -154,7 +154,7 @@ static void add_bucket(fc_keyspace *k)
     keyspace_checksum *c = &k->snapshot.checksum;
     uint64_t next;
     const table *t = k->snapshot.from[k->snapshot.db];
-    c->work += KEY_COST;
+    c->work += KEY_COST; /* Even an empty bucket counts as work, so that a step always ends. */
     for (const bucket *b = table_bucket_at(t, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
             if (needs_snapshot(k, t, b->slot[i]) && !dict_find(c->counted, ID_OF(t, b->slot[i]), NULL))
@@ -185,11 +185,13 @@ int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
 {
     if (k->snapshot.on || k->trial.on)
         return -1;
-    /* Expired fields would count, and replicas remove them at different times. */
+    /* Remove expired hash fields first. Replicas remove them at different times, so they would make checksums differ.
+     */
     FOR_DATABASES (k, db) {
         use_database(k, db);
         ks_remove_expired_fields(k, UINT64_MAX);
     }
+    /* A checksum uses the scan of a snapshot to see the keyspace at one point in time. */
     fc_keyspace_snapshot_begin(k);
     k->snapshot.checksum = (keyspace_checksum){.counted = dict_new(false, &k->key), .now_ms = time_of(k, now_ms)};
     fc_grow_init(&k->snapshot.checksum.scratch, SIZE_MAX);

@@ -52,10 +52,10 @@ enum { TAG_BITS = 2, TAG_MASK = 3, TAG_BYTES = 1, TAG_NEGATIVE = 3, TAG_HUNDREDT
 static char *put_text(char *p, fc_slice text)
 {
     int64_t v;
-    bool may_be_integer = text.n > 0 && text.n <= INTEGER_DIGITS_MAX && text.p[0] <= '9';
+    bool may_be_integer = text.n > 0 && text.n <= INTEGER_DIGITS_MAX && text.p[0] <= '9'; /* A quick test. */
     if (may_be_integer && ks_read_integer(text, &v)) {
         if (v >= 0)
-            return fc_put_varint(p, (uint64_t)v << 1);
+            return fc_put_varint(p, (uint64_t)v << 1); /* An even varint is a non-negative integer. */
         return fc_put_varint(p, (uint64_t)-v << TAG_BITS | TAG_NEGATIVE);
     }
     p = fc_put_varint(p, text.n << TAG_BITS | TAG_BYTES);
@@ -69,9 +69,9 @@ static int64_t unzigzag(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 
 /* Writes a score in the shortest form that represents it exactly. */
 static char *put_score(char *p, double score)
 {
-    bool is_negative_zero = score == 0 && signbit(score);
+    bool is_negative_zero = score == 0 && signbit(score); /* As an integer, it would lose its sign. */
     if (fabs(score) < SCORE_MAX && !is_negative_zero) {
-        int64_t hundredths = (int64_t)(score * 100 + (score < 0 ? -0.5 : 0.5));
+        int64_t hundredths = (int64_t)(score * 100 + (score < 0 ? -0.5 : 0.5)); /* Rounded to the nearest. */
         if ((double)(int64_t)score == score)
             return fc_put_varint(p, zigzag((int64_t)score) << 1);
         if ((double)hundredths / 100 == score)

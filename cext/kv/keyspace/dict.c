@@ -152,8 +152,8 @@ static void convert_to_table(dict *d)
     free(p);
 }
 
-/* Converts a large dict that has too many fields for a pack, or may have too many bytes for a snapshot to write at
- * once. */
+/* Converts a large dict from a pack to a hash table, unless it may stay packed: only a hash without expiry times may,
+ * and only while it has few enough fields and a snapshot can write it in one step (VIEW_MIN). */
 static void limit_pack(dict *d)
 {
     if (!d->large)
@@ -231,6 +231,7 @@ static bool put_in_table(dict *d, fc_slice name, fc_slice value)
     }
     members_save_for_view(d->table, p->member.at);
     d->table->bytes += value.n - p->value_n;
+    /* A value of the same length is overwritten in place, unless the undo log needs the old pair. */
     if (p->value_n != value.n || FC_UNLIKELY(d->table->tracked)) {
         pair *old = p;
         p = pair_new(name, value);
@@ -573,7 +574,7 @@ static void dict_view_end(void *value) { members_view_end(((dict *)value)->table
  * data is corrupt. */
 static bool read_items(dict *d, const char *p, const char *end, uint32_t count, bool marked)
 {
-    bool timed = marked && d->has_values;
+    bool timed = marked && d->has_values; /* A marked hash has an expiry time at the end of each value. */
     for (; count > 0; count--) {
         fc_slice name;
         fc_slice value = {0};

@@ -44,7 +44,7 @@ uint32_t entry_inline_size(const entry *e)
     return e->compact ? (uint32_t)ks_compact_size(e) : 0;
 }
 
-/* The temporary copy of a compact collection does not count. */
+/* Returns the heap memory of a key. The temporary expanded copy of a compact collection does not count. */
 uint64_t entry_footprint(const entry *e)
 {
     uint64_t bytes = TABLE_SHARE + ks_chunk_size(entry_head(e) + HEADER_BYTES + e->key_n + entry_inline_size(e));
@@ -360,8 +360,9 @@ static inline bool must_drop_value(const entry *e, size_t n, bool keeps_contents
         return true;
     if (!(e->flags & EXTERNAL))
         return false;
-    /* A short string moves into the entry, and a buffer that the undo log shares must not be overwritten whole. */
-    return n <= INLINE_MAX || ((e->flags & BORROWED) && !keeps_contents);
+    bool moves_inline = n <= INLINE_MAX;
+    /* A buffer that the undo log shares (BORROWED) must not be overwritten whole, because the rollback needs it. */
+    return moves_inline || ((e->flags & BORROWED) && !keeps_contents);
 }
 
 /* Resizes the string at `key` to n bytes and points *data at them. A missing key is created, and a value of another

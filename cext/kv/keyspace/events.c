@@ -12,8 +12,10 @@ void fc_keyspace_observe(fc_keyspace *k, uint32_t classes) { k->observed = class
 
 void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
 {
+    /* A trial's changes are rolled back, and the system database is hidden from clients, so neither has events. */
     if (FC_LIKELY(k->observed == 0) || k->trial.on || k->db == FC_SYSTEM_DB)
         return;
+    /* "new" is not a change of its own, because the command that creates the key reports an event too. */
     bool is_change = !(class & (FC_NOTIFY_MISS | FC_NOTIFY_NEW));
     if ((k->observed & FC_NOTIFY_CHANGES) && is_change) {
         /* The owner is told whether a client's command, rather than expiry or eviction, changed the key. */

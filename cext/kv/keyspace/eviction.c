@@ -127,7 +127,10 @@ static void fill_pool(fc_keyspace *k)
             continue;
         /* Round at random, so that small databases are neither spared nor emptied first. */
         uint64_t rounding = fc_hash_next(&k->access.rng) % total;
+        /* The whole pool needs POOL_SIZE * per_victim samples, of which this database gets its share. */
         sampler s = {.k = k, .db = db, .wanted = (POOL_SIZE * per_victim * eligible + rounding) / total};
+        /* If few of the keys are eligible (have a TTL), scanning the table would rarely find one, so sample their
+         * timers. */
         if (s.wanted > 0 && eligible >= k->tables[db]->keys / SPARSE_RATIO) {
             sample_table(&s);
         } else if (s.wanted > 0) {
@@ -195,7 +198,7 @@ static int evict(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         ks_remove_entry(k, e);
         k->stats.evicted++;
     } else if (e != NULL) {
-        e->victim = 0;
+        e->victim = 0; /* The key has changed since it was chosen, so it is spared. */
     }
     ks_reply_ok(out);
     return 0;

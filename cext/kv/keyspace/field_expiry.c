@@ -10,7 +10,7 @@
 void ks_index_deadlines(fc_keyspace *k, const entry *e, uint64_t first_ms)
 {
     table *t = k->t;
-    if (k->trial.on)
+    if (k->trial.on) /* A trial leaves the index alone, so that the rollback need not restore it. */
         return;
     if (t->expiring == NULL)
         t->expiring = zset_new(&k->key);
@@ -64,7 +64,8 @@ uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit)
 {
     uint64_t left = limit;
     zset_item item;
-    /* Each visit removes a hash from the front of table.expiring, except in a trial, which must step over it. */
+    /* table.expiring lists the hashes by their earliest expiry time. Expiring a hash's fields normally moves it away
+     * from rank 0. A trial does not update that list, so it must step to the next rank instead. */
     uint32_t step = k->trial.on ? 1 : 0;
     for (uint32_t rank = 0; left > 0 && k->t->expiring != NULL; rank += step) {
         zset_iter iter = zset_from(k->t->expiring, rank, false);

@@ -18,8 +18,8 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     fc_grow_init(&k->expanded, SIZE_MAX);
     fc_grow_init(&k->access.reads, READS_BYTES_MAX);
     k->access.rng = options->seed[0];
-    fc_keyspace_forget_victims(k);
-    ks_replace_table(k, 0, NULL);
+    fc_keyspace_forget_victims(k); /* This initializes the eviction mark. */
+    ks_replace_table(k, 0, NULL);  /* Database 0 starts selected, so it needs a table. */
     return k;
 }
 
@@ -48,7 +48,7 @@ void fc_keyspace_free(fc_keyspace *k)
 uint64_t fc_keyspace_bytes(const fc_keyspace *k)
 {
     uint64_t bytes = 0;
-    if (FC_UNLIKELY(k->trial.on))
+    if (FC_UNLIKELY(k->trial.on)) /* A trial will be rolled back, so report the value from before it. */
         return k->trial.stats.bytes;
     FOR_DATABASES (k, db)
         bytes += k->tables[db]->footprint;
@@ -72,8 +72,8 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
 
 /* --- command execution -------------------------------------------------------------------------------------------- */
 
-/* Runs a read that is ahead of the keyspace's time. It must not see the fields that expire in between, but a write with
- * an earlier timestamp may still need them, so they are removed in a trial. */
+/* Runs a read whose time is later than the keyspace's. The read must not see the hash fields that expire in between,
+ * but a write with an earlier timestamp may still need them. So they are removed in a trial, which is rolled back. */
 __attribute__((noinline)) static int read_ahead(fc_keyspace *k, const fc_command *c, const fc_slice *args,
                                                 uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -136,7 +136,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
 int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, fc_slice *value)
 {
     use_database(k, db);
-    k->count_lookups = db != FC_SYSTEM_DB;
+    k->count_lookups = db != FC_SYSTEM_DB; /* The server's own lookups are not hits or misses. */
     entry *e = ks_find_at(k, key, now_ms);
     if (e != NULL)
         record_access(k, e);

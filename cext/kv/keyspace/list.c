@@ -96,7 +96,7 @@ static void release_pack(pack *p)
 static pack **own_pack(list *l, uint32_t i)
 {
     pack **at = pack_at(l, i);
-    if (FC_UNLIKELY(l->tracked) && !(*at)->scratch) {
+    if (FC_UNLIKELY(l->tracked) && !(*at)->scratch) { /* A scratch node is already this trial's own copy. */
         undo_add((undo_record){undo_own_pack, l, *at, i}, (*at)->capacity);
         *at = pack_clone(*at);
         (*at)->scratch = true;

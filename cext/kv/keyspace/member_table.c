@@ -159,6 +159,7 @@ void members_remove(members *t, member *m)
         *end = chain;
     }
     shrink(t);
+    /* `shrink` frees whole segments. A table with only one segment halves it once it is less than a third full. */
     if (t->capacity <= MEMBER_SLOTS && t->count < t->capacity / 3) {
         t->capacity /= 2;
         t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);

@@ -28,6 +28,7 @@ static inline bool needs_snapshot(const fc_keyspace *k, const table *t, const en
 {
     if (e->version > k->snapshot.since)
         return false;
+    /* The scan visits the databases in order, and within one the keys in order of their bit-reversed hashes. */
     if (t->snapshot_db != k->snapshot.db)
         return t->snapshot_db > k->snapshot.db;
     return reversed(e->hash) >= k->snapshot.at;

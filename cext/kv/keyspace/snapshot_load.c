@@ -25,7 +25,8 @@ static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
     return p + length;
 }
 
-/* Presizes a database for `keys` keys, but for no more than fc_keyspace_reserve announced. */
+/* Presizes a database for the `keys` keys that the snapshot's header claims. All databases together get no more than
+ * fc_keyspace_reserve announced. */
 static void reserve(fc_keyspace *k, uint8_t db, uint64_t keys)
 {
     keys = keys < k->expected_keys ? keys : k->expected_keys;
@@ -131,6 +132,7 @@ static bool load_key(fc_keyspace *k, const record *r)
     }
     if (r->expires)
         ks_set_expiry(k, e, r->expires);
+    /* No command is using the loaded collection, so compact it at once. */
     if (k->expanded.len > 0)
         ks_compact_queued(k, true);
     return true;

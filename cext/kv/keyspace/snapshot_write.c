@@ -169,7 +169,7 @@ static bool write_entry(fc_keyspace *k, uint8_t db, const entry *e, fc_grow *out
 void ks_advance_scan(fc_keyspace *k, uint64_t next)
 {
     k->snapshot.at = next;
-    if (next == 0)
+    if (next == 0) /* The database is complete, so move on to the next one that has a table. */
         do
             k->snapshot.db++;
         while (!is_scan_complete(k) && k->snapshot.from[k->snapshot.db] == NULL);

@@ -237,7 +237,7 @@ void stream_group_destroy(stream *s, const stream_group *g, fc_slice name)
     list_pos at = seek(s->groups, scope);
     while (match(s->groups, at, scope).p)
         at = list_remove(s->groups, at);
-    remove_number(s->groups, 0, name, g->number);
+    remove_number(s->groups, GROUPS_SCOPE, name, g->number);
 }
 
 stream_iter stream_groups(const stream *s) { return names_in(s->groups, 0); }
@@ -276,10 +276,11 @@ static int64_t added_up_to(const stream *s, stream_id id)
     return (int64_t)(order_to_first == 0 ? before_first + 1 : before_first);
 }
 
-/* Records the delivery of `id`. Counting it is exact only if XDEL has left no gap from there on; otherwise the count is
- * derived from the stream's ends, and may become unknown. */
+/* Records that `id` was delivered to the group, and updates its count of entries read. */
 void stream_group_advance(const stream *s, stream_group *g, stream_id id)
 {
+    /* Adding one is exact only if XDEL has left no gap from `id` on. Otherwise the count is derived from the ends of
+     * the stream, and may become unknown. */
     if (g->entries_read != STREAM_READ_UNKNOWN && !has_gap_from(s, id))
         g->entries_read = (int64_t)((uint64_t)g->entries_read + 1);
     else if (s->counters.added > 0)
@@ -301,6 +302,7 @@ static record name_key(uint64_t group, uint64_t consumer) { return with_word(pre
 static record owned_prefix(uint64_t group, uint64_t consumer) { return with_word(prefix(group, OWNED), consumer); }
 static record pending_key(uint64_t group, stream_id id) { return with_id(prefix(group, PENDING), id); }
 
+/* Reads a consumer's STATE record, whose words are its number, seen time and pending count. */
 static bool load_consumer(const list *l, uint64_t group, uint64_t number, stream_consumer *c)
 {
     fc_slice item = get(l, state_key(group, number));

@@ -29,6 +29,7 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
     table *t = *at;
     if (t == NULL)
         return false;
+    /* A bucket counts as LOAD_MAX items, which is the most that buckets hold on average. */
     for (uint32_t n = 0; n < items && t->buckets > 0; n += LOAD_MAX)
         free_last_bucket(k, t);
     if (t->buckets == 0) {
@@ -82,7 +83,7 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
         ks_remove_expired(k, UINT64_MAX);
         FOR_DATABASES (k, db)
             fc_wheel_rewind(&k->tables[db]->wheel, now_ms);
-        k->skipped_ms = 0;
+        k->skipped_ms = 0; /* The keys whose events were to be skipped are gone now. */
         k->now_ms = now_ms;
     }
     k->now_ms = time_of(k, now_ms);
@@ -127,6 +128,7 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     if (k->trial.on) /* A suspended script has uncommitted changes, which must be rolled back first. */
         return 0;
     k->now_ms = time_of(k, now_ms);
+    /* No command is running, so all collections that wait for compaction can be compacted now. */
     ks_compact_queued(k, true);
     while (more) {
         uint32_t removed = (uint32_t)ks_remove_expired(k, EXPIRIES_PER_BATCH);
@@ -134,7 +136,7 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
         bool freed = ks_lazy_free_step(k, FREES_PER_BATCH);
         more = (removed > 0 || freed) && fc_monotonic_ns() < deadline_ns;
     }
-    /* Clients may be blocked on a key that has just expired, such as the readers of a stream's group. */
+    /* If a stream has expired, wake the readers that are blocked on its consumer groups. */
     if (k->ready.len > 0)
         ks_report_ready(k);
     return total_removed;

@@ -104,7 +104,7 @@ static void prefetch_next_split(const table *t)
 {
     uint64_t i = t->buckets;
     uint64_t half = floor_power_of_two(i);
-    const bucket *b = bucket_at(t, i - half);
+    const bucket *b = bucket_at(t, i - half); /* In linear hashing, the new bucket i splits from this one. */
     for (uint32_t j = 0; j < b->used; j++)
         __builtin_prefetch(b->slot[j]);
 }

@@ -68,6 +68,7 @@ static void undo_change(const undo_record *r)
     table_add(k->t, e);
     if (e->flags & EXPIRES)
         fc_wheel_add(&k->t->wheel, entry_timer(e), r->number);
+    /* The saved flag may be out of date, so queue a collection for compaction again. */
     e->queued = false;
     if (e->type != KV_STRING)
         ks_compact_later(k, e);
@@ -89,6 +90,7 @@ void ks_trial_before_change(fc_keyspace *k, entry *e)
     begin_change(k);
     if (e->flags & SAVED)
         return;
+    /* A short string, or a collection that exists only in compact form, lies inside the entry and is copied with it. */
     bool inlined = e->type == KV_STRING ? !(e->flags & EXTERNAL) : e->value == NULL;
     size_t timer_bytes = entry_head(e);
     size_t size = offsetof(entry, bytes) + e->key_n + entry_inline_size(e);

@@ -105,6 +105,7 @@ static void set_score(zset *z, rank_node *m, double score)
     ranks_add(z->ranks, m);
 }
 
+/* Reverses add_ranked. Later changes have been undone, so the added member is the last in the table. */
 static void undo_add_ranked(const undo_record *r)
 {
     zset *z = r->target;

@@ -214,7 +214,7 @@ static void read_consumer(loader *l, const stream_group *g)
         rdb_read_le(r, 8); /* The time of the last successful read, which Redis 7.0 does not have. */
     if (stream_consumer_find(l->s, g, name, &existing))
         rdb_fail(r, at, "a group has a duplicate consumer");
-    if (!check_size(l, 2 * name.n))
+    if (!check_size(l, 2 * name.n)) /* A consumer's name is stored in two records. */
         return;
     uint64_t number = stream_consumer_create(l->s, g, name, seen_ms);
     uint64_t count = l->pending.len / sizeof(stream_pending);
@@ -254,7 +254,7 @@ static void read_group(loader *l)
     stream_group g;
     if (stream_group_find(l->s, name, &g))
         rdb_fail(r, at, "a stream has a duplicate group");
-    if (!check_size(l, 2 * name.n))
+    if (!check_size(l, 2 * name.n)) /* The name is held both in the buffer and in the stream. */
         return;
     g = stream_group_create(l->s, name, last_id, entries_read);
     /* The oldest format does not store entries_read, so derive it where the lag is known. */

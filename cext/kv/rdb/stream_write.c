@@ -101,7 +101,7 @@ static void put_entry(listpack *p, const stream *s, list_pos first, list_pos at)
     put_number(p, id.ms - base.ms);
     put_number(p, id.seq - base.seq);
     if (!shares_names)
-        put_number(p, texts.left / 2);
+        put_number(p, texts.left / 2); /* The number of fields. */
     while (texts.left > 0) {
         fc_slice name = stream_next_text(&texts);
         if (!shares_names)
@@ -133,8 +133,8 @@ static void write_node(rdb_writer *w, const stream *s, list_pos first, uint64_t 
     listpack p = {rdb_writer_of(w->out.max), 0};
     stream_texts shared = stream_texts_at(s, first);
     put_number(&p, count);
-    put_number(&p, 0); /* No entry is marked as deleted. */
-    put_number(&p, shared.left / 2);
+    put_number(&p, 0);               /* No entry is marked as deleted. */
+    put_number(&p, shared.left / 2); /* The number of fields. */
     while (shared.left > 0) {
         put_text(&p, stream_next_text(&shared));
         stream_next_text(&shared); /* The header has only the field names. */
@@ -147,6 +147,7 @@ static void write_node(rdb_writer *w, const stream *s, list_pos first, uint64_t 
     rdb_write_length(w, sizeof(stream_id));
     write_raw_id(w, stream_id_at(s, first));
     rdb_write_length(w, LISTPACK_HEADER_BYTES + p.items.out.len);
+    /* The listpack's header: its total size, and its number of items, where UINT16_MAX means unknown. */
     rdb_write_le(w, LISTPACK_HEADER_BYTES + p.items.out.len, 4);
     rdb_write_le(w, p.count < UINT16_MAX ? p.count : UINT16_MAX, 2);
     rdb_write_bytes(w, p.items.out.p, p.items.out.len);

@@ -81,8 +81,8 @@ static dict *read_dict(rdb_reader *r, uint8_t type, kv_type kind, rdb_container 
     uint64_t first_ms = has_deadlines ? rdb_read_le(r, 8) : 0;
     rdb_items_open(&it, r, container);
     for (;;) {
-        /* In this type, each field follows its expiry time, as 1 plus its distance from the earliest one, or 0 for
-         * none. */
+        /* In RDB_TYPE_HASH_TTL, each field is preceded by its expiry time: 1 plus its distance from first_ms, or 0 if
+         * it has none. */
         uint64_t deadline_offset = 0;
         if (type == RDB_TYPE_HASH_TTL && it.count < it.declared)
             deadline_offset = rdb_read_length(r);

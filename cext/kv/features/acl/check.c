@@ -208,6 +208,8 @@ denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
         if (!d.reason)
             return d;
         /* As in Redis, the denial that is reported comes from the selector that allowed the most. */
+        /* Reasons are in the order of the checks. For the same reason, a higher address is a later argument of the
+         * request. */
         bool got_further = d.reason > worst.reason || (d.reason == worst.reason && d.object.p > worst.object.p);
         if (i == 0 || got_further)
             worst = d;
@@ -247,6 +249,7 @@ const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_co
                  shown, d.object.p);
         return a->error;
     }
+    /* An unknown subcommand matches no rule and so is denied, but the client should learn the real mistake. */
     bool is_unknown_subcommand = argc > 1 && !kvs_spec_of(args, argc) && kvs_spec_of(args, 1);
     if (is_unknown_subcommand) {
         char upper[16] = {0};
@@ -256,6 +259,7 @@ const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_co
                  (int)(args[1].n < 128 ? args[1].n : 128), args[1].p, upper);
         return a->error;
     }
+    /* In ACL LOG, a denial at EXEC has the same context as one while the command was queued. */
     kvs_acl_log_add(c, d, context == IN_EXEC ? IN_TRANSACTION : context, slice_of(c->user->name));
     if (context == IN_EXEC)
         snprintf(a->error, sizeof a->error,

@@ -22,8 +22,8 @@ static const fc_command catch_up = {.name = "auth", .flags = FC_COMMAND_READS, .
 static void on_caught_up(fc_kv_call *call, fc_slice reply)
 {
     acl_state *a = FC_CONTAINER_OF(call, acl_state, confirmation);
-    call->on_reply = NULL;
-    if (reply.p[0] != '+') /* The next tick tries again. */
+    call->on_reply = NULL; /* No confirmation is pending any more. */
+    if (reply.p[0] != '+') /* The read failed. The next tick tries again. */
         return;
     a->confirmed_ms = a->confirming_ms;
     kvs_acl_confirm_logins(a->s);
@@ -35,7 +35,8 @@ void kvs_acl_confirm_logins(server *s)
 {
     acl_state *a = acl_of(s);
     shard *sh = settings_shard(s);
-    if (a->login_ms < a->confirmed_ms || a->confirmation.on_reply || !sh)
+    bool are_all_confirmed = a->login_ms < a->confirmed_ms;
+    if (are_all_confirmed || a->confirmation.on_reply || !sh)
         return;
     client *c = kvs_client_for_call(s, &a->confirmation);
     if (!c)
@@ -44,11 +45,11 @@ void kvs_acl_confirm_logins(server *s)
     if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG)
         b = kvs_shard_batch_for(sh, c, true);
     if (!b || !kvs_batch_add(b, c, &catch_up, ITEM_COMMAND, &(fc_slice){"auth", 4}, 1)) {
-        kvs_client_complete_pending(c, 0);
+        kvs_client_complete_pending(c, 0); /* Release the internal client. The next tick tries again. */
         return;
     }
     a->confirmation.on_reply = on_caught_up;
-    a->confirming_ms = a->login_ms + 1;
+    a->confirming_ms = a->login_ms + 1; /* This read does not confirm logins from this time on. */
     kvs_shard_on_enqueued(sh, b, c);
 }
 

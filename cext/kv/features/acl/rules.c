@@ -165,19 +165,21 @@ static bool overrides(fc_slice rule, fc_slice earlier)
 static void add_command_rule(acl_selector *sel, fc_slice rule)
 {
     fc_grow *list = &sel->commands;
-    /* The rule is redundant if it agrees with the selector's default and with all rules that are kept. */
+    /* A rule starts with "+" or "-". It matters only if that differs from the selector's default, or from the sign of
+     * a rule that is kept. */
     bool matters = sel->all_commands != (rule.p[0] == '+');
     size_t kept_bytes = 0;
     for (fc_slice rest = list_text(list), word; kvs_next_word(&rest, &word);) {
         if (overrides(rule, word))
             continue;
         matters |= word.p[0] != rule.p[0];
-        memmove(list->p + kept_bytes, word.p, word.n + 1);
+        memmove(list->p + kept_bytes, word.p, word.n + 1); /* With the space after it. */
         kept_bytes += word.n + 1;
     }
     list->len = kept_bytes;
     if (matters)
         add_word(list, "", rule);
+    /* Store the new rule in lower case. */
     for (size_t i = kept_bytes; i < list->len; i++)
         list->p[i] = fc_ascii_lower(list->p[i]);
 }
@@ -296,7 +298,7 @@ static const char *apply_password(acl_rules *r, fc_slice rule)
         if (!found.p)
             add_word(&r->passwords, "", hash);
     } else if (found.p) {
-        remove_bytes(&r->passwords, found.p, found.n + 1);
+        remove_bytes(&r->passwords, found.p, found.n + 1); /* With the space after it. */
     } else {
         return "The password you are trying to remove from the user does not exist";
     }
@@ -393,6 +395,7 @@ static const char *check_name(fc_slice rule)
         return "Allowing first-arg of a subcommand is not supported";
     if (argument_at == name.n)
         return SYNTAX;
+    /* If the command has subcommands, the text after "|" had to name one, and kvs_spec_find did not find it. */
     return kvs_spec_subcommands(spec) ? UNKNOWN : NULL;
 }
 
@@ -426,6 +429,7 @@ void kvs_rules_describe(const acl_rules *r, fc_grow *to)
         add_word(to, r->sanitize, (fc_slice){"", 0});
     for (fc_slice rest = list_text(&r->passwords), hash; kvs_next_word(&rest, &hash);)
         add_word(to, "#", hash);
+    /* The first selector holds the user's own rules, which have no parentheses. */
     describe_selector(r->selectors, to);
     for (uint32_t i = 1; i < r->count; i++) {
         append_text(to, " (");

@@ -16,7 +16,8 @@ static void define(acl_user *u, fc_slice definition)
     char error[RULE_ERROR_MAX];
     kvs_rules_free(&u->rules);
     kvs_rules_init(&u->rules);
-    if (!kvs_rules_apply_text(&u->rules, definition, false, error)) { /* It may come from a later release. */
+    /* A stored definition can be invalid here if a later release wrote it. */
+    if (!kvs_rules_apply_text(&u->rules, definition, false, error)) {
         kvs_rules_free(&u->rules);
         kvs_rules_init(&u->rules);
     }
@@ -149,7 +150,7 @@ void kvs_acl_assume_user(client *c, fc_slice name)
     if (u)
         set_user(c, u, true);
     else
-        c->login.at_ms = LOGIN_REVOKED;
+        c->login.at_ms = LOGIN_REVOKED; /* This special value makes all of the client's requests fail. */
 }
 
 void kvs_acl_release_client(client *c) { release(user_of(c)); }
@@ -205,7 +206,8 @@ bool kvs_acl_is_revoked(const client *c)
     const acl_user *u = user_of(c);
     if (u->deleted || c->login.at_ms == LOGIN_REVOKED)
         return true;
-    /* A change that arrives after an unconfirmed login may have preceded it (logins.c). */
+    /* An unconfirmed login was checked against rules that may have been stale. A change of the user that arrives later
+     * may in fact have preceded it, so the password must pass the new rules too (logins.c). */
     bool is_unconfirmed =
         c->s->topology->users_may_lag && c->authenticated && c->login.at_ms >= acl_of(c->s)->confirmed_ms;
     bool has_changed = u->generation > c->login.generation;
@@ -236,7 +238,8 @@ static bool may_stay_blocked(const client *c)
     uint32_t argc = 0;
     uint8_t db;
     p = entry_get_count(p, end, &argc, &db);
-    fc_slice *args = calloc(argc, sizeof *args); /* server.args holds the arguments of the running command. */
+    /* server.args cannot be used for unpacking, because it holds the arguments of the command that is running. */
+    fc_slice *args = calloc(argc, sizeof *args);
     if (!args)
         return false;
     for (uint32_t i = 0; i < argc; i++) {

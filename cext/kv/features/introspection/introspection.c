@@ -270,7 +270,7 @@ static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool
     key_writer w = {.visitor.visit = put_key, .with_flags = with_flags};
     if (!spec) {
         PUT_ERROR(out, "ERR Invalid command specified");
-    } else if (!(spec->keys[0].flags & ~KEY_NOT_KEY)) {
+    } else if (!(spec->keys[0].flags & ~KEY_NOT_KEY)) { /* It has no key specification, or one for a non-key. */
         PUT_ERROR(out, "ERR The command has no key arguments");
     } else if (!has_arity(spec, argc)) {
         PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
@@ -285,11 +285,12 @@ static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool
     }
 }
 
+/* Implements `COMMAND LIST [FILTERBY PATTERN pattern | ACLCAT category | MODULE name]`. */
 static void list(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     bool filters = argc == 5 && arg_is(args[2], "filterby");
     if (argc == 2 || (filters && arg_is(args[3], "pattern")))
-        kvs_put_command_names(out, UINT32_MAX, filters ? args[4] : (fc_slice){"*", 1});
+        kvs_put_command_names(out, /*categories=*/UINT32_MAX, filters ? args[4] : (fc_slice){"*", 1});
     else if (filters && arg_is(args[3], "aclcat"))
         kvs_put_command_names(out, kvs_category_find(args[4]), (fc_slice){"*", 1});
     else if (filters && arg_is(args[3], "module")) /* No command belongs to a module. */

@@ -63,15 +63,17 @@ static argument next_argument(const char **p, const char *end)
             a = (argument){.group = true, .value = {from + 1, (size_t)(close - from - 1)}};
         a.optional = *from == '[';
         bool repeats = consume_ellipsis(p, end);
+        /* In a form such as "[GET pattern]...", the token is repeated with each value. */
         a.multiple_token = repeats && a.token.n > 0;
         a.multiple |= repeats;
         return a;
     }
     fc_slice word = {from, (size_t)(*p - from)};
+    /* A lower-case word is a value. An upper-case word is a token, which may introduce a value, as in "COUNT count". */
     if (fc_ascii_is_lower(*from)) {
         a.value = word;
     } else if (is_followed_by_value(*p, end)) {
-        *p += 1;
+        *p += 1; /* Skip the space. */
         a = next_argument(p, end);
         a.token = word;
         return a;

@@ -55,8 +55,9 @@ const fc_command kvs_fcall_command = EVAL("fcall", GROWS, "function", "Calls a f
 const fc_command kvs_fcall_ro_command =
     EVAL("fcall_ro", READONLY, "function", "Calls a function that only reads.", "7.0.0");
 
-/* The FUNCTION subcommands that use the stored libraries run like scripts, so that the log receives only their writes.
- * In a sharded cluster, every group stores its own copy of the libraries. */
+/* Returns the command that runs a FUNCTION subcommand on the stored libraries, or NULL for any other subcommand. These
+ * run like scripts, so that the log receives only their writes. In a sharded cluster, every group stores its own copy
+ * of the libraries, so a write goes to all of them. */
 static const fc_command *delegate_function(const fc_slice *args, uint32_t argc)
 {
     static const fc_command read = {

@@ -90,6 +90,7 @@ static bool lacks_disk_space(const scripts *engine) { return engine->input->disk
  * keyspace. If not, marks the request as aborted. */
 static bool admit_write(scripts *engine, const fc_command *command, size_t bytes, int64_t trial_bytes)
 {
+    /* The trial takes memory for its keys, for the copies of its log entry, and for the Lua heap (engine->used). */
     int64_t memory_used = trial_bytes + ENTRY_COPIES * (int64_t)engine->output->entry.len + (int64_t)engine->used;
     /* If the disk is full and the write were recorded, the log would reject the whole entry, including the writes of
      * other requests. */
@@ -230,7 +231,7 @@ static void run_script_once(scripts *engine, const fc_slice *args, uint32_t argc
     bool has_run = kvs_script_run(engine, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT);
     if (!has_run || engine->stop)
         return;
-    if (is_oom_error(out) && engine->applied == engine->applied_before)
+    if (is_oom_error(out) && engine->applied == engine->applied_before) /* It was refused before any write. */
         return;
     limit_reply(engine);
     /* The script has run, so its reply must be stored whatever the memory limits, and in the request's database. */
@@ -241,7 +242,7 @@ static void run_script_once(scripts *engine, const fc_slice *args, uint32_t argc
     const fc_slice *write =
         engine->s->idempotency->storing_write(engine->s, args, (fc_slice){out->p, out->n}, &write_argc);
     kvs_script_execute(engine, fc_command_find(write[0]), write, write_argc, &engine->reply);
-    engine->memory = admitted_limits(engine->batch_memory);
+    engine->memory = admitted_limits(engine->batch_memory); /* The limits for a request that has already written. */
 }
 
 /* Runs a request that needs the interpreter, records its duration, and adds its result to the output batch. */
@@ -478,6 +479,7 @@ static bool run_until(scripts *engine, uint64_t yield_at_ns)
     swap_buffers(engine);
     bool ended = kvs_fiber_run(engine->fiber);
     swap_buffers(engine);
+    /* A slice that blocks the event loop for half the election timeout risks an election. */
     if (kvs_coarse_ns() - resumed_ns >= engine->s->settings.election_ms / 2 * FC_NS_PER_MS)
         engine->has_stalled = true;
     return ended;
@@ -501,7 +503,7 @@ static void pause_log(shard *sh, bool paused)
 static void end_trial(scripts *engine)
 {
     server *s = engine->s;
-    if (!engine->has_stalled)
+    if (!engine->has_stalled) /* The batch has proved harmless, so it may run again after a change of leader. */
         set_suspect(engine, false);
     if (engine->was_suspended) {
         pause_log(s->scripting, false);
@@ -595,6 +597,7 @@ static bool start_trial(shard *sh, batch *input, batch *output)
     engine->input = input;
     engine->output = output;
     engine->has_stalled = false;
+    /* If the leader changes before the trial ends, this batch may be the cause, and must not run on the next one. */
     set_suspect(engine, true);
     continue_trial(sh->s->loop, &engine->resume);
     return true;

@@ -54,11 +54,13 @@ static int load_task(lua_State *L)
     task *t = lua_touserdata(L, 1);
     find_task(L);
     int cache = lua_gettop(L) - 1;
+    /* The cache's entry is a compiled function, a userdata that holds source text, or nil. */
     fc_slice body = lua_isuserdata(L, -1) ? (fc_slice){lua_touserdata(L, -1), lua_objlen(L, -1)} : t->source;
     if (!lua_isfunction(L, -1) && body.p) {
         lua_getfield(L, LUA_REGISTRYINDEX, "compile_script");
         lua_pushlstring(L, body.p, body.n);
         lua_call(L, 1, 2); /* It returns the function and its flags. */
+        /* Turn the stack (function, flags) into (function, function, flags), so that one function stays on it. */
         lua_pushvalue(L, -2);
         lua_insert(L, -2);
         lua_rawset(L, cache); /* cache[function] = flags */
@@ -156,6 +158,9 @@ static void script_flush(server *s, const fc_slice *args, uint32_t argc)
     PUT_OK(&s->out);
 }
 
+/* Returns whether the running command is part of a trial, and so has not been logged yet. */
+static bool is_in_trial(const server *s) { return existing_scripts(s) && existing_scripts(s)->on_fiber; }
+
 void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -166,7 +171,7 @@ void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
         kvs_script_name(t.source, t.name);
         /* Applying a log entry must not run the parser: if that stalled or crashed, it would do so on every replica and
          * at every start. */
-        bool is_from_log = s->topology->logs_broadcasts && !(existing_scripts(s) && existing_scripts(s)->on_fiber);
+        bool is_from_log = s->topology->logs_broadcasts && !is_in_trial(s);
         if (kvs_script_protect(s, is_from_log ? store_task : load_task, &t)) {
             kvs_reply_text(&s->out, t.name);
             kvs_script_broadcast(existing_scripts(s), args, argc);

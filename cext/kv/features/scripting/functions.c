@@ -47,8 +47,8 @@ static int store(lua_State *L)
 {
     scripts *engine = kvs_script_context(L);
     int argc = lua_gettop(L);
-    const char *name = argc == 2 ? "set" : "del";
-    const fc_slice args[] = {{name, strlen("set")}, slice_at(L, 1), slice_at(L, 2)};
+    const char *name = argc == 2 ? "set" : "del"; /* Both have three letters. */
+    const fc_slice args[] = {{name, 3}, slice_at(L, 1), slice_at(L, 2)};
     engine->db = FC_SYSTEM_DB;
     engine->flags = SCRIPT_ALLOW_OOM; /* run_subcommand has checked the memory limit where it applies. */
     engine->reply.n = 0;
@@ -86,11 +86,12 @@ static int glob(lua_State *L)
 static int run_library(lua_State *L)
 {
     scripts *engine = kvs_script_context(L);
+    /* With `is_timed`, kvs_script_check stops the code after RUN_SLICES more time slices. */
     engine->last_slice = lua_toboolean(L, 2) ? engine->slices + RUN_SLICES : UINT64_MAX;
     lua_settop(L, 1);
     int status = lua_pcall(L, 0, 0, 0);
     engine->last_slice = UINT64_MAX;
-    lua_pushstring(L, status ? kvs_script_error_text(L) : NULL);
+    lua_pushstring(L, status ? kvs_script_error_text(L) : NULL); /* NULL pushes nil. */
     return 1;
 }
 
@@ -186,7 +187,7 @@ void kvs_function_stats(server *s)
     fc_resp_out *out = &s->out;
     const script_call *running = s->scripting ? existing_scripts(s)->function : NULL;
     shard *sh = any_shard(s);
-    if (!sh) /* Fall back to the first data shard that this node has. */
+    if (!sh) /* Fall back to the first shard that this node has. */
         sh = shard_next(s, 1);
     inventory counts = {0};
     if (sh)

@@ -174,7 +174,7 @@ int kvs_script_flush_cache(lua_State *L)
  * with its compiled code. */
 static void trim_caches(scripts *engine)
 {
-    /* Each collection only halves Lua's buffer for building strings. */
+    /* One collection may not be enough, because each only halves Lua's buffer for building strings. */
     for (size_t used_before = SIZE_MAX; engine->used > CACHE_MAX && engine->used < used_before;) {
         used_before = engine->used;
         run_collector(engine);
@@ -199,6 +199,7 @@ bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
     engine->limit = engine->used + (size_t)(engine->on_fiber ? engine->room : kvs_script_room(s)) / 2;
     lua_sethook(engine->L, on_hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS);
     int status = call_protected(engine, function, arg);
+    /* Between requests, no limit on memory or time applies. */
     engine->limit = SIZE_MAX;
     engine->last_slice = UINT64_MAX;
     if (status) {
@@ -207,7 +208,7 @@ bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
         s->out.failed = false;
         kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(engine->L, -1) : "unknown error");
     }
-    if (status == PANICKED) {
+    if (status == PANICKED) { /* After a panic, the interpreter's state is unusable. */
         kvs_script_close_interpreter(engine);
         return false;
     }

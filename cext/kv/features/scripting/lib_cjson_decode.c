@@ -71,6 +71,7 @@ static const char *decode_escape(decoder *d, const char *p)
     if (is_high_surrogate(code)) {
         int low = parse_code_unit(p + ESCAPE_BYTES);
         if (is_low_surrogate(low)) {
+            /* A UTF-16 surrogate pair holds 10 bits in each half (RFC 2781). */
             code = 0x10000 + ((code & 0x3ff) << 10 | (low & 0x3ff));
             length += ESCAPE_BYTES;
         }
@@ -164,7 +165,7 @@ static bool push_value(decoder *d, const char *allowed, int depth);
 static void fill_array(decoder *d, int depth)
 {
     for (int i = 1;; i++) {
-        const char *allowed = i == 1 ? "]" VALUE_TOKENS : VALUE_TOKENS;
+        const char *allowed = i == 1 ? "]" VALUE_TOKENS : VALUE_TOKENS; /* "]" must not follow a comma. */
         if (!push_value(d, allowed, depth + 1))
             return;
         lua_rawseti(d->string.L, -2, i);

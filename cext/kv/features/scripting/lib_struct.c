@@ -59,7 +59,7 @@ static bool next_field(format *f)
     while (*f->p) {
         f->type = *f->p++;
         f->options++;
-        if (f->options % CHECK_OPTIONS == 0)
+        if (f->options % CHECK_OPTIONS == 0) /* A very long format must not keep the script from yielding. */
             kvs_script_check(f->L);
         const char *fixed = strchr(TYPES, f->type);
         if (fixed) {
@@ -163,8 +163,8 @@ static int struct_pack(lua_State *L)
             const char *text = luaL_checklstring(L, arg, &length);
             arg++;
             luaL_argcheck(L, length >= f.size, arg, "string too short");
-            if (f.size == 0)
-                f.size = f.type == 's' ? length + 1 : length; /* Lua strings end with a NUL. */
+            if (f.size == 0) /* "s" and "c0" take the whole string, and "s" also the NUL that ends every Lua string. */
+                f.size = f.type == 's' ? length + 1 : length;
             luaL_addlstring(&out, text, f.size);
         } else {
             add_number(&f, &out, luaL_checknumber(L, arg));
@@ -200,12 +200,12 @@ static int struct_unpack(lua_State *L)
     size_t offset = position - 1;
     lua_settop(L, 2);
     for (; next_field(&f); offset += f.size) {
-        if (offset <= length)
+        if (offset <= length) /* Otherwise the check below fails anyway, and padding could overflow the offset. */
             offset += padding_at(&f, offset);
         luaL_argcheck(L, f.size <= length && offset <= length - f.size, 2, "data string too short");
         luaL_checkstack(L, 2, "too many results");
         if (f.type == 'c') {
-            if (f.size == 0)
+            if (f.size == 0) /* "c0" takes its size from the previous value. */
                 f.size = pop_size(L, length - offset);
             lua_pushlstring(L, data + offset, f.size);
         } else if (f.type == 's') {
@@ -213,12 +213,12 @@ static int struct_unpack(lua_State *L)
             if (f.size > length - offset)
                 luaL_error(L, "unfinished string in data");
             lua_pushstring(L, data + offset);
-        } else if (f.type != 'x') {
+        } else if (f.type != 'x') { /* "x" is a padding byte, which has no value. */
             lua_pushnumber(L, decode_number(&f, data + offset));
         }
     }
     lua_pushinteger(L, (lua_Integer)(offset + 1));
-    return lua_gettop(L) - 2;
+    return lua_gettop(L) - 2; /* All but the format and the data. */
 }
 
 static int struct_size(lua_State *L)

@@ -77,7 +77,8 @@ static bool in_named_class(unsigned char c, unsigned char name)
     default:
         return c == name;
     }
-    return found == is_between(name, 'a', 'z');
+    bool is_negated = !is_between(name, 'a', 'z');
+    return found != is_negated;
 }
 
 /* Returns whether `c` matches a [set]. `p` points after the "[", and `close` at the "]". */
@@ -169,7 +170,7 @@ static const char *match_repeated_capture(matcher *m, const char *s, int index)
     if (index < 0 || index >= m->count || m->captures[index].n == OPEN)
         luaL_error(m->L, "invalid capture index");
     capture c = m->captures[index];
-    if (c.n == POSITION || c.n > m->end - s)
+    if (c.n == POSITION || c.n > m->end - s) /* A position capture has no text to match. */
         return NULL;
     charge(m, (size_t)c.n + 1);
     return memcmp(s, c.p, (size_t)c.n) == 0 ? s + c.n : NULL;

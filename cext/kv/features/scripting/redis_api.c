@@ -164,7 +164,7 @@ static int call(lua_State *L, bool raise)
     engine->reply.protocol = engine->protocol;
     run(engine, args, argc);
     kvs_script_check(L);
-    if (engine->reply.failed)
+    if (engine->reply.failed) /* Even redis.pcall raises this error. */
         return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
     lua_settop(L, 0); /* The arguments may have filled the stack. */
     kvs_script_push_reply(L, engine->reply.p);
@@ -227,7 +227,7 @@ static int redis_set_repl(lua_State *L)
     if (lua_gettop(L) != 1)
         return fail(L, "ERR redis.set_repl() requires one argument.", true);
     lua_Number flags = lua_tonumber(L, 1);
-    if (!(flags >= 0 && flags <= REPL_ALL))
+    if (!(flags >= 0 && flags <= REPL_ALL)) /* This form also rejects NaN. */
         return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
     if (flags != REPL_ALL)
         return fail(L, "ERR redis.set_repl() must be given REPL_ALL, because every write is logged and replicated",

@@ -227,7 +227,7 @@ void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
     case LUA_TTABLE:
         put_table(L, out, depth);
         break;
-    case LUA_TBOOLEAN:
+    case LUA_TBOOLEAN: /* RESP2 has no booleans, so true becomes 1 and false becomes null. */
         if (kvs_script_context(L)->protocol == 3)
             fc_resp_put_boolean(out, lua_toboolean(L, -1));
         else if (lua_toboolean(L, -1))

@@ -102,6 +102,7 @@ static int base_loadstring(lua_State *L)
     source.p = luaL_checklstring(L, 1, &source.n);
     if (kvs_script_compile(L, source, luaL_optstring(L, 2, source.p)))
         return 1;
+    /* Return nil and the error message that the compiler has pushed. */
     lua_pushnil(L);
     lua_insert(L, -2);
     return 2;
@@ -233,8 +234,10 @@ static int string_rep(lua_State *L)
 static int math_random(lua_State *L)
 {
     uint64_t *state = &kvs_script_context(L)->random;
+    /* These are the constants of lrand48, whose result is bits 17 to 47 of the state. */
     *state = *state * 0x5DEECE66Du + 11;
     uint64_t drawn = (*state >> 17) & INT32_MAX;
+    /* The modulo keeps the fraction below 1. */
     double fraction = (double)(drawn % INT32_MAX) / INT32_MAX;
     int argc = lua_gettop(L);
     if (argc > 2)
@@ -262,6 +265,7 @@ static int math_randomseed(lua_State *L)
 static int bit_tohex(lua_State *L)
 {
     if (lua_gettop(L) >= 2) {
+        /* A 32-bit number has at most 8 hex digits. A negative count selects upper case. */
         lua_pushnumber(L, fmax(-8, fmin(8, luaL_checknumber(L, 2))));
         lua_replace(L, 2);
     }
