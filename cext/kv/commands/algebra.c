@@ -53,7 +53,7 @@ static source_iter begin(const source *s)
 {
     source_iter iter = {0};
     if (s->sorted)
-        iter.sorted = zset_from(s->sorted, 0, false);
+        iter.sorted = zset_from(s->sorted, 0, /*reverse=*/false);
     return iter;
 }
 
@@ -242,7 +242,7 @@ static bool read_options(const fc_slice *args, uint32_t argc, request *r, option
             r->scores = true;
             i++;
         } else if ((allowed & LIMIT) && remaining >= 1 && fc_arg_is(args[i], "limit")) {
-            if (!ks_read_at_least(args[i + 1], 0, "ERR LIMIT can't be negative", &r->limit, out))
+            if (!ks_read_at_least(args[i + 1], /*min=*/0, "ERR LIMIT can't be negative", &r->limit, out))
                 return false;
             i += 2;
         } else {
@@ -307,7 +307,7 @@ static int combine_sets(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     request r = {.type = KV_SET, .n = argc - first_input};
     if (find_sources(k, args + first_input, &r, call, out) &&
         ks_reserve_memory(k, result_bytes(&r, operation), call, out)) {
-        dict *result = dict_new(false, ks_hash_key(k));
+        dict *result = dict_new(/*has_values=*/false, ks_hash_key(k));
         dict_item item;
         operation(result, &r);
         if (stores) {
@@ -316,7 +316,7 @@ static int combine_sets(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
             fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(result));
             for (dict_iter iter = {0}; dict_next(result, &iter, &item);)
                 ks_reply_text(out, item.name);
-            dict_free(result, UINT32_MAX);
+            dict_free(result, /*items=*/UINT32_MAX);
         }
     }
     free(r.from);
@@ -334,7 +334,7 @@ KS_VARIANT(ks_cmd_sdiffstore, combine_sets, subtract, "sdiffstore");
 int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t numkeys;
-    if (!ks_read_at_least(args[1], 1, "ERR numkeys should be greater than 0", &numkeys, out))
+    if (!ks_read_at_least(args[1], /*min=*/1, "ERR numkeys should be greater than 0", &numkeys, out))
         return 0;
     if (numkeys > argc - 2)
         return ks_reply_error(out, "ERR Number of keys can't be greater than number of args");
@@ -365,9 +365,9 @@ static int combine_sorted(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
             fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, result, event, call));
         } else {
             ks_reply_scored_head(zset_count(result), r.scores, out);
-            for (zset_iter iter = zset_from(result, 0, false); zset_next(&iter, &item);)
+            for (zset_iter iter = zset_from(result, 0, /*reverse=*/false); zset_next(&iter, &item);)
                 ks_reply_scored(item.name, item.score, r.scores, out);
-            zset_free(result, UINT32_MAX);
+            zset_free(result, /*items=*/UINT32_MAX);
         }
     }
     free(r.from);

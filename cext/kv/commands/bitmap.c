@@ -7,12 +7,12 @@
 #include "kv/keyspace/entry.h"
 #include "rows.h"
 
-static bool bit_at(fc_slice s, uint64_t offset) { return bitmap_read(s, offset, 1); }
+static bool bit_at(fc_slice s, uint64_t offset) { return bitmap_read(s, offset, /*width=*/1); }
 
 static int getbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     uint64_t offset;
-    if (!bitmap_parse_offset(args[2], 0, &offset))
+    if (!bitmap_parse_offset(args[2], /*width=*/0, &offset))
         return ks_reply_error(out, BAD_BIT_OFFSET);
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     if (e != NULL)
@@ -32,7 +32,7 @@ static int setbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (!bitmap_edit_begin(&change, k, args[1], /*bits=*/offset + 1, call, out))
         return 0;
     fc_resp_put_integer(out, bit_at(string_of(change.e), offset));
-    bitmap_write(&change, offset, 1, (uint64_t)bit);
+    bitmap_write(&change, offset, /*width=*/1, (uint64_t)bit);
     bitmap_edit_end(&change);
     return 0;
 }
@@ -250,7 +250,7 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     entry *old = ks_find(k, args[2], call);
     if (longest > 0) {
         char *result = combine_all(k, operation, args + 3, argc - 3, longest, call);
-        entry *stored = ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call);
+        entry *stored = ks_put_string(k, args[2], old, (fc_slice){result, longest}, /*keep=*/false, call);
         stored->flags |= EDITED; /* OBJECT ENCODING then reports "raw", as in Redis. */
         ks_notify(k, FC_NOTIFY_STRING, "set", args[2]);
         free(result);

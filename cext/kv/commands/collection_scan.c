@@ -16,7 +16,7 @@ typedef struct scan {
 
 static bool is_wanted(const scan *s, fc_slice name)
 {
-    return s->options.all || fc_glob(s->options.pattern, name, false);
+    return s->options.all || fc_glob(s->options.pattern, name, /*ignore_case=*/false);
 }
 
 static void reply_dict_item(scan *s, dict_item item)
@@ -45,7 +45,7 @@ static void reply_small(scan *s, const void *value)
     dict_item pair;
     zset_item scored;
     if (s->type == KV_ZSET)
-        for (zset_iter iter = zset_from(value, 0, false); zset_next(&iter, &scored);)
+        for (zset_iter iter = zset_from(value, 0, /*reverse=*/false); zset_next(&iter, &scored);)
             reply_zset_item(s, scored);
     else
         for (dict_iter iter = {0}; dict_next(value, &iter, &pair);)
@@ -73,7 +73,7 @@ static uint64_t reply_batch(scan *s, const void *value, uint64_t cursor)
     return start;
 }
 
-static void reply_empty_scan(fc_resp_out *out) { ks_reply_scanned(out, 0, 0); }
+static void reply_empty_scan(fc_resp_out *out) { ks_reply_scanned(out, 0, /*items=*/0); }
 
 /* Implements HSCAN, SSCAN and ZSCAN. A small collection is returned whole, whatever the cursor. */
 static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
@@ -88,7 +88,7 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     /* Buffer the matching members, because the reply must start with their count. */
     fc_resp_out members = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     scan s = {.type = type, .out = &members};
-    if (!ks_read_scan_options(args, argc, 3, false, &s.options, out))
+    if (!ks_read_scan_options(args, argc, /*at=*/3, /*types=*/false, &s.options, out))
         return 0;
 
     const void *value = entry_value(e);

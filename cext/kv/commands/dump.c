@@ -141,7 +141,7 @@ static void store(const restore_request *request, rdb_value *v)
         return;
     }
     if (v->type == KV_STRING) {
-        e = ks_put_string(k, request->key, NULL, v->string, false, request->call);
+        e = ks_put_string(k, request->key, NULL, v->string, /*keep=*/false, request->call);
     } else {
         e = ks_add_collection(k, request->key, v->type, v->collection, request->call);
         v->collection = NULL;

@@ -97,7 +97,7 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     bool had_ttl = e != NULL && entry_expires(e) != 0;
     if (had_ttl) {
         ks_before_change(k, e);
-        e = ks_set_expiry(k, e, 0);
+        e = ks_set_expiry(k, e, /*at_ms=*/0);
         ks_after_change(e, call);
         ks_notify(k, FC_NOTIFY_GENERIC, "persist", args[1]);
     }
@@ -109,7 +109,7 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t until;
-    if (ks_read_expiry(args[1], MILLISECONDS, true, "pauseexpiry", call, &until, out)) {
+    if (ks_read_expiry(args[1], MILLISECONDS, /*from_now=*/true, "pauseexpiry", call, &until, out)) {
         k->paused_until_ms = until > (int64_t)call->now_ms ? (uint64_t)until : 0;
         /* If the pause has just ended, the keyspace's time catches up now. */
         fc_keyspace_set_time(k, call->now_ms);

@@ -226,7 +226,7 @@ static match *find_matches(search *query, uint32_t *found)
     uint32_t range_count = query->source != NULL ? geo_cover(&query->area, ranges) : 0;
     for (uint32_t i = 0; i < range_count; i++) {
         m.rank = zset_below(query->source, &(zset_bound){.by = BY_SCORE, .score = (double)ranges[i].from});
-        zset_iter members = zset_from(query->source, m.rank, false);
+        zset_iter members = zset_from(query->source, m.rank, /*reverse=*/false);
         for (; *found < enough && zset_next(&members, &m.item); m.rank++) {
             if (m.item.score >= (double)ranges[i].to)
                 break;

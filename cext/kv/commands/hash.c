@@ -18,9 +18,9 @@ static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     int64_t added = 0;
     for (uint32_t i = 2; i < argc; i += 2) {
         added += dict_put(change.value, args[i], args[i + 1]);
-        dict_set_deadline(change.value, args[i], 0); /* As in Redis, a new value removes the field's TTL. */
+        dict_set_deadline(change.value, args[i], /*at_ms=*/0); /* As in Redis, a new value removes the field's TTL. */
     }
-    edit_end_with_event(&change, true, "hset");
+    edit_end_with_event(&change, /*is_changed=*/true, "hset");
     if (return_count)
         fc_resp_put_integer(out, added);
     else
@@ -178,19 +178,19 @@ static int reply_all(const dict *d, char resp_type, bool with_names, bool with_v
 static int hgetall(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const dict *d = read_hash(k, args[1], call, out, reply_empty_map);
-    return reply_all(d, FC_RESP_MAP, true, true, out);
+    return reply_all(d, FC_RESP_MAP, /*with_names=*/true, /*with_values=*/true, out);
 }
 
 static int hkeys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const dict *d = read_hash(k, args[1], call, out, ks_reply_empty_array);
-    return reply_all(d, FC_RESP_ARRAY, true, false, out);
+    return reply_all(d, FC_RESP_ARRAY, /*with_names=*/true, /*with_values=*/false, out);
 }
 
 static int hvals(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const dict *d = read_hash(k, args[1], call, out, ks_reply_empty_array);
-    return reply_all(d, FC_RESP_ARRAY, false, true, out);
+    return reply_all(d, FC_RESP_ARRAY, /*with_names=*/false, /*with_values=*/true, out);
 }
 
 const fc_command ks_hash_commands[] = {

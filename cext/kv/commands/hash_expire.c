@@ -126,7 +126,7 @@ static bool read_fields(request *r, const fc_slice *args, uint32_t argc, fc_resp
     r->count = argc - 4;
     if (!fc_arg_is(args[2], "fields"))
         return ks_reply_error(out, "ERR Mandatory argument FIELDS is missing or not at the right position");
-    if (!ks_read_at_least(args[3], 1, "ERR Number of fields must be a positive integer", &count, out))
+    if (!ks_read_at_least(args[3], /*min=*/1, "ERR Number of fields must be a positive integer", &count, out))
         return false;
     if (count != r->count)
         return ks_reply_error(out, "ERR The `numfields` parameter must match the number of arguments");
@@ -191,7 +191,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         !read_request(&r, args + 3, argc - 3, /*step=*/1, call, out))
         return 0;
     r.options |= time_option;
-    return change_fields(k, e, &r, false, call, out);
+    return change_fields(k, e, &r, /*replies_values=*/false, call, out);
 }
 
 static KS_VARIANT(hexpire, expire_by, "hexpire", EX);
@@ -244,7 +244,7 @@ static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     for (uint32_t i = 0; may_set && i < r.count; i++) {
         dict_put(change.value, r.fields[2 * i], r.fields[2 * i + 1]);
         if (!(r.options & (TIMES | KEEPTTL))) /* As with HSET, a new value removes the field's TTL. */
-            dict_set_deadline(change.value, r.fields[2 * i], 0);
+            dict_set_deadline(change.value, r.fields[2 * i], /*at_ms=*/0);
     }
     edit_end_with_event(&change, may_set, "hset");
     if (may_set && (r.options & TIMES)) { /* This is a second change, with a keyspace event of its own. */
@@ -252,7 +252,7 @@ static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         for (uint32_t i = 0; i < r.count; i++)
             change_field(change.value, r.fields[2 * i], &r, time_of(k, call->now_ms));
         bool is_past = r.at_ms <= (int64_t)time_of(k, call->now_ms);
-        edit_end_with_event(&change, true, is_past ? "hdel" : "hexpire");
+        edit_end_with_event(&change, /*is_changed=*/true, is_past ? "hdel" : "hexpire");
     }
     return ks_reply_integer(out, may_set);
 }

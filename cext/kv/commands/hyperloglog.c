@@ -161,7 +161,7 @@ static size_t encode_sparse(const sketch *s, char *encoded)
 static void store_encoded(fc_keyspace *k, fc_slice key, entry *e, char *encoded, size_t length, const fc_call *call)
 {
     fc_put64(encoded + CACHE_AT, fc_get64(encoded + CACHE_AT) | CACHE_STALE);
-    entry *stored = ks_put_string(k, key, e, (fc_slice){encoded, length}, true, call);
+    entry *stored = ks_put_string(k, key, e, (fc_slice){encoded, length}, /*keep=*/true, call);
     stored->flags |= EDITED;
     ks_notify(k, FC_NOTIFY_STRING, "pfadd", key);
 }

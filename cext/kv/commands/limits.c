@@ -39,7 +39,7 @@ bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_r
     /* Free some already deleted values, in proportion to `bytes`. Values that wait to be freed do not count towards the
      * memory limit, so they could otherwise pile up. */
     for (uint64_t rounds = bytes / 1024; rounds > 0; rounds--)
-        if (!ks_lazy_free_step(k, 64))
+        if (!ks_lazy_free_step(k, /*items=*/64))
             break;
     return true;
 }

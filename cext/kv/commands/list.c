@@ -18,7 +18,7 @@ static int push(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     for (uint32_t i = 2; i < argc; i++)
         list_push(change.value, back, args[i]);
     fc_resp_put_integer(out, (int64_t)((list *)change.value)->count);
-    edit_end_with_event(&change, true, back ? "rpush" : "lpush");
+    edit_end_with_event(&change, /*is_changed=*/true, back ? "rpush" : "lpush");
     return 0;
 }
 
@@ -108,7 +108,7 @@ static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (index < 0 || (uint64_t)index >= l->count)
         return ks_reply_error(out, "ERR index out of range");
     list_set(l, list_seek(l, (uint64_t)index), args[3]);
-    edit_end_with_event(&change, true, "lset");
+    edit_end_with_event(&change, /*is_changed=*/true, "lset");
     return ks_reply_ok(out);
 }
 
@@ -145,7 +145,7 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     uint64_t from, to;
     range_in(start, stop, ((list *)change.value)->count, &from, &to);
     list_trim(change.value, from, to);
-    edit_end_with_event(&change, true, "ltrim");
+    edit_end_with_event(&change, /*is_changed=*/true, "ltrim");
     return ks_reply_ok(out);
 }
 
@@ -204,11 +204,11 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
                     out, "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
                          "negative to start from the end of the list");
         } else if (fc_arg_is(args[i], "count")) {
-            if (!ks_read_at_least(args[i + 1], 0, "ERR COUNT can't be negative", &s->count, out))
+            if (!ks_read_at_least(args[i + 1], /*min=*/0, "ERR COUNT can't be negative", &s->count, out))
                 return false;
             s->has_count = true;
         } else if (fc_arg_is(args[i], "maxlen")) {
-            if (!ks_read_at_least(args[i + 1], 0, "ERR MAXLEN can't be negative", &s->maxlen, out))
+            if (!ks_read_at_least(args[i + 1], /*min=*/0, "ERR MAXLEN can't be negative", &s->maxlen, out))
                 return false;
         } else {
             return ks_reply_syntax(out);

@@ -18,7 +18,7 @@ static int add_to(fc_keyspace *k, const fc_slice *args, int64_t amount, const fc
         ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
-        ks_put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, value)}, true, call);
+        ks_put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, value)}, /*keep=*/true, call);
         ks_notify(k, FC_NOTIFY_STRING, "incrby", args[1]);
         fc_resp_put_integer(out, value);
     }
@@ -70,7 +70,7 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
     char text[LONG_DOUBLE_MAX];
     size_t length = ks_write_long_double(text, value);
-    ks_put_string(k, args[1], e, (fc_slice){text, length}, true, call);
+    ks_put_string(k, args[1], e, (fc_slice){text, length}, /*keep=*/true, call);
     ks_notify(k, FC_NOTIFY_STRING, "incrbyfloat", args[1]);
     fc_resp_put_blob(out, text, length);
     return 0;

@@ -12,7 +12,7 @@ static void pop_items(edit *change, bool back, uint64_t count, fc_resp_out *out)
         ks_reply_text(out, list_end(change->value, back));
         list_drop_end(change->value, back);
     }
-    edit_end_with_event(change, true, back ? "rpop" : "lpop");
+    edit_end_with_event(change, /*is_changed=*/true, back ? "rpop" : "lpop");
 }
 
 typedef enum shape { FLAT, PAIRS } shape; /* Reply layout: a flat array, or [member, score] pairs. */
@@ -49,7 +49,7 @@ static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     if (argc > 3)
         return ks_reply_error(out, back ? "ERR wrong number of arguments for 'rpop' command"
                                         : "ERR wrong number of arguments for 'lpop' command");
-    if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
+    if (argc == 3 && !ks_read_at_least(args[2], /*min=*/0, "ERR value is out of range, must be positive", &count, out))
         return 0;
     edit change = edit_existing(k, args[1], KV_LIST, call, out, argc == 3 ? fc_resp_put_null_array : fc_resp_put_null);
     if (change.value == NULL)
@@ -70,7 +70,7 @@ static int zpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     int64_t count = 1;
     if (argc > 3)
         return ks_reply_syntax(out);
-    if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
+    if (argc == 3 && !ks_read_at_least(args[2], /*min=*/0, "ERR value is out of range, must be positive", &count, out))
         return 0;
     edit change = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
     if (change.value == NULL)
@@ -146,7 +146,7 @@ static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 {
     int64_t numkeys;
     uint32_t numkeys_at = blocks ? 2 : 1;
-    if (!ks_read_at_least(args[numkeys_at], 1, "ERR numkeys should be greater than 0", &numkeys, out))
+    if (!ks_read_at_least(args[numkeys_at], /*min=*/1, "ERR numkeys should be greater than 0", &numkeys, out))
         return 0;
     if (numkeys >= argc - numkeys_at - 1) /* One argument must remain for the direction. */
         return ks_reply_syntax(out);
@@ -160,7 +160,8 @@ static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     bool has_count = argc >= direction_at + 3 && fc_arg_is(args[direction_at + 1], "count");
     if (!r.last && !fc_arg_is(args[direction_at], first_end))
         return ks_reply_syntax(out);
-    if (has_count && !ks_read_at_least(args[direction_at + 2], 1, "ERR count should be greater than 0", &r.count, out))
+    if (has_count &&
+        !ks_read_at_least(args[direction_at + 2], /*min=*/1, "ERR count should be greater than 0", &r.count, out))
         return 0;
     if (argc > direction_at + (has_count ? 3 : 1))
         return ks_reply_syntax(out);
@@ -209,9 +210,9 @@ static int move(fc_keyspace *k, fc_slice from, fc_slice to, bool from_back, bool
     } else {
         edit target = edit_begin(k, to, KV_LIST, call, out);
         list_push(target.value, to_back, item);
-        edit_end_with_event(&target, true, push_event);
+        edit_end_with_event(&target, /*is_changed=*/true, push_event);
     }
-    edit_end_with_event(&source, true, from_back ? "rpop" : "lpop");
+    edit_end_with_event(&source, /*is_changed=*/true, from_back ? "rpop" : "lpop");
     free(copy);
     return 0;
 }
@@ -239,7 +240,7 @@ int ks_cmd_brpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
 {
     if (!ks_check_timeout(args[3], out))
         return 0;
-    return move(k, args[1], args[2], true, false, call, out);
+    return move(k, args[1], args[2], /*from_back=*/true, /*to_back=*/false, call, out);
 }
 
 int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -256,7 +257,7 @@ int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 int ks_cmd_rpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    bool source_is_missing = move(k, args[1], args[2], true, false, call, out) == 1;
+    bool source_is_missing = move(k, args[1], args[2], /*from_back=*/true, /*to_back=*/false, call, out) == 1;
     if (source_is_missing)
         fc_resp_put_null(out);
     return 0;

@@ -80,7 +80,7 @@ static bool matches_options(const entry *e, const scan_options *o)
 {
     if (o->type.n > 0 && !fc_arg_is(o->type, ks_type_name(e->type)))
         return false;
-    return o->all || fc_glob(o->pattern, entry_key(e), false);
+    return o->all || fc_glob(o->pattern, entry_key(e), /*ignore_case=*/false);
 }
 
 /* Collects a bucket's matching keys and returns the number of keys examined. */
@@ -103,7 +103,7 @@ static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     uint64_t cursor;
     uint64_t now_ms = clock_of(k, call);
     scan_options o;
-    if (!ks_read_cursor(args[1], &cursor, out) || !ks_read_scan_options(args, argc, 2, true, &o, out))
+    if (!ks_read_cursor(args[1], &cursor, out) || !ks_read_scan_options(args, argc, /*at=*/2, /*types=*/true, &o, out))
         return 0;
     entry_array found = {0};
     uint64_t position = reversed(cursor);

@@ -30,7 +30,7 @@ static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         return 0;
     edit source = edit_entry(k, from, KV_SET, call, out);
     dict_remove(source.value, args[3]);
-    edit_end_with_event(&source, true, "srem");
+    edit_end_with_event(&source, /*is_changed=*/true, "srem");
     edit target = edit_begin(k, args[2], KV_SET, call, out);
     bool added = dict_put(target.value, args[3], (fc_slice){0});
     edit_end_with_event(&target, added, "sadd");
@@ -46,7 +46,7 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     int64_t count = 1;
     if (argc > 3)
         return ks_reply_syntax(out);
-    if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
+    if (argc == 3 && !ks_read_at_least(args[2], /*min=*/0, "ERR value is out of range, must be positive", &count, out))
         return 0;
     edit change = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
     if (change.value == NULL)

@@ -147,7 +147,8 @@ static bool sort_by_weights(fc_keyspace *k, const request *r, item *items, size_
 {
     for (size_t i = 0; i < n; i++) {
         bool has_by_pattern = r->by.p != NULL;
-        items[i].weight = has_by_pattern ? look_up(k, r->by, items[i].text, call, true) : items[i].text;
+        items[i].weight =
+            has_by_pattern ? look_up(k, r->by, items[i].text, call, /*counts_as_access=*/true) : items[i].text;
         /* In a numeric sort, a missing or empty weight counts as 0. */
         if (!r->alpha && items[i].weight.n > 0 && !ks_read_double(items[i].weight, &items[i].number))
             return false;
@@ -186,7 +187,7 @@ static item *items_of(const entry *e, size_t *count)
             }
         }
     } else {
-        for (zset_iter iter = zset_from(e->value, 0, false); zset_next(&iter, &scored);)
+        for (zset_iter iter = zset_from(e->value, 0, /*reverse=*/false); zset_next(&iter, &scored);)
             items[n++].text = scored.name;
     }
     /* Clear the other fields, and record the original order, which breaks ties in the sort. */
@@ -216,7 +217,10 @@ static void emit_to_client(void *out, fc_slice text)
         fc_resp_put_null(out);
 }
 
-static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
+static void emit_to_list(void *l, fc_slice text)
+{
+    list_push(l, /*back=*/true, text.p != NULL ? text : (fc_slice){"", 0});
+}
 
 /* Stores the result of SORT as a list. GET patterns can make it far larger than the input, so a first pass measures it
  * against the memory limit. */

@@ -228,13 +228,13 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     const char *error = choose_id(change.value, auto_id, auto_seq, call->now_ms, &id);
     if (error) {
         ks_reply_error(out, error);
-        edit_end_with_event(&change, false, "xadd");
+        edit_end_with_event(&change, /*is_changed=*/false, "xadd");
         return 0;
     }
     stream_add(change.value, id, args + i + 1, argc - i - 1);
     bool trimmed = apply_trim(change.value, &t) > 0;
     stream_reply_id(id, out);
-    edit_end_with_event(&change, true, "xadd");
+    edit_end_with_event(&change, /*is_changed=*/true, "xadd");
     if (trimmed)
         ks_notify(k, FC_NOTIFY_STREAM, "xtrim", args[1]);
     ks_signal_ready(k, args[1]);
@@ -304,7 +304,7 @@ static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         s->counters.added = (uint64_t)entries_added;
     if (!stream_id_is_zero(max_deleted))
         s->counters.max_deleted = max_deleted;
-    edit_end(&change, true);
+    edit_end(&change, /*is_changed=*/true);
     ks_notify(k, FC_NOTIFY_STREAM, "xsetid", args[1]);
     return ks_reply_ok(out);
 }
@@ -358,7 +358,8 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     int64_t count = INT64_MAX;
     fc_slice lower = back ? args[3] : args[2];
     fc_slice upper = back ? args[2] : args[3];
-    if (!ks_read_stream_bound(lower, false, &from, out) || !ks_read_stream_bound(upper, true, &to, out))
+    if (!ks_read_stream_bound(lower, /*upper=*/false, &from, out) ||
+        !ks_read_stream_bound(upper, /*upper=*/true, &to, out))
         return 0;
     for (uint32_t i = 4; i < argc; i += 2) {
         if (i + 1 == argc || !fc_arg_is(args[i], "count"))

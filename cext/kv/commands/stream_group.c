@@ -136,7 +136,7 @@ static int create(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return ks_reply_error(out, "BUSYGROUP Consumer Group name already exists");
     edit change = edit_begin(k, args[2], KV_STREAM, call, out);
     stream_group_create(change.value, args[3], id, entries_read);
-    edit_end(&change, true);
+    edit_end(&change, /*is_changed=*/true);
     ks_notify(k, FC_NOTIFY_STREAM, "xgroup-create", args[2]);
     return ks_reply_ok(out);
 }
@@ -159,13 +159,13 @@ static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (is_symbol(args[4], '$'))
         g.last_id = stream_last(entry_value(e));
     else if (is_symbol(args[4], '-') || is_symbol(args[4], '+'))
-        ks_read_stream_bound(args[4], false, &g.last_id, out);
+        ks_read_stream_bound(args[4], /*upper=*/false, &g.last_id, out);
     else if (!ks_read_stream_id(args[4], &g.last_id, out))
         return 0;
     g.entries_read = entries_read;
     edit change = edit_entry(k, e, KV_STREAM, call, out);
     stream_group_save(change.value, &g);
-    edit_end(&change, true);
+    edit_end(&change, /*is_changed=*/true);
     ks_notify(k, FC_NOTIFY_STREAM, "xgroup-setid", args[2]);
     ks_signal_ready(k, args[2]);
     return ks_reply_ok(out);
@@ -182,7 +182,7 @@ static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     if (exists) {
         edit change = edit_entry(k, e, KV_STREAM, call, out);
         stream_group_destroy(change.value, &g, args[3]);
-        edit_end(&change, true);
+        edit_end(&change, /*is_changed=*/true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-destroy", args[2]);
         ks_signal_ready(k, args[2]);
     }
@@ -200,7 +200,7 @@ static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
     if (is_new) {
         edit change = edit_entry(k, e, KV_STREAM, call, out);
         stream_consumer_create(change.value, &g, args[4], call->now_ms);
-        edit_end(&change, true);
+        edit_end(&change, /*is_changed=*/true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[2]);
     }
     return ks_reply_integer(out, is_new);
@@ -219,7 +219,7 @@ static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
         edit change = edit_entry(k, e, KV_STREAM, call, out);
         stream_consumer_delete(change.value, &g, &c, args[4]);
         stream_group_save(change.value, &g);
-        edit_end(&change, true);
+        edit_end(&change, /*is_changed=*/true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-delconsumer", args[2]);
     }
     return ks_reply_integer(out, (int64_t)c.pending);
@@ -444,7 +444,7 @@ static bool read_autoclaim_options(const fc_slice *args, uint32_t argc, claim *c
 
 static bool first_pending_from(const claim *c, stream_id from, stream_pending *p)
 {
-    stream_iter it = stream_pending_from(c->x.value, &c->group, 0, from);
+    stream_iter it = stream_pending_from(c->x.value, &c->group, /*consumer=*/0, from);
     return stream_next_pending(&it, p);
 }
 
@@ -458,7 +458,7 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     int64_t limit = AUTOCLAIM_DEFAULT_COUNT;
     if (!ks_read_integer(args[4], &c.min_idle_ms))
         return ks_reply_error(out, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
-    if (!ks_read_stream_bound(args[5], false, &from, out))
+    if (!ks_read_stream_bound(args[5], /*upper=*/false, &from, out))
         return 0;
     if (!read_autoclaim_options(args, argc, &c, &limit, out))
         return 0;
@@ -466,7 +466,7 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     if (e == NULL)
         return 0;
     /* Only the consumer may be new. The claimed entries are already pending. */
-    uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, 0);
+    uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, /*entries=*/0);
     if (!ks_reserve_memory(k, growth, call, out))
         return 0;
     c.x = edit_entry(k, e, KV_STREAM, call, out);

@@ -66,9 +66,9 @@ static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_quer
     query->consumer = at + 3 < argc ? &args[at + 3] : NULL;
     if (!ks_read_integer_or_reply(args[at + 2], &query->limit, out))
         return false;
-    if (!ks_read_stream_bound(args[at], false, &query->from, out))
+    if (!ks_read_stream_bound(args[at], /*upper=*/false, &query->from, out))
         return false;
-    return ks_read_stream_bound(args[at + 1], true, &query->to, out);
+    return ks_read_stream_bound(args[at + 1], /*upper=*/true, &query->to, out);
 }
 
 /* Writes the extended reply of XPENDING: a row of ID, consumer, idle time and delivery count for each matching
@@ -279,7 +279,7 @@ static int info_stream(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
         put_entry(s, stream_top(s), field(out, "last-entry"));
         return 0;
     }
-    ks_reply_stream_range(s, STREAM_ID_MIN, STREAM_ID_MAX, false, limit, field(out, "entries"));
+    ks_reply_stream_range(s, STREAM_ID_MIN, STREAM_ID_MAX, /*back=*/false, limit, field(out, "entries"));
     fc_resp_put_aggregate(field(out, "groups"), FC_RESP_ARRAY, groups);
     for (stream_iter it = stream_groups(s); stream_next_group(&it, &name, &g);)
         put_full_group(s, &g, name, limit, out);

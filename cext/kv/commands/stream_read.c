@@ -131,7 +131,7 @@ int ks_cmd_xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         if (!find_start(entry_value(e), last_seen, &from))
             continue;
         begin_stream(args[i], &streams);
-        ks_reply_stream_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
+        ks_reply_stream_range(entry_value(e), from, STREAM_ID_MAX, /*back=*/false, r.count, &streams);
         found++;
     }
     return finish(&r, found, &streams, out);
@@ -269,7 +269,7 @@ static bool serve_stream(fc_keyspace *k, const fc_slice *args, const fc_stream_r
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, delivered);
     ks_reply_buffered(out, &d.entries);
     stream_group_save(d.s, &d.group);
-    edit_end(&change, true);
+    edit_end(&change, /*is_changed=*/true);
     if (created)
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[i]);
     return true;

@@ -150,7 +150,7 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     options o = {0};
     int64_t at_ms = 0;
     if (argc > 3) {
-        if (!read_options(args, argc, 3, NX | XX | IFEQ | GET | KEEPTTL, &o, out))
+        if (!read_options(args, argc, /*at=*/3, NX | XX | IFEQ | GET | KEEPTTL, &o, out))
             return 0;
         if (!read_time(&o, "set", call, &at_ms, out))
             return 0;
@@ -178,7 +178,7 @@ static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     bool absent = ks_find(k, args[1], call) == NULL;
     if (absent)
-        put(k, args[1], NULL, args[2], false, call);
+        put(k, args[1], NULL, args[2], /*keep_ttl=*/false, call);
     return ks_reply_integer(out, absent);
 }
 
@@ -190,7 +190,7 @@ static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     if (!read_time(&o, name, call, &at_ms, out))
         return 0;
     entry *e = ks_find(k, args[1], call);
-    e = put(k, args[1], e, args[3], false, call);
+    e = put(k, args[1], e, args[3], /*keep_ttl=*/false, call);
     expire_at(k, e, at_ms, call);
     return ks_reply_ok(out);
 }
@@ -207,7 +207,7 @@ static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         ks_reply_text(out, string_of(e));
     else
         fc_resp_put_null(out);
-    put(k, args[1], e, args[2], false, call);
+    put(k, args[1], e, args[2], /*keep_ttl=*/false, call);
     return 0;
 }
 
@@ -227,7 +227,7 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     options o;
     int64_t at_ms;
-    if (!read_options(args, argc, 2, PERSIST, &o, out))
+    if (!read_options(args, argc, /*at=*/2, PERSIST, &o, out))
         return 0;
     entry *e = read_string(k, args[1], call, out);
     if (e == NULL || !read_time(&o, "getex", call, &at_ms, out))
@@ -275,7 +275,7 @@ static int mget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static void set_pairs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     for (uint32_t i = 1; i < argc; i += 2)
-        put(k, args[i], ks_find(k, args[i], call), args[i + 1], false, call);
+        put(k, args[i], ks_find(k, args[i], call), args[i + 1], /*keep_ttl=*/false, call);
 }
 
 static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

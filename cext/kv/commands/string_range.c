@@ -27,7 +27,7 @@ static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (!fits(old_len + args[2].n, out))
         return 0;
     if (e == NULL)
-        ks_put_string(k, args[1], NULL, args[2], false, call);
+        ks_put_string(k, args[1], NULL, args[2], /*keep=*/false, call);
     else
         ks_overwrite_string(k, args[1], e, old_len, args[2], call);
     ks_notify(k, FC_NOTIFY_STRING, "append", args[1]);

@@ -50,9 +50,9 @@ static bool read_bounds(const fc_slice *args, range *r, fc_resp_out *out)
     const fc_slice max = r->reverse ? args[0] : args[1];
     if (r->kind == RANKS && !(ks_read_integer(args[0], &r->start) && ks_read_integer(args[1], &r->stop)))
         return ks_reply_not_integer(out);
-    if (r->kind == SCORES && !(read_score(min, false, &r->min) && read_score(max, true, &r->max)))
+    if (r->kind == SCORES && !(read_score(min, /*is_max=*/false, &r->min) && read_score(max, /*is_max=*/true, &r->max)))
         return ks_reply_error(out, "ERR min or max is not a float");
-    if (r->kind == NAMES && !(read_name(min, false, &r->min) && read_name(max, true, &r->max)))
+    if (r->kind == NAMES && !(read_name(min, /*is_max=*/false, &r->min) && read_name(max, /*is_max=*/true, &r->max)))
         return ks_reply_error(out, "ERR min or max not valid string range item");
     return true;
 }
@@ -176,7 +176,7 @@ KS_VARIANT(ks_cmd_zrevrangebylex, reply_range, (range){.kind = NAMES, .reverse =
 int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     range r = {0};
-    if (!read_range(args + 2, argc - 2, &r, false, NULL, out))
+    if (!read_range(args + 2, argc - 2, &r, /*directed=*/false, NULL, out))
         return 0;
     const entry *e = ks_find_source(k, args[2], call);
     if (!ks_check_type(e, KV_ZSET, out))

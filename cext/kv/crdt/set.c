@@ -75,10 +75,10 @@ static int change(fc_slice local, fc_stamp stamp, const fc_slice *members, uint3
 
 int fc_set_add(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta)
 {
-    return change(local, stamp, members, count, true, delta);
+    return change(local, stamp, members, count, /*add=*/true, delta);
 }
 
 int fc_set_remove(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta)
 {
-    return change(local, stamp, members, count, false, delta);
+    return change(local, stamp, members, count, /*add=*/false, delta);
 }

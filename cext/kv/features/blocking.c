@@ -108,7 +108,8 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
          * is confirmed through Raft. Without BLOCK, the answer is final, so this node must be current. */
         if (request.blocks)
             continue;
-        bool is_current = sh->is_leader && exec_mode_of(c, sh, false, kvs_levels_of(c, keys[i]).read) == EXEC_LOCAL;
+        bool is_current =
+            sh->is_leader && exec_mode_of(c, sh, /*writes=*/false, kvs_levels_of(c, keys[i]).read) == EXEC_LOCAL;
         if (!is_current)
             return false;
     }

@@ -109,7 +109,7 @@ static void after_command(client *c, const fc_command *command, const fc_slice *
     current_request *request = server_state(c->s, &kvs_monitor_feature);
     bool was_rejected = rejections_of(c->s, command) != request->rejections_before;
     if (request->is_shown && !was_rejected)
-        show_command(c, c->db, false, args, argc);
+        show_command(c, c->db, /*from_script=*/false, args, argc);
     request->is_shown = false;
 }
 

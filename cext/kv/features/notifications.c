@@ -112,7 +112,7 @@ static void on_key_event(shard *sh, uint8_t db, const char *event, fc_slice key)
     if (!strcmp(event, "new") && !(*flags_of(sh->s) & FC_NOTIFY_NEW)) /* Another feature observes this class. */
         return;
     if (shard_serves_clients(sh))
-        publish_event(sh->s, db, event, key, false);
+        publish_event(sh->s, db, event, key, /*to_peers=*/false);
 }
 
 /* Reads are not in the log, so other nodes that serve the key must be told. */

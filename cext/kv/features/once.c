@@ -96,7 +96,7 @@ static void run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *c
     /* Capture the reply in a separate RESP2 buffer. The reply is stored for retries, so it must not depend on this
      * client's protocol version or on the output buffer limit. */
     fc_resp_out client_out = *out;
-    *out = fc_resp_out_growing(REPLY_MAX, 2);
+    *out = fc_resp_out_growing(REPLY_MAX, /*protocol=*/2);
     kvs_run_command(sh, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT, call);
     fc_resp_out reply = *out;
     *out = client_out;

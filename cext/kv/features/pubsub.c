@@ -189,7 +189,7 @@ static uint32_t deliver(server *s, bool sharded, fc_slice channel, fc_slice text
     for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
         for (registry_entry *entry = patterns->slots[i]; entry; entry = entry->next) {
             fc_slice pattern = registry_entry_name(entry);
-            if (!fc_glob(pattern, channel, false))
+            if (!fc_glob(pattern, channel, /*ignore_case=*/false))
                 continue;
             message m = {.kind = "pmessage", .pattern = &pattern, .channel = channel, .text = text};
             reached += send_to(entry, &m);
@@ -206,7 +206,7 @@ static uint32_t count_receivers(server *s, bool sharded, fc_slice channel)
     uint32_t count = exact ? registry_entry_subscribers(exact) : 0;
     for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
         for (const registry_entry *entry = patterns->slots[i]; entry; entry = entry->next)
-            if (fc_glob(registry_entry_name(entry), channel, false))
+            if (fc_glob(registry_entry_name(entry), channel, /*ignore_case=*/false))
                 count += registry_entry_subscribers(entry);
     return count;
 }
@@ -230,7 +230,7 @@ static void publish(client *c, const fc_slice *args, uint32_t argc)
 
 static bool is_listed(const registry_entry *channel, const fc_slice *pattern)
 {
-    return !pattern || fc_glob(*pattern, registry_entry_name(channel), false);
+    return !pattern || fc_glob(*pattern, registry_entry_name(channel), /*ignore_case=*/false);
 }
 
 /* Replies with the channels that match `pattern`, or with all of them if it is NULL. */

@@ -101,7 +101,7 @@ static shutdown_options read_options(const fc_slice *args, uint32_t argc)
 static void pause_unlogged_writes(server *s, uint64_t ms)
 {
     if (s->settings.write == FC_KV_MEMORY)
-        kvs_pause(s, ms, false);
+        kvs_pause(s, ms, /*all=*/false);
 }
 
 /* Returns whether SHUTDOWN still waits for a snapshot. A node without a log writes a snapshot first, so that a failure

@@ -68,7 +68,7 @@ static void add_entry(client *c, const fc_command *command, const fc_slice *args
         .id = log->id, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
     log->id++;
     fc_grow_init(&e->args, UINT32_MAX);
-    kvs_args_pack(&e->args, 0, stored, count);
+    kvs_args_pack(&e->args, /*db=*/0, stored, count);
     if (c->info.name)
         strncpy(e->name, c->info.name, sizeof e->name - 1);
     log->next = (log->next + 1) % max_len;

@@ -83,7 +83,7 @@ static void report_broken_redirect(client *c)
     tracking_of(c)->redirect_broken = true;
     if (c->protocol < 3)
         return;
-    fc_resp_out message = fc_resp_out_growing(SIZE_MAX / 2, 3);
+    fc_resp_out message = fc_resp_out_growing(SIZE_MAX / 2, /*protocol=*/3);
     fc_resp_put_aggregate(&message, FC_RESP_PUSH, 2);
     PUT_TEXT(&message, "tracking-redir-broken");
     fc_resp_put_integer(&message, kvs_tracking_redirect_id(c));

@@ -501,7 +501,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         c->multi.slot = slot;
     }
     shard *sh = shard_of_slot(s, c->multi.slot);
-    exec_mode mode = exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE);
+    exec_mode mode = exec_mode_of(c, sh, /*writes=*/false, FC_KV_LINEARIZABLE);
     if (mode == EXEC_WAIT || mode == EXEC_REDIRECT) {
         reply_redirect(s, c->multi.slot);
         unwatch_all(c);

@@ -193,7 +193,8 @@ int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
     }
     /* A checksum uses the scan of a snapshot to see the keyspace at one point in time. */
     fc_keyspace_snapshot_begin(k);
-    k->snapshot.checksum = (keyspace_checksum){.counted = dict_new(false, &k->key), .now_ms = time_of(k, now_ms)};
+    k->snapshot.checksum =
+        (keyspace_checksum){.counted = dict_new(/*has_values=*/false, &k->key), .now_ms = time_of(k, now_ms)};
     fc_grow_init(&k->snapshot.checksum.scratch, SIZE_MAX);
     return 0;
 }

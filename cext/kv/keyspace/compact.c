@@ -306,7 +306,7 @@ static void *decode(const entry *e, const fc_hash_key *key)
     if (e->type == KV_LIST)
         return get_list(&r, logical_bytes);
     if (head & INTSET) {
-        dict *d = dict_new(false, key);
+        dict *d = dict_new(/*has_values=*/false, key);
         char digits[INTEGER_DIGITS_MAX + 1];
         while (r.p < r.end)
             dict_put(d, get_text(&r, digits + sizeof digits), (fc_slice){0});
@@ -376,7 +376,7 @@ entry *ks_compact(fc_keyspace *k, entry *e)
         if (is_small(e->type, e->value))
             form_bytes = (size_t)(encode(form, e->type, e->value) - form);
         if (form_bytes == 0 || !is_worthwhile(e, form_bytes))
-            return ks_resize_entry(k, e, 0); /* Release the space of an earlier compact form. */
+            return ks_resize_entry(k, e, /*capacity=*/0); /* Release the space of an earlier compact form. */
         size_t length_bytes = (size_t)(fc_put_varint(length, form_bytes) - length);
         ks_uncount_entry(k, e);
         e = ks_resize_entry(k, e, (uint32_t)(length_bytes + form_bytes));

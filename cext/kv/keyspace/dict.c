@@ -380,7 +380,7 @@ uint64_t dict_deadline(const dict *d, fc_slice name)
 static void undo_add_deadlines(const undo_record *r)
 {
     dict *d = r->target;
-    zset_free(d->deadlines, UINT32_MAX);
+    zset_free(d->deadlines, /*items=*/UINT32_MAX);
     d->deadlines = NULL;
 }
 
@@ -466,7 +466,7 @@ static void undo_from_clone(const undo_record *r)
     dict current = *d;
     *d = *clone;
     *clone = current;
-    dict_free(clone, UINT32_MAX);
+    dict_free(clone, /*items=*/UINT32_MAX);
 }
 
 /* Prepares the dict for a rollback. A pack is copied to the undo log whole. A hash table
@@ -516,12 +516,12 @@ static bool write_item(const dict *d, dict_item item, bool timed, fc_grow *out)
 
 static bool write_plain(const void *d, const member *m, fc_grow *out)
 {
-    return write_item(d, (dict_item){member_name(m), value_of((const pair *)m)}, false, out);
+    return write_item(d, (dict_item){member_name(m), value_of((const pair *)m)}, /*timed=*/false, out);
 }
 
 static bool write_timed(const void *d, const member *m, fc_grow *out)
 {
-    return write_item(d, (dict_item){member_name(m), value_of((const pair *)m)}, true, out);
+    return write_item(d, (dict_item){member_name(m), value_of((const pair *)m)}, /*timed=*/true, out);
 }
 
 static bool write_mark(bool large, fc_grow *out)
@@ -562,7 +562,7 @@ static void dict_view_begin(void *value)
 static int dict_view_write(void *value, size_t bytes, fc_grow *out)
 {
     dict *d = value;
-    if (d->view_needs_mark && !write_mark(true, out))
+    if (d->view_needs_mark && !write_mark(/*large=*/true, out))
         return -1;
     d->view_needs_mark = false;
     return members_view_write(d->table, bytes, out);
@@ -614,7 +614,7 @@ static dict *read_packed(const char *p, const char *end, bool has_values, const 
         free(items);
         return NULL;
     }
-    return dict_from_pack(items, has_values, false, key);
+    return dict_from_pack(items, has_values, /*large=*/false, key);
 }
 
 dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key)
@@ -631,15 +631,21 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
     if (count == 0)
         return read_packed(p, end, has_values, key);
     /* Without a mark, only a large dict is stored item by item. */
-    dict *d = small ? dict_new(has_values, key) : dict_from_pack(pack_new(), has_values, true, key);
+    dict *d = small ? dict_new(has_values, key) : dict_from_pack(pack_new(), has_values, /*large=*/true, key);
     if (read_items(d, p, end, count, marked))
         return d;
-    dict_free(d, UINT32_MAX);
+    dict_free(d, /*items=*/UINT32_MAX);
     return NULL;
 }
 
-static void *read_hash(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, true, key); }
-static void *read_set(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, false, key); }
+static void *read_hash(const char *p, size_t n, const fc_hash_key *key)
+{
+    return dict_read(p, n, /*has_values=*/true, key);
+}
+static void *read_set(const char *p, size_t n, const fc_hash_key *key)
+{
+    return dict_read(p, n, /*has_values=*/false, key);
+}
 static void *clone_dict(const void *d) { return dict_clone(d); }
 
 static const char *encoding_of(const void *value)

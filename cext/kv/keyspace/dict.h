@@ -76,7 +76,7 @@ static inline uint64_t first_deadline(const zset *z)
     if (z == NULL)
         return UINT64_MAX;
     zset_item item;
-    zset_iter iter = zset_from(z, 0, false);
+    zset_iter iter = zset_from(z, 0, /*reverse=*/false);
     return zset_next(&iter, &item) ? (uint64_t)item.score : UINT64_MAX;
 }
 

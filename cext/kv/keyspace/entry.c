@@ -287,7 +287,7 @@ static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t cap
 
 entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call)
 {
-    entry *e = add_entry(k, key, type, 0);
+    entry *e = add_entry(k, key, type, /*capacity=*/0);
     e->value = value;
     e->version = call->index;
     ks_count_entry(k, e);
@@ -393,13 +393,13 @@ static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bo
 entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep, const fc_call *call)
 {
     char *data;
-    e = resize_string(k, key, e, value.n, false, &data);
+    e = resize_string(k, key, e, value.n, /*keeps_contents=*/false, &data);
     memcpy(data, value.p, value.n);
     e->flags &= (uint8_t)~EDITED;
     e->version = call->index;
     ks_count_entry(k, e);
     if ((e->flags & EXPIRES) && !keep)
-        return ks_set_expiry(k, e, 0);
+        return ks_set_expiry(k, e, /*at_ms=*/0);
     return e;
 }
 
@@ -410,7 +410,7 @@ entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
     size_t new_len = offset + text.n > old_len ? offset + text.n : old_len;
     if (FC_UNLIKELY(k->trial.on) && e != NULL)
         ks_trial_before_overwrite(k, e, offset, text.n);
-    e = resize_string(k, key, e, new_len, true, &data);
+    e = resize_string(k, key, e, new_len, /*keeps_contents=*/true, &data);
     if (offset > old_len)
         memset(data + old_len, 0, offset - old_len);
     memcpy(data + offset, text.p, text.n);
@@ -490,7 +490,7 @@ entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms)
         e->flags &= (uint8_t)~EXPIRES;
     } else if (at_ms != 0) {
         if (!(e->flags & HAS_TIMER))
-            e = realloc_entry(k, e, entry_inline_size(e), true);
+            e = realloc_entry(k, e, entry_inline_size(e), /*timer=*/true);
         e->flags |= EXPIRES;
         fc_wheel_add(&k->t->wheel, entry_timer(e), at_ms);
     }

@@ -19,7 +19,7 @@ void ks_index_deadlines(fc_keyspace *k, const entry *e, uint64_t first_ms)
     else
         zset_remove(t->expiring, entry_key(e));
     if (zset_count(t->expiring) == 0) {
-        zset_free(t->expiring, UINT32_MAX);
+        zset_free(t->expiring, /*items=*/UINT32_MAX);
         t->expiring = NULL;
     }
 }
@@ -43,7 +43,7 @@ bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
     while (*limit > 0) {
         /* d->deadlines is sorted by expiry time, which is stored as the score, so its first field expires first. */
         zset_item item;
-        zset_iter iter = zset_from(d->deadlines, 0, false);
+        zset_iter iter = zset_from(d->deadlines, 0, /*reverse=*/false);
         if (!zset_next(&iter, &item) || (uint64_t)item.score > k->now_ms)
             break;
         last_deadline_ms = (uint64_t)item.score;
@@ -55,7 +55,8 @@ bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
     if (last_deadline_ms <= k->skipped_ms)
         k->observed &= ~(uint32_t)(FC_NOTIFY_HASH | FC_NOTIFY_GENERIC);
     ks_notify(k, FC_NOTIFY_HASH, "hexpired", entry_key(e));
-    edit_end(&change, false); /* The version stays, because replicas get here at different log indexes. */
+    edit_end(&change,
+             /*is_changed=*/false); /* The version stays, because replicas get here at different log indexes. */
     k->observed = observed;
     return has_fields_left;
 }
@@ -68,7 +69,7 @@ uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit)
      * from rank 0. A trial does not update that list, so it must step to the next rank instead. */
     uint32_t step = k->trial.on ? 1 : 0;
     for (uint32_t rank = 0; left > 0 && k->t->expiring != NULL; rank += step) {
-        zset_iter iter = zset_from(k->t->expiring, rank, false);
+        zset_iter iter = zset_from(k->t->expiring, rank, /*reverse=*/false);
         if (!zset_next(&iter, &item) || (uint64_t)item.score > k->now_ms)
             break;
         entry *e = table_find(k->t, fc_hash(&k->key, item.name.p, item.name.n), item.name);

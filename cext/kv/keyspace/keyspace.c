@@ -18,8 +18,8 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     fc_grow_init(&k->expanded, SIZE_MAX);
     fc_grow_init(&k->access.reads, READS_BYTES_MAX);
     k->access.rng = options->seed[0];
-    fc_keyspace_forget_victims(k); /* This initializes the eviction mark. */
-    ks_replace_table(k, 0, NULL);  /* Database 0 starts selected, so it needs a table. */
+    fc_keyspace_forget_victims(k);       /* This initializes the eviction mark. */
+    ks_replace_table(k, /*db=*/0, NULL); /* Database 0 starts selected, so it needs a table. */
     return k;
 }
 
@@ -34,7 +34,7 @@ void fc_keyspace_free(fc_keyspace *k)
         k->tables[db]->next = k->flushed;
         k->flushed = k->tables[db];
     }
-    while (ks_lazy_free_step(k, UINT32_MAX / 2))
+    while (ks_lazy_free_step(k, /*items=*/UINT32_MAX / 2))
         ;
     fc_grow_reset(&k->ready, 0);
     fc_grow_reset(&k->parts, 0);
@@ -125,7 +125,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
     int waits = c->run(k, args, argc, call, out);
     k->count_lookups = false;
     if (FC_UNLIKELY(k->expanded.len > 0))
-        ks_compact_queued(k, false);
+        ks_compact_queued(k, /*all=*/false);
     if (FC_UNLIKELY(k->ready.len > 0))
         ks_report_ready(k);
     return waits;

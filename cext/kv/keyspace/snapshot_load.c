@@ -114,13 +114,13 @@ static bool load_key(fc_keyspace *k, const record *r)
 {
     const fc_call call = {.index = r->version};
     use_database(k, r->db);
-    entry *e = ks_find_at(k, r->key, 0);
+    entry *e = ks_find_at(k, r->key, /*now_ms=*/0);
     if (e != NULL)
         /* Ignore a duplicate. A snapshot saves a key early when a command is about to modify it. If the command then
          * changes nothing, the table scan writes the key again. */
         return true;
     if (r->type == KV_STRING) {
-        e = ks_put_string(k, r->key, NULL, r->value, false, &call);
+        e = ks_put_string(k, r->key, NULL, r->value, /*keep=*/false, &call);
         e->flags |= r->flags & EDITED;
     } else {
         void *value = ks_ops_of(r->type)->read(r->value.p, r->value.n, &k->key);
@@ -134,7 +134,7 @@ static bool load_key(fc_keyspace *k, const record *r)
         ks_set_expiry(k, e, r->expires);
     /* No command is using the loaded collection, so compact it at once. */
     if (k->expanded.len > 0)
-        ks_compact_queued(k, true);
+        ks_compact_queued(k, /*all=*/true);
     return true;
 }
 

@@ -58,7 +58,7 @@ static bool write_value(const entry *e, fc_grow *out)
 static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
 {
     size_t begin = out->len;
-    if (write_head(db, e, 0, out) && add_length(out)) {
+    if (write_head(db, e, /*more_flags=*/0, out) && add_length(out)) {
         size_t value_at = out->len;
         if (write_value(e, out)) {
             /* Fill in the length for which add_length has left room. */
@@ -240,7 +240,7 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
         k->tables[db]->snapshot_db = db;
     }
     k->snapshot.since = k->index;
-    k->snapshot.saved = dict_new(false, &k->key);
+    k->snapshot.saved = dict_new(/*has_values=*/false, &k->key);
     fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
     /* The header is buffered like any other record, after its length. */
     char head[LENGTH_BYTES + NUMBERS_MAX + TABLES * FC_VARINT64_MAX];

@@ -61,7 +61,7 @@ stream *stream_new(void)
 {
     static const char zero[ID_BYTES];
     list *l = list_new();
-    list_push(l, true, (fc_slice){zero, ID_BYTES});
+    list_push(l, /*back=*/true, (fc_slice){zero, ID_BYTES});
     return stream_of(l, NULL, (stream_counters){0});
 }
 
@@ -73,9 +73,12 @@ stream_id stream_first(const stream *s)
     return stream_id_at(s, stream_after(s, header));
 }
 
-stream_id stream_top(const stream *s) { return stream_count(s) ? id_of(list_end(s->entries, true)) : STREAM_ID_MIN; }
+stream_id stream_top(const stream *s)
+{
+    return stream_count(s) ? id_of(list_end(s->entries, /*back=*/true)) : STREAM_ID_MIN;
+}
 
-stream_id stream_last(const stream *s) { return id_of(list_end(s->entries, false)); }
+stream_id stream_last(const stream *s) { return id_of(list_end(s->entries, /*back=*/false)); }
 
 void stream_set_last(stream *s, stream_id id)
 {
@@ -98,7 +101,7 @@ void stream_add(stream *s, stream_id id, const fc_slice *texts, uint32_t count)
     if (!ok)
         fc_out_of_memory(0);
     stream_set_last(s, id);
-    list_push(s->entries, true, (fc_slice){item.p, item.len});
+    list_push(s->entries, /*back=*/true, (fc_slice){item.p, item.len});
     s->counters.added++;
     fc_grow_reset(&item, 0);
 }
@@ -227,7 +230,7 @@ static void undo_track(const undo_record *r)
     stream *s = r->target;
     stream *before = r->old;
     if (before->groups == NULL) { /* The trial may have created the first group. */
-        while (!free_part(&s->groups, UINT32_MAX))
+        while (!free_part(&s->groups, /*items=*/UINT32_MAX))
             ;
     }
     s->counters = before->counters;
@@ -300,7 +303,7 @@ static bool is_entry(fc_slice item)
 static bool entries_are_valid(const stream *s)
 {
     stream_id previous_id = STREAM_ID_MIN;
-    fc_slice header = list_end(s->entries, false); /* The first item holds only the last ID. */
+    fc_slice header = list_end(s->entries, /*back=*/false); /* The first item holds only the last ID. */
     if (header.n != ID_BYTES)
         return false;
     for (list_pos at = stream_after(s, list_seek(s->entries, 0)); !stream_at_end(s, at); at = stream_after(s, at)) {
@@ -342,7 +345,7 @@ static void *read_stream(const char *p, size_t n, const fc_hash_key *key)
         is_valid = s->groups && stream_groups_are_valid(s);
     if (is_valid)
         return s;
-    while (!free_stream(s, UINT32_MAX))
+    while (!free_stream(s, /*items=*/UINT32_MAX))
         ;
     return NULL;
 }

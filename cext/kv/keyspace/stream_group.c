@@ -222,7 +222,7 @@ stream_group stream_group_create(stream *s, fc_slice name, stream_id last_id, in
     if (s->groups == NULL) {
         s->groups = list_new();
         /* The list starts with an empty header item, which stream_search never compares. */
-        list_push(s->groups, true, (fc_slice){"", 0});
+        list_push(s->groups, /*back=*/true, (fc_slice){"", 0});
     }
     stream_group g = {
         .number = add_number(s->groups, GROUPS_SCOPE, name), .last_id = last_id, .entries_read = entries_read};
@@ -436,8 +436,8 @@ void stream_pending_put(stream *s, stream_group *g, const stream_pending *p)
     if (old.consumer == p->consumer)
         return;
     if (exists)
-        set_owned(s->groups, g, &old, false);
-    set_owned(s->groups, g, p, true);
+        set_owned(s->groups, g, &old, /*owned=*/false);
+    set_owned(s->groups, g, p, /*owned=*/true);
 }
 
 bool stream_pending_remove(stream *s, stream_group *g, stream_id id)
@@ -448,7 +448,7 @@ bool stream_pending_remove(stream *s, stream_group *g, stream_id id)
     if (!read_pending(match(s->groups, at, key), &p))
         return false;
     list_remove(s->groups, at);
-    set_owned(s->groups, g, &p, false);
+    set_owned(s->groups, g, &p, /*owned=*/false);
     return true;
 }
 

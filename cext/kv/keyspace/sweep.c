@@ -129,7 +129,7 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
         return 0;
     k->now_ms = time_of(k, now_ms);
     /* No command is running, so all collections that wait for compaction can be compacted now. */
-    ks_compact_queued(k, true);
+    ks_compact_queued(k, /*all=*/true);
     while (more) {
         uint32_t removed = (uint32_t)ks_remove_expired(k, EXPIRIES_PER_BATCH);
         total_removed += removed;

@@ -311,7 +311,7 @@ static void undo_from_clone(const undo_record *r)
     zset current = *z;
     *z = *clone;
     *clone = current;
-    zset_free(clone, UINT32_MAX);
+    zset_free(clone, /*items=*/UINT32_MAX);
 }
 
 /* Starts recording changes in the undo log. A packed sorted set is small, so it is copied whole instead. */
@@ -402,7 +402,7 @@ static void *zset_read(const char *p, size_t n, const fc_hash_key *key)
     bool is_valid = count ? read_table(z, p, end, count) : read_packed(z, p, end);
     if (is_valid)
         return z;
-    zset_free(z, UINT32_MAX);
+    zset_free(z, /*items=*/UINT32_MAX);
     return NULL;
 }
 

@@ -23,7 +23,7 @@ static void read_list_items(rdb_reader *r, rdb_container container, list *l)
     for (rdb_item item; rdb_items_next(&it, &item);) {
         if (!rdb_check_size(r, ks_list_ops.bytes(l) + item.text.n))
             break;
-        list_push(l, true, rdb_item_text(item, digits));
+        list_push(l, /*back=*/true, rdb_item_text(item, digits));
     }
     rdb_items_close(&it);
 }
@@ -40,7 +40,7 @@ static void read_quicklist(rdb_reader *r, uint8_t type, list *l, fc_grow *buffer
         } else if (kind == QUICKLIST_PLAIN) {
             fc_slice text = rdb_read_string(r, buffer);
             if (rdb_check_size(r, ks_list_ops.bytes(l) + text.n))
-                list_push(l, true, text);
+                list_push(l, /*back=*/true, text);
         } else {
             rdb_fail(r, at, "a list node has an unknown encoding");
         }

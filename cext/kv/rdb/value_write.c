@@ -38,7 +38,7 @@ static void write_zset(rdb_writer *w, const zset *z)
 {
     zset_item item;
     rdb_write_length(w, zset_count(z));
-    for (zset_iter walk = zset_from(z, 0, false); !w->failed && zset_next(&walk, &item);) {
+    for (zset_iter walk = zset_from(z, 0, /*reverse=*/false); !w->failed && zset_next(&walk, &item);) {
         uint64_t bits;
         memcpy(&bits, &item.score, sizeof bits);
         rdb_write_string(w, item.name);

@@ -59,7 +59,7 @@ static void export_keys(fc_keyspace *k, fc_kv_key_fn each, void *owner)
         ks_flush_database(k, db);
     }
     /* A flush frees its keys lazily, so finish that now. */
-    while (ks_lazy_free_step(k, UINT32_MAX / 2))
+    while (ks_lazy_free_step(k, /*items=*/UINT32_MAX / 2))
         ;
 }
 

@@ -18,7 +18,7 @@ static bool is_harmless(const fc_slice *args, uint32_t argc)
 /* Holds a request until this node knows the current users, or rejects it if the node is cut off. */
 static admission wait_for_users(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (c->pending || exec_mode_of(c, any_shard(c->s), true, FC_KV_LINEARIZABLE) != EXEC_REDIRECT)
+    if (c->pending || exec_mode_of(c, any_shard(c->s), /*writes=*/true, FC_KV_LINEARIZABLE) != EXEC_REDIRECT)
         return admit_later(c, HELD_RETRY);
     return refuse_request(c, command, c->s->topology->redirect_error(c->s, NO_SLOT), args, argc);
 }

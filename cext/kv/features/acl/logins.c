@@ -42,8 +42,8 @@ void kvs_acl_confirm_logins(server *s)
     if (!c)
         return;
     batch *b = NULL;
-    if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG)
-        b = kvs_shard_batch_for(sh, c, true);
+    if (exec_mode_of(c, sh, /*writes=*/false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG)
+        b = kvs_shard_batch_for(sh, c, /*is_read=*/true);
     if (!b || !kvs_batch_add(b, c, &catch_up, ITEM_COMMAND, &(fc_slice){"auth", 4}, 1)) {
         kvs_client_complete_pending(c, 0); /* Release the internal client. The next tick tries again. */
         return;

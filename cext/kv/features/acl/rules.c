@@ -267,7 +267,7 @@ static const char *apply_selector(acl_rules *r, fc_slice rule, bool all_channels
 void kvs_rules_init(acl_rules *r)
 {
     *r = (acl_rules){.passwords.max = SIZE_MAX / 2};
-    add_selector(r, false);
+    add_selector(r, /*all_channels=*/false);
 }
 
 void kvs_rules_free(acl_rules *r)

@@ -17,7 +17,7 @@ static void define(acl_user *u, fc_slice definition)
     kvs_rules_free(&u->rules);
     kvs_rules_init(&u->rules);
     /* A stored definition can be invalid here if a later release wrote it. */
-    if (!kvs_rules_apply_text(&u->rules, definition, false, error)) {
+    if (!kvs_rules_apply_text(&u->rules, definition, /*all_channels=*/false, error)) {
         kvs_rules_free(&u->rules);
         kvs_rules_init(&u->rules);
     }
@@ -142,13 +142,13 @@ void kvs_acl_reset_client(client *c)
         kvs_acl_doubt_login(c);
 }
 
-void kvs_acl_trust_client(client *c) { set_user(c, acl_of(c->s)->internal_user, true); }
+void kvs_acl_trust_client(client *c) { set_user(c, acl_of(c->s)->internal_user, /*authenticated=*/true); }
 
 void kvs_acl_assume_user(client *c, fc_slice name)
 {
     acl_user *u = kvs_acl_find_user(c->s, name);
     if (u)
-        set_user(c, u, true);
+        set_user(c, u, /*authenticated=*/true);
     else
         c->login.at_ms = LOGIN_REVOKED; /* This special value makes all of the client's requests fail. */
 }
@@ -191,7 +191,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
                               "Set a password, or authenticate as another user");
         return false;
     }
-    set_user(c, u, true);
+    set_user(c, u, /*authenticated=*/true);
     if (!c->pipeline.caught_up) /* The password was checked against rules that may lag behind the leader's. */
         kvs_acl_doubt_login(c);
     /* kvs_acl_is_revoked checks this again if the user changes before the login is confirmed. */

@@ -38,7 +38,8 @@ void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice patte
     uint32_t count = 0;
     for (uint32_t id = 0; kvs_spec_at(id); id++) {
         const fc_command *spec = kvs_spec_at(id);
-        if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), true) && if_listed(spec))
+        if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), /*ignore_case=*/true) &&
+            if_listed(spec))
             chosen[count++] = spec;
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
@@ -97,25 +98,25 @@ static void put_key_spec(fc_resp_out *out, const fc_key_spec *key_spec)
     PUT_TEXT(out, "flags");
     put_bits(out, key_spec->flags, "", kvs_key_flag_names);
     if (key_spec->search == FC_SEARCH_UNKNOWN) {
-        begin_step(out, "begin_search", "unknown", 0);
-        begin_step(out, "find_keys", "unknown", 0);
+        begin_step(out, "begin_search", "unknown", /*fields=*/0);
+        begin_step(out, "find_keys", "unknown", /*fields=*/0);
         return;
     }
     if (key_spec->keyword) {
-        begin_step(out, "begin_search", "keyword", 2);
+        begin_step(out, "begin_search", "keyword", /*fields=*/2);
         put_text_field(out, "keyword", key_spec->keyword);
         put_integer_field(out, "startfrom", key_spec->index);
     } else {
-        begin_step(out, "begin_search", "index", 1);
+        begin_step(out, "begin_search", "index", /*fields=*/1);
         put_integer_field(out, "index", key_spec->index);
     }
     if (key_spec->search == FC_SEARCH_COUNTED) {
-        begin_step(out, "find_keys", "keynum", 3);
+        begin_step(out, "find_keys", "keynum", /*fields=*/3);
         put_integer_field(out, "keynumidx", 0);
         put_integer_field(out, "firstkey", 1);
         put_integer_field(out, "keystep", key_spec->step);
     } else {
-        begin_step(out, "find_keys", "range", 3);
+        begin_step(out, "find_keys", "range", /*fields=*/3);
         put_integer_field(out, "lastkey", key_spec->last);
         put_integer_field(out, "keystep", key_spec->step);
         put_integer_field(out, "limit", key_spec->limit);
@@ -196,7 +197,7 @@ static void put_docs(fc_resp_out *out, const fc_command *c)
     fc_resp_put_aggregate(out, FC_RESP_MAP, count);
     for (const fc_command *row = subcommands; row->name; row++)
         if (row->syntax)
-            put_doc(out, c, row, false);
+            put_doc(out, c, row, /*has_subcommands=*/false);
 }
 
 /* Writes the entry for a name such as "get" or "config|get", unless `out` is NULL. Returns whether there is one. */
@@ -217,7 +218,7 @@ static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
     if (!row || !row->syntax) /* A subcommand without a syntax has nothing to document. */
         return false;
     if (out)
-        put_doc(out, c, row, false);
+        put_doc(out, c, row, /*has_subcommands=*/false);
     return true;
 }
 

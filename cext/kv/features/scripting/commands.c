@@ -76,7 +76,7 @@ static void function_command(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(args[1], "stats") && argc == 2)
         kvs_function_stats(c->s);
     else if (arg_is(args[1], "kill") && argc == 2)
-        kvs_script_kill(c->s, true);
+        kvs_script_kill(c->s, /*function=*/true);
     else
         kvs_reply_subcommand_error(c, args);
 }

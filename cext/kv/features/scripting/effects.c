@@ -80,7 +80,7 @@ static void record_read(client *c, fc_slice key)
 {
     scripts *engine = existing_scripts(c->s);
     if (effects_fit(engine, key.n))
-        require_memory(kvs_args_pack(&engine->output->unlogged, 0, (fc_slice[]){{"", 0}, key}, 2));
+        require_memory(kvs_args_pack(&engine->output->unlogged, /*db=*/0, (fc_slice[]){{"", 0}, key}, 2));
 }
 
 /* Returns whether writes that add data must fail, because the log has refused this batch or a recent one. */
@@ -150,7 +150,7 @@ void kvs_script_publish(scripts *engine, const fc_slice *args)
         return;
     /* The message goes into the log entry only if that is how it reaches the other nodes. */
     fc_grow *to = engine->s->topology->logs_broadcasts ? &engine->output->entry : &engine->output->unlogged;
-    require_memory(kvs_args_pack(to, 0, args, argc));
+    require_memory(kvs_args_pack(to, /*db=*/0, args, argc));
 }
 
 /* If a script is running, records a `keymiss` event to be published with its result. Returns whether one is. */
@@ -175,7 +175,7 @@ void kvs_script_broadcast(scripts *engine, const fc_slice *args, uint32_t argc)
     if (arg_is(args[1], "load") && lacks_disk_space(engine))
         return;
     size_t before = engine->output->entry.len;
-    require_memory(kvs_args_pack(&engine->output->entry, 0, args, argc));
+    require_memory(kvs_args_pack(&engine->output->entry, /*db=*/0, args, argc));
     engine->output_before += engine->output->entry.len - before; /* It does not count towards the script's own limit. */
 }
 
@@ -580,8 +580,8 @@ scripts *kvs_scripts_of(server *s)
     engine->s = s;
     engine->resume.fn = continue_trial;
     /* The buffers exceed the output limit, because a writer reserves more than it uses, and an error must fit. */
-    engine->out = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
-    engine->reply = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
+    engine->out = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, /*protocol=*/2);
+    engine->reply = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, /*protocol=*/2);
     *scripts_slot(s) = engine;
     return engine;
 }
@@ -611,7 +611,7 @@ static void cancel_trial(shard *sh)
     if (sh->s->scripting != sh)
         return;
     engine->stop = KILLED;
-    run_until(engine, UINT64_MAX);
+    run_until(engine, /*yield_at_ns=*/UINT64_MAX);
     end_trial(engine);
     kvs_batch_free(engine->output);
 }

@@ -183,7 +183,7 @@ void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "flush")) {
         script_flush(s, args, argc);
     } else if (arg_is(args[1], "kill") && argc == 2) {
-        kvs_script_kill(s, false);
+        kvs_script_kill(s, /*function=*/false);
     } else if (arg_is(args[1], "debug") && argc == 3) {
         script_debug(&s->out, args[2]);
     } else {

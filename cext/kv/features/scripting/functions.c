@@ -78,7 +78,7 @@ static int keys(lua_State *L)
 /* glob(pattern, text) ignores case. */
 static int glob(lua_State *L)
 {
-    lua_pushboolean(L, fc_glob(slice_at(L, 1), slice_at(L, 2), true));
+    lua_pushboolean(L, fc_glob(slice_at(L, 1), slice_at(L, 2), /*ignore_case=*/true));
     return 1;
 }
 
@@ -100,7 +100,7 @@ static int put(lua_State *L)
 {
     for (int i = 1; i <= lua_gettop(L); i++) {
         lua_pushvalue(L, i);
-        kvs_script_put_value(L, &kvs_script_context(L)->s->out, 0);
+        kvs_script_put_value(L, &kvs_script_context(L)->s->out, /*depth=*/0);
     }
     return 0;
 }

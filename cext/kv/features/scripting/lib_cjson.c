@@ -58,21 +58,21 @@ static int encode_sparse_array(lua_State *L)
 {
     json_settings *settings = begin_change(L, 3);
     update_choice(L, 1, &settings->sparse_convert, SWITCH);
-    update_integer(L, 2, &settings->sparse_ratio, 0, INT_MAX);
-    update_integer(L, 3, &settings->sparse_safe, 0, INT_MAX);
+    update_integer(L, 2, &settings->sparse_ratio, /*min=*/0, INT_MAX);
+    update_integer(L, 3, &settings->sparse_safe, /*min=*/0, INT_MAX);
     return 3;
 }
 
 static int encode_max_depth(lua_State *L)
 {
     json_settings *settings = begin_change(L, 1);
-    return update_integer(L, 1, &settings->encode_max_depth, 1, INT_MAX);
+    return update_integer(L, 1, &settings->encode_max_depth, /*min=*/1, INT_MAX);
 }
 
 static int encode_number_precision(lua_State *L)
 {
     json_settings *settings = begin_change(L, 1);
-    return update_integer(L, 1, &settings->precision, 1, 14);
+    return update_integer(L, 1, &settings->precision, /*min=*/1, 14);
 }
 
 static int encode_keep_buffer(lua_State *L)
@@ -90,7 +90,7 @@ static int encode_invalid_numbers(lua_State *L)
 static int decode_max_depth(lua_State *L)
 {
     json_settings *settings = begin_change(L, 1);
-    return update_integer(L, 1, &settings->decode_max_depth, 1, INT_MAX);
+    return update_integer(L, 1, &settings->decode_max_depth, /*min=*/1, INT_MAX);
 }
 
 static int decode_invalid_numbers(lua_State *L)

@@ -155,7 +155,7 @@ int kvs_script_encode_json(lua_State *L)
     luaL_argcheck(L, lua_gettop(L) == VALUE, 1, "expected 1 argument");
     lua_pushnil(L); /* This reserves the slot OUTPUT. */
     lua_pushvalue(L, VALUE);
-    encode_value(&w, 0);
+    encode_value(&w, /*depth=*/0);
     lua_pushlstring(L, w.p, w.n - 1); /* The last comma is left out. */
     return 1;
 }

@@ -71,7 +71,7 @@ static void put_narrowest(packer *w, unsigned type, unsigned width, uint64_t val
 static void put_size(packer *w, uint64_t n, unsigned fixed, unsigned fixed_end, unsigned type, unsigned width)
 {
     if (n < fixed_end)
-        put_head(w, fixed | (unsigned)n, 0, 0);
+        put_head(w, fixed | (unsigned)n, 0, /*width=*/0);
     else
         put_narrowest(w, type, width, n, n);
 }
@@ -90,9 +90,9 @@ static void pack_number(packer *w, double v)
         else
             put_narrowest(w, UINT8, /*width=*/1, bits, bits);
     } else if (isinf(v) || (fabs(v) <= FLT_MAX && (double)(float)v == v)) {
-        put_head(w, FLOAT32, (float_bits){.single = (float)v}.bits32, 4);
+        put_head(w, FLOAT32, (float_bits){.single = (float)v}.bits32, /*width=*/4);
     } else {
-        put_head(w, FLOAT64, (float_bits){.full = v}.bits64, 8);
+        put_head(w, FLOAT64, (float_bits){.full = v}.bits64, /*width=*/8);
     }
 }
 
@@ -116,14 +116,14 @@ static void pack_table(packer *w, int depth)
         lua_pop(L, 1);
     }
     if (highest == count) {
-        put_size(w, (uint64_t)count, FIXARRAY, 16, ARRAY16, 2);
+        put_size(w, (uint64_t)count, FIXARRAY, /*fixed_end=*/16, ARRAY16, /*width=*/2);
         for (int i = 1; i <= count; i++) {
             lua_rawgeti(L, -1, i);
             pack_value(w, depth + 1);
         }
         return;
     }
-    put_size(w, (uint64_t)count, FIXMAP, 16, MAP16, 2);
+    put_size(w, (uint64_t)count, FIXMAP, /*fixed_end=*/16, MAP16, /*width=*/2);
     lua_pushnil(L);
     while (lua_next(L, -2)) {
         lua_pushvalue(L, -2);
@@ -165,7 +165,7 @@ static int msgpack_pack(lua_State *L)
     lua_pushnil(L); /* This reserves the packer's slot. */
     for (int i = 1; i <= argc; i++) {
         lua_pushvalue(L, i);
-        pack_value(&w, 0);
+        pack_value(&w, /*depth=*/0);
     }
     lua_pushlstring(L, w.p, w.n);
     return 1;
@@ -232,16 +232,16 @@ static void unpack_value(unpacker *r)
 {
     lua_State *L = r->L;
     kvs_script_check(L);
-    unsigned type = (unsigned)take_integer(r, 1);
+    unsigned type = (unsigned)take_integer(r, /*width=*/1);
     luaL_checkstack(L, 2, "too many return values at once; use unpack_one or unpack_limit instead.");
     /* The "fix" types hold a small integer, or their size, in the type byte itself. */
     /* Types with several widths have consecutive type bytes, and each doubles the width. */
     if (type < FIXMAP || type >= NEGATIVE_FIXINT) {
         lua_pushnumber(L, (int8_t)type);
     } else if (type < FIXARRAY) {
-        unpack_table(r, type - FIXMAP, true);
+        unpack_table(r, type - FIXMAP, /*is_map=*/true);
     } else if (type < FIXSTR) {
-        unpack_table(r, type - FIXARRAY, false);
+        unpack_table(r, type - FIXARRAY, /*is_map=*/false);
     } else if (type < NIL) {
         unpack_string(r, type - FIXSTR);
     } else if (type == NIL) {
@@ -249,15 +249,15 @@ static void unpack_value(unpacker *r)
     } else if (type == BOOLEAN || type == BOOLEAN + 1) {
         lua_pushboolean(L, type != BOOLEAN);
     } else if (type == FLOAT32) {
-        lua_pushnumber(L, (float_bits){.bits32 = (uint32_t)take_integer(r, 4)}.single);
+        lua_pushnumber(L, (float_bits){.bits32 = (uint32_t)take_integer(r, /*width=*/4)}.single);
     } else if (type == FLOAT64) {
-        lua_pushnumber(L, (float_bits){.bits64 = take_integer(r, 8)}.full);
+        lua_pushnumber(L, (float_bits){.bits64 = take_integer(r, /*width=*/8)}.full);
     } else if (type >= UINT8 && type < INT8 + 4) {
         unpack_integer(r, type);
     } else if (type >= MAP16) {
-        unpack_table(r, take_integer(r, 2u << (type - MAP16)), true);
+        unpack_table(r, take_integer(r, 2u << (type - MAP16)), /*is_map=*/true);
     } else if (type >= ARRAY16) {
-        unpack_table(r, take_integer(r, 2u << (type - ARRAY16)), false);
+        unpack_table(r, take_integer(r, 2u << (type - ARRAY16)), /*is_map=*/false);
     } else if (type >= STR8) {
         unpack_string(r, take_integer(r, 1u << (type - STR8)));
     } else {

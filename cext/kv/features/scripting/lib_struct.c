@@ -67,11 +67,11 @@ static bool next_field(format *f)
             return true;
         }
         if (f->type == 'c') {
-            f->size = (size_t)read_count(f, 1);
+            f->size = (size_t)read_count(f, /*otherwise=*/1);
             return true;
         }
         if (f->type == 'i' || f->type == 'I') {
-            f->size = (size_t)read_count(f, 4);
+            f->size = (size_t)read_count(f, /*otherwise=*/4);
             if (f->size > INTEGER_BYTES_MAX)
                 luaL_error(f->L, "integral size %d is larger than limit of %d", (int)f->size, INTEGER_BYTES_MAX);
             return true;

@@ -390,8 +390,8 @@ static int find_or_match(lua_State *L, bool find)
     return 2 + push_captures(&m, found, /*at_least=*/0);
 }
 
-static int string_find(lua_State *L) { return find_or_match(L, true); }
-static int string_match(lua_State *L) { return find_or_match(L, false); }
+static int string_find(lua_State *L) { return find_or_match(L, /*find=*/true); }
+static int string_match(lua_State *L) { return find_or_match(L, /*find=*/false); }
 
 /* The iterator of string.gmatch. Its upvalues are the subject string, the pattern and the offset at which to
  * continue. */
@@ -401,13 +401,13 @@ static int next_match(lua_State *L)
     begin(&m, L, lua_upvalueindex(1));
     const char *pattern = lua_tostring(L, lua_upvalueindex(2));
     const char *from = m.begin + lua_tointeger(L, lua_upvalueindex(3));
-    fc_slice found = search(&m, from, pattern, false);
+    fc_slice found = search(&m, from, pattern, /*anchored=*/false);
     if (!found.p)
         return 0;
     size_t step = found.n ? found.n : 1; /* An empty match must not be found again. */
     lua_pushinteger(L, found.p + step - m.begin);
     lua_replace(L, lua_upvalueindex(3));
-    return push_captures(&m, found, 1);
+    return push_captures(&m, found, /*at_least=*/1);
 }
 
 /* Implements string.gmatch, which returns next_match as a closure over the subject, the pattern and the offset 0. */
@@ -472,7 +472,7 @@ static int string_gsub(lua_State *L)
 {
     matcher m;
     luaL_Buffer result;
-    begin(&m, L, 1);
+    begin(&m, L, /*subject=*/1);
     const char *pattern = luaL_checkstring(L, 2);
     const char *copied_to = m.begin;
     const char *from = m.begin;

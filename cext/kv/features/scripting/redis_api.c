@@ -165,7 +165,7 @@ static int call(lua_State *L, bool raise)
     run(engine, args, argc);
     kvs_script_check(L);
     if (engine->reply.failed) /* Even redis.pcall raises this error. */
-        return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
+        return fail(L, "ERR The reply to a script's command must not exceed limits.output", /*raise=*/true);
     lua_settop(L, 0); /* The arguments may have filled the stack. */
     kvs_script_push_reply(L, engine->reply.p);
     if (raise && engine->reply.p[0] == FC_RESP_ERROR)
@@ -173,8 +173,8 @@ static int call(lua_State *L, bool raise)
     return 1;
 }
 
-static int redis_call(lua_State *L) { return call(L, true); }
-static int redis_pcall(lua_State *L) { return call(L, false); }
+static int redis_call(lua_State *L) { return call(L, /*raise=*/true); }
+static int redis_pcall(lua_State *L) { return call(L, /*raise=*/false); }
 
 /* Implements redis.acl_check_cmd. The keys of an incomplete command cannot be checked, so only an unrestricted user
  * passes then. */
@@ -185,11 +185,11 @@ static int redis_acl_check_cmd(lua_State *L)
     const char *error;
     const fc_slice *args = read_arguments(L, stack_args, &error);
     if (!args)
-        return fail(L, error, true);
+        return fail(L, error, /*raise=*/true);
     const fc_command *c = kvs_command_find(args[0]);
     const fc_command *spec = kvs_spec_of(args, argc);
     if (!c || !spec)
-        return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
+        return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", /*raise=*/true);
     const client *caller = kvs_script_context(L)->client;
     if (is_complete(c, spec, argc))
         lua_pushboolean(L, caller->s->access->permits(caller, args, argc));
@@ -203,7 +203,7 @@ static int redis_sha1hex(lua_State *L)
     char name[SCRIPT_NAME_BYTES];
     fc_slice text;
     if (lua_gettop(L) != 1)
-        return fail(L, "ERR wrong number of arguments", true);
+        return fail(L, "ERR wrong number of arguments", /*raise=*/true);
     text.p = lua_tolstring(L, 1, &text.n);
     /* A script's name is its SHA-1 in hex. As in Redis, a value that is not a string or number is hashed as "". */
     kvs_script_name(text.p ? text : (fc_slice){"", 0}, name);
@@ -214,10 +214,10 @@ static int redis_sha1hex(lua_State *L)
 static int redis_setresp(lua_State *L)
 {
     if (lua_gettop(L) != 1)
-        return fail(L, "ERR redis.setresp() requires one argument.", true);
+        return fail(L, "ERR redis.setresp() requires one argument.", /*raise=*/true);
     lua_Number version = floor(lua_tonumber(L, 1));
     if (version != 2 && version != 3)
-        return fail(L, "ERR RESP version must be 2 or 3.", true);
+        return fail(L, "ERR RESP version must be 2 or 3.", /*raise=*/true);
     kvs_script_context(L)->protocol = (uint8_t)version;
     return 0;
 }
@@ -225,13 +225,14 @@ static int redis_setresp(lua_State *L)
 static int redis_set_repl(lua_State *L)
 {
     if (lua_gettop(L) != 1)
-        return fail(L, "ERR redis.set_repl() requires one argument.", true);
+        return fail(L, "ERR redis.set_repl() requires one argument.", /*raise=*/true);
     lua_Number flags = lua_tonumber(L, 1);
     if (!(flags >= 0 && flags <= REPL_ALL)) /* This form also rejects NaN. */
-        return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
+        return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+                    /*raise=*/true);
     if (flags != REPL_ALL)
         return fail(L, "ERR redis.set_repl() must be given REPL_ALL, because every write is logged and replicated",
-                    true);
+                    /*raise=*/true);
     return 0;
 }
 
@@ -254,12 +255,12 @@ static bool may_log(scripts *engine)
 static int redis_log(lua_State *L)
 {
     if (lua_gettop(L) < 2)
-        return fail(L, "ERR redis.log() requires two arguments or more.", true);
+        return fail(L, "ERR redis.log() requires two arguments or more.", /*raise=*/true);
     if (!lua_isnumber(L, 1))
-        return fail(L, "ERR First argument must be a number (log level).", true);
+        return fail(L, "ERR First argument must be a number (log level).", /*raise=*/true);
     lua_Number level = trunc(lua_tonumber(L, 1));
     if (!(level >= 0 && level <= LOG_WARNING)) /* This form also rejects NaN. */
-        return fail(L, "ERR Invalid log level.", true);
+        return fail(L, "ERR Invalid log level.", /*raise=*/true);
     if (level < LOG_NOTICE || !may_log(kvs_script_context(L)))
         return 0;
     char text[FC_EVENT_TEXT_MAX] = "";
