@@ -32,8 +32,9 @@ static bool has_star(fc_slice pattern) { return memchr(pattern.p, '*', pattern.n
 /* Parses the options. The caller must free r->patterns, also after an error. */
 static bool read_request(const fc_slice *args, uint32_t argc, bool stores, request *r, fc_resp_out *out)
 {
-    uint32_t patterns_max = argc / 2;                                                /* Each GET takes two arguments. */
-    *r = (request){.patterns = ks_malloc(patterns_max * sizeof *args), .count = -1}; /* -1 means no LIMIT. */
+    uint32_t patterns_max = argc / 2; /* Each GET takes two arguments. */
+    /* A negative count means that there is no LIMIT. */
+    *r = (request){.patterns = ks_malloc(patterns_max * sizeof *args), .count = -1};
     for (uint32_t i = 2; i < argc; i++) {
         uint32_t left = argc - i - 1;
         if (fc_arg_is(args[i], "asc")) {

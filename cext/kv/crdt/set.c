@@ -31,10 +31,10 @@ static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, u
     member m;
     for (bool more = crdt_next_member(&body, &m); more && count;) {
         int order = fc_slice_compare(m.text, *members);
+        /* A range excludes its start, so (time - 1, time] is exactly one dot. */
         if (order == 0)
             for (fc_stamp dot; crdt_next_dot(&m.dots, &dot);)
-                crdt_context_add(seen,
-                                 (dot_range){dot.actor, dot.time - 1, dot.time}); /* The range excludes its start. */
+                crdt_context_add(seen, (dot_range){dot.actor, dot.time - 1, dot.time});
         if (order <= 0)
             more = crdt_next_member(&body, &m);
         if (order >= 0) {

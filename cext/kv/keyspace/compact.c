@@ -136,9 +136,11 @@ static bool is_small(kv_type type, const void *value)
     if (held.n == 0) {
         if (type != KV_HASH && type != KV_SET)
             return false;
+        if (d->table->count > TABLE_MEMBERS_MAX)
+            return false;
         if (d->table->view != NULL) /* A snapshot is still reading the table. */
             return false;
-        return d->table->count <= TABLE_MEMBERS_MAX && dict_bytes(d) <= TEXT_BYTES_MAX;
+        return dict_bytes(d) <= TEXT_BYTES_MAX;
     }
     if (held.items > ITEMS_MAX || held.bytes > BYTES_MAX)
         return false;

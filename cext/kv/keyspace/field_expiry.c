@@ -55,8 +55,8 @@ bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
     if (last_deadline_ms <= k->skipped_ms)
         k->observed &= ~(uint32_t)(FC_NOTIFY_HASH | FC_NOTIFY_GENERIC);
     ks_notify(k, FC_NOTIFY_HASH, "hexpired", entry_key(e));
-    edit_end(&change,
-             /*is_changed=*/false); /* The version stays, because replicas get here at different log indexes. */
+    /* The version stays, because replicas get here at different log indexes. */
+    edit_end(&change, /*is_changed=*/false);
     k->observed = observed;
     return has_fields_left;
 }
