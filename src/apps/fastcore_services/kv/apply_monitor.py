@@ -22,13 +22,16 @@ class ApplyMonitor:
     """
 
     def __init__(self, region: Region, advice: str):
+        # Seven 64-bit words in shared memory, which outlives a worker that crashes.
         words = region.section("kv_apply", 7 * 8).cast("Q")
         self.current = words[:3]
         """The Raft group, log position and term of the entry being applied, or zeros between entries. The storage
         engine updates this buffer, which it receives as its `progress` argument.
         """
         self._previous = words[3:6]
+        """The entry during which an earlier worker died. A second death at the same entry stops the restarts."""
         self._pid = words[6:]
+        """The process ID of the worker that writes to `current`, or 0."""
         self._advice = advice
 
     def check_predecessor(self) -> None:
@@ -60,6 +63,7 @@ class ApplyMonitor:
             if self.current.tolist() != seen:
                 seen = self.current.tolist()
                 since = time.monotonic()
+            # The buffer holds only zeros while no entry is being applied.
             elif any(seen) and time.monotonic() >= since + SLOW_SECONDS:
                 message = "still applying %s after %.0f s. If it does not finish, kill the node and run %s"
                 log.warning(message, self._describe(), SLOW_SECONDS, self._advice)

@@ -64,7 +64,8 @@ def _merge(events: Iterable[Event]) -> Iterator[tuple[int, str]]:
             lines.append((level, text, []))
             continue
         key = level, _summary(text)
-        # Joining a line that is not after the group's previous one would reorder the group's events.
+        # Start a new line unless one with this text exists after the group's previous line. Joining an earlier one
+        # would reorder the group's events. The default -1 stands for no line.
         if line_of_text.get(key, -1) <= line_of_group.get(group, -1):
             line_of_text[key] = len(lines)
             lines.append((level, text, []))

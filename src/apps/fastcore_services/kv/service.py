@@ -91,10 +91,13 @@ class KvService:
             self._peer_tls = PeerTlsWatcher(self.settings.peer_tls, worker.region)
         repair = repair_command(self.settings.data)
         self._monitor = ApplyMonitor(worker.region, repair)
+        # Loading the data can take long. Until it ends, these greenlets keep gunicorn from timing out the worker,
+        # forward the server's log events, and warn about an entry that hangs.
         startup_tasks = [background.spawn(_send_heartbeats, worker), background.spawn(forward_events)]
         startup_tasks.append(background.spawn(self._monitor.watch_startup))
         if clustered:
-            startup_tasks.append(background.spawn(reject_clients, clients, tls is not None))
+            uses_tls = tls is not None
+            startup_tasks.append(background.spawn(reject_clients, clients, uses_tls))
         try:
             in_thread(make_ignored_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
@@ -103,11 +106,12 @@ class KvService:
             with worker.interruptible(before_exit=self._monitor.record_interruption):
                 self.node = self._open(self._lock_timeout(worker))
             self.cluster = create_runtime(self.settings, self.node) if clustered else None
-        except BlockingIOError:
+        except BlockingIOError:  # Another process holds the directory's lock.
             log.critical(DIRECTORY_IN_USE, self.settings.data)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
         except OSError as error:
-            advice = f". To recover what is left, run {repair}" if error.errno == errno.EILSEQ else ""
+            is_damaged = error.errno == errno.EILSEQ
+            advice = f". To recover what is left, run {repair}" if is_damaged else ""
             log.critical("data: %s: %s%s", self.settings.data, error.strerror or error, advice)
             # This exit status also stops the gunicorn master, because a new worker would hit the same error.
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
@@ -200,7 +204,7 @@ class KvService:
         while True:
             try:
                 return in_thread(open_node, self.settings, self._on_message, self._peer_tls, self._monitor.current)
-            except BlockingIOError:
+            except BlockingIOError:  # The directory is still locked.
                 if time.monotonic() > until:
                     raise
                 gevent.sleep(0.02)
@@ -214,7 +218,7 @@ class KvService:
             with contextlib.suppress(LocalCommandError):
                 execute(self, "CLIENT", "KILL", "TYPE", "normal")
         self.draining = True
-        # The master may kill this worker before it has saved.
+        # In memory mode, the keys are lost if the master kills this worker before its final snapshot, so flag that.
         unsaved_data.set_at_risk(self.settings.write == "memory")
         if self.cluster is not None:
             self.cluster.announce_leave()
@@ -256,8 +260,10 @@ class KvService:
             try:
                 return node.stop()
             except OSError as error:
+                # Keep retrying until no successor has been seen for SUCCESSOR_SECONDS.
                 if self._worker.handoff.has_pending_successor(self._worker.generation):
                     deadline = time.monotonic() + SUCCESSOR_SECONDS
+                # In the other write modes, the keys can be recovered from the log without a final snapshot.
                 if self.settings.write != "memory" or time.monotonic() > deadline:
                     raise
                 log.error("the final snapshot failed, and will be retried: %s", error)

@@ -22,13 +22,21 @@ def plan(launch: Launch, settings: Kv) -> Plan:
     # The worker binds the UDP socket for gossip on this port.
     verify_unprivileged(launch, "peer_listen", [settings.peer_listen] if settings.is_clustered else [])
     load = functools.partial(KvApp, settings, launch.file, launch.flags)
-    resources = ResourceLimits("kv", available_cpus(), 1, "fixed", settings.limits, "clients", connection_limit())
+    resources = ResourceLimits(
+        service="kv",
+        cpus=available_cpus(),
+        workers=1,
+        workers_source="fixed",
+        limits=settings.limits,
+        connections_key="clients",
+        connections_max=connection_limit(),
+    )
     return Plan(
         service_options("kv", settings, workers=1, connections=settings.limits.clients) | {"timeout": WORKER_TIMEOUT},
         LogSettings.of(settings),
         load,
         resources.log,
-        values_of(settings, ["data"]),
+        restart_only=values_of(settings, ["data"]),
         exclusive=True,
         saves_before_reload=settings.write == "memory",
     )

@@ -30,7 +30,7 @@ def log_storage_errors(node: Node, directory: str) -> None:
     while True:
         stats = node.stats()
         for key, (level, message) in MESSAGES.items():
-            code = abs(stats[key])
+            code = abs(stats[key])  # This is an errno or a storage error code, or 0 for no error.
             if code and code != logged[key]:
                 reason = os.strerror(code) if code in errno.errorcode else f"storage error {code}"
                 log.log(level, "data: %s: %s: %s", directory, message, reason)

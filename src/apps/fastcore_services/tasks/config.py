@@ -116,7 +116,7 @@ class Tasks(ProcessSettings):
 def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     """Yield the path and the message of each problem that involves several settings or the file system."""
     has_token = settings.control_token is not None
-    yield from check_addresses(settings.listen, (), settings.control, has_token)
+    yield from check_addresses(settings.listen, tls=(), control=settings.control, has_token=has_token)
     has_password = settings.password is not None
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)

@@ -38,6 +38,7 @@ class MetricsPublisher:
         self.wait = wait
         store.counters.use_registry(metrics)
         self._published: Counter[tuple[str, str]] = Counter()
+        """The total that was last published for each (counter name, queue label)."""
         self._labels: set[str] = set()
         self._states = {
             state: metrics.gauge(f"{PREFIX}_jobs", "Number of jobs by state", state=state) for state in STATES

@@ -78,6 +78,7 @@ class TaskService:
         """
         settings = self.settings
         limits = self.settings.limits
+        # gunicorn numbers its workers from 1 in `age`. Only the first has no predecessor that may hold the store.
         with worker.interruptible():
             self._store = self._open_store(_store_rules(settings), is_first=worker.age == 1)
         self.server = TaskServer(
@@ -98,7 +99,7 @@ class TaskService:
         if settings.grpc.listen:
             self.grpc = GrpcProcess(settings, worker.metrics)
         sockets = list(data_listeners)
-        if self.grpc is not None:
+        if self.grpc is not None:  # The gRPC process reaches this broker as an ordinary client, through this socket.
             sockets.append(self.grpc.socket)
         self.server.start(reactor, sockets)
         self.history = History(self._store, self.server.demand, self.server.executor.lock, self.server.clock)
@@ -119,6 +120,7 @@ class TaskService:
             return False
         if values_of(settings, FIXED_SETTINGS) != values_of(self.settings, FIXED_SETTINGS):
             return False
+        # The gRPC process reads its settings only when it starts. The socket's path does not matter for the comparison.
         if self.grpc is not None and server_settings(settings, "") != server_settings(self.settings, ""):
             return False
         self.settings = settings
@@ -167,7 +169,8 @@ class TaskService:
         until = time.monotonic() + timeout
         while True:
             try:
-                # In the event loop's thread, the scan would hand every uncached block to another thread and back.
+                # Opening the store scans all jobs. Use a thread for that, because the event loop's thread would hand
+                # the read of every uncached block to another thread and wait for it.
                 store = in_thread(EmbeddedStore, self.settings.data, rules, now_ms())
                 store.prepare_thread()
                 return store

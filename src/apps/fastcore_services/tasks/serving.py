@@ -22,12 +22,20 @@ def plan(launch: Launch, settings: Tasks) -> Plan:
     if is_embedded:
         prepare_directory(launch, "data", settings.data)
     verify_unprivileged(launch, "grpc.listen", settings.grpc.listen)
-    size_region(1, 0, SERIES_MAX)
+    size_region(workers=1, tables=0, series=SERIES_MAX)
     return Plan(
         service_options("tasks", settings, workers=1, connections=settings.limits.connections),
         LogSettings.of(settings),
         functools.partial(TasksApp, settings, launch.file, launch.flags),
-        ResourceLimits("tasks", available_cpus(), 1, "fixed", settings.limits, "connections", connection_limit()).log,
+        ResourceLimits(
+            service="tasks",
+            cpus=available_cpus(),
+            workers=1,
+            workers_source="fixed",
+            limits=settings.limits,
+            connections_key="connections",
+            connections_max=connection_limit(),
+        ).log,
         restart_only={"data": settings.data} if is_embedded else {},
         helper_addresses=settings.grpc.listen,
         exclusive=is_embedded,

@@ -100,6 +100,7 @@ class Agent:
         self.clocks = Clocks(self.me.id, wall_clock)
         self._encoded_metadata: bytes | None = None
         self._last_broadcast: tuple[float, object] = (float("-inf"), None)
+        """When this node last broadcast its status, and the epoch and led groups in that status."""
         self._leader_since: float | None = None
         self._leaders_balanced_at = float("-inf")
         self._pending: dict[int, _PendingRequest] = {}
@@ -107,7 +108,9 @@ class Agent:
         # match a new request.
         self._request_id = secrets.randbits(48)
         self._joining = False
+        """Whether a Join command is waiting for its result."""
         self._confirming = False
+        """Whether a request for the latest metadata version is waiting for its result."""
         self._now = 0.0
         self._invited_at = -inf
         if record.cluster:
@@ -128,6 +131,7 @@ class Agent:
         """
         if self.cluster:
             return self.cluster.nodes.values()
+        # A cluster ID without metadata means that this node is joining an existing cluster.
         return self._plan.nodes.values() if self._plan and not self.record.cluster_id else ()
 
     @property
@@ -206,6 +210,7 @@ class Agent:
             )
         cluster = self._plan.build_metadata(self.status_table.statuses(self._now))
         if self._plan.coordinator == self.me.id:
+            # Only the coordinator creates the cluster, so that it gets a single ID. Other nodes ask it to do so.
             self.unsaved = replace(latest, cluster_id=new_cluster_id(), cluster=cluster, joined=True)
         else:
             self._send(self._plan.coordinator, Bootstrap())
@@ -221,9 +226,11 @@ class Agent:
             directory_id: The ID of the data directory that the cluster has recorded for this node's ID, or "".
         """
         latest = self.unsaved or self.record
+        # An accepted invitation gets JOIN_SECONDS to succeed before another one may replace it.
         if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
             return
         self._invited_at = self._now
+        # Forget what an earlier invitation has brought, because it may have come from another cluster.
         self._encoded_metadata = None
         self.status_table = StatusTable()
         self.rejection = ""
@@ -297,17 +304,20 @@ class Agent:
             for number in self._host.stored_groups:
                 self._host.drop_group(number)
             return IDLE_INTERVAL
+        # A group with an entry that cannot be applied stays closed until all replicas agree to skip that entry.
         unagreed_skips = pending_skips(self.cluster, self.record.unappliable)
         replicas, led_groups = self._replicas.reconcile(
             self.cluster, closed={number for number, _, _ in unagreed_skips}
         )
         stats = self._host.stats()
+        # The empty string is `plan`, which only a node that waits for the bootstrap sets.
         status = NodeStatus(self.cluster.epoch, "", replicas, led_groups, stats["leaderless_keys"], unagreed_skips)
         self._broadcast_status(replace(status, disk_full=bool(stats["full"])))
         self.checksums.tick(self.cluster, self.me.id, self.status_table.statuses(now), now)
         self._ensure_registered(self.cluster)
         self._confirm_metadata()
         if META in led_groups:
+            # A node whose data has diverged should not lead either.
             self._coordinate(self.cluster, alive, {*unfit, *self.checksums.diverged})
         else:
             self._leader_since = None
@@ -341,6 +351,7 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining:
             return
+        # `draining` is set by the operator, not by this node, so the comparison ignores it.
         is_up_to_date = known and replace(known, draining=False) == self.me
         if is_up_to_date or cluster.is_excluded(self.me.id):
             return
@@ -393,6 +404,7 @@ class Agent:
         )
         skips = agreed_skips(cluster, self.status_table.statuses(self._now))
         for command in (*actions.commands, *skips):
+            # The result is not needed, because the next plan starts from whatever the metadata then says.
             self._writer.submit(command, lambda epoch, rejection: None, self._now)
         if self._now >= self._leaders_balanced_at + IDLE_INTERVAL:
             self._leaders_balanced_at = self._now

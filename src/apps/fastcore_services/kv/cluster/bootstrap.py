@@ -56,6 +56,7 @@ class BootstrapPlan:
             PeersMissingError: A node in `peers` has not reported that it is ready to form a cluster.
             BootstrapError: A node's `peers`, `mode`, `groups` or `replicas` setting differs from this node's.
         """
+        # A node describes itself in `candidate` only while it is waiting to form a cluster.
         waiting = {node_id: status for node_id, status in statuses.items() if status.candidate}
         missing = [str(node_id) for node_id in self.nodes if node_id not in waiting]
         if missing:

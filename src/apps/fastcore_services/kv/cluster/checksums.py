@@ -103,10 +103,12 @@ class Checksums:
         own = statuses[me]
         for number, group in cluster.groups.items():
             self._compare(number, group.members, reported_checksums(number, group.members, statuses))
+        # `_latest` maps each group to the log index of its latest checksum, and the time at which that was first seen.
         for number, replica in own.replicas.items():
             if number not in self._latest or self._latest[number][0] != replica.checksum_index:
                 self._latest[number] = replica.checksum_index, now
-        # Of the groups that this node leads, take the one with the oldest checksum.
+        # Of the groups that this node leads, take the one with the oldest checksum. If it leads none, the default makes
+        # the check below fail. An interval of 0 disables the requests.
         seen_at, oldest = min(((self._latest[number][1], number) for number in own.led_groups), default=(now, 0))
         if self.interval and now >= seen_at + self.interval:
             index, _ = self._latest[oldest]
@@ -120,6 +122,8 @@ class Checksums:
         index, or when the differing nodes are no longer in `members`.
         """
         known = self.mismatches.get(number)
+        # Checksums are comparable only at the same log index. Start with those of the known mismatch, and ignore
+        # results that are older than it.
         by_index: dict[int, dict[int, str]] = defaultdict(dict)
         if known:
             by_index[known.index] = {node: value for node, value in known.checksums.items() if node in members}
@@ -131,7 +135,8 @@ class Checksums:
             # Only a later comparison that includes all nodes of a mismatch can replace or clear it.
             if mismatch and not checksums.keys() >= mismatch.checksums.keys():
                 continue
-            mismatch = Mismatch(number, index, checksums) if len(set(checksums.values())) > 1 else None
+            do_replicas_differ = len(set(checksums.values())) > 1
+            mismatch = Mismatch(number, index, checksums) if do_replicas_differ else None
         if mismatch:
             self.mismatches[number] = mismatch
             if not known or known.diverged != mismatch.diverged:

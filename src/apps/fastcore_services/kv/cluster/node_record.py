@@ -66,7 +66,7 @@ def load(directory: Path) -> Record | None:
         OSError: The directory cannot be used by a cluster node. EILSEQ means that `fastcore kv repair` can help.
     """
     directories.require(directory, directories.Format.KV)
-    was_opened = (directory / SERVER_ID_FILE).exists()
+    was_opened = (directory / SERVER_ID_FILE).exists()  # The server creates this file when it first starts.
     try:
         record = decode((directory / NAME).read_bytes())
     except FileNotFoundError:

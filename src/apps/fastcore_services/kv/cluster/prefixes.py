@@ -38,6 +38,7 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
         definitions = {node: setting.get(prefix) for node, setting in settings.items()}
         own = _describe(definitions[me.id])
         differing = [node for node, entry in definitions.items() if _describe(entry) != own]
+        # The nodes that agree with `me`, including `me`, must be a majority.
         if 2 * len(differing) >= len(nodes):
             refusal = (
                 f"the setting `leaderless` must be the same on all nodes: prefix {prefix!r} is {own} on node {me.id}, "
@@ -45,6 +46,7 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
             )
             yield PrefixPolicy(prefix, refusal=refusal)
             continue
+        # `_describe` compares only `kind` and `n`. The quorums may differ between nodes, and the strictest apply.
         matching = [entry for node, entry in definitions.items() if entry and node not in differing]
         if matching:
             yield PrefixPolicy(prefix, max(entry.r for entry in matching), max(entry.w for entry in matching))

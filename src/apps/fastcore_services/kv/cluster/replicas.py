@@ -59,7 +59,7 @@ class ReplicaManager:
         for number, group in cluster.groups.items():
             if number not in local and self._is_member(cluster, number) and number not in closed:
                 self._open(number, group)
-        if cluster is not self._routed_cluster:
+        if cluster is not self._routed_cluster:  # The slot map needs an update only if the metadata has changed.
             self._routed_cluster = cluster
             self._host.set_slot_map(
                 [
@@ -68,7 +68,7 @@ class ReplicaManager:
                     if group.slots
                 ]
             )
-        self.unconfirmed = {}
+        self.unconfirmed = {}  # `_reconcile_members` fills it again.
         led_groups = {
             number: self._reconcile_members(cluster, number, member)
             for number, member in local.items()
@@ -76,12 +76,12 @@ class ReplicaManager:
         }
         replicas = {
             group_number: ReplicaStatus(
-                member["commit_index"],
-                member["keys"],
-                member["bytes"],
-                member["leader"],
-                member["checksum_index"],
-                member["checksum"],
+                commit_index=member["commit_index"],
+                keys=member["keys"],
+                bytes=member["bytes"],
+                leader=member["leader"],
+                checksum_index=member["checksum_index"],
+                checksum=member["checksum"],
             )
             for group_number, member in local.items()
         }
@@ -97,7 +97,8 @@ class ReplicaManager:
             for index, term in group.skipped:
                 self._host.skip_entry(number, index, term)
             # Only a new group starts with its voters. A replica that is added later learns them from the leader.
-            self._host.open_group(number, group.voters if group.version == 0 else ())
+            is_new_group = group.version == 0
+            self._host.open_group(number, group.voters if is_new_group else ())
             for node in set(group.excluded).intersection(group.members):
                 self._host.exclude_member(number, node)
         except OSError as error:
@@ -118,6 +119,7 @@ class ReplicaManager:
                 self.unconfirmed[number] = term
             elif epoch <= cluster.epoch:
                 self._change_members(number, group)
+        # Until Raft has the members that the metadata lists, report the previous version, so that the planner waits.
         applied_version = group.version if is_done else group.version - 1
         return LeaderStatus(term, applied_version, tuple(member["up"]), tuple(member["ready"]), tuple(sorted(voters)))
 

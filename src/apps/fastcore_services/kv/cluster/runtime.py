@@ -77,13 +77,16 @@ class ClusterRuntime:
         self._resolver = PeerResolver(host)
         self._host = host
         self._leaderless_nodes: set[tuple[int, bool]] = set()
+        """The (node ID, is draining) pairs that were last passed to the server."""
         self._policies: list[PrefixPolicy] = []
         self._load = LoadMonitor(time.monotonic(), read_usage(), stall)
         self._wake = Event()
         self._left = False
         self._started = time.monotonic()
         self._down: set[int] = set()
+        """The nodes that were last logged as down."""
         self._skewed: dict[int, float] = {}
+        """The clock offset that was last logged for each skewed node, in seconds."""
         self._logged_error = ""
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
@@ -241,6 +244,7 @@ class ClusterRuntime:
         """Save and advance the agent, and apply its state to the node. Return the seconds until the next tick."""
         agent = self.agent
         now = time.monotonic()
+        # `unsaved` is a node record that the agent wants on disk before it acts on it.
         if agent.unsaved and agent.unsaved.node != agent.me.id:
             self._change_node_id(agent.unsaved)
             return 0
@@ -290,7 +294,8 @@ class ClusterRuntime:
         if agent.cluster is not None and not agent.is_removed and now >= self._started + STATUS_TTL:
             seconds_since_seen = agent.status_table.seconds_since_seen
             silent = [node for node in agent.cluster.nodes if seconds_since_seen(node, now) >= STATUS_TTL]
-            # During a long command a node sends no status, but its busy signals keep its connections open.
+            # A node that runs a long command sends no status, but stays connected. A silent node therefore counts as
+            # down only if it is also disconnected, or was down before.
             down = {node for node in silent if node in self._down or not self._host.is_connected(node)}
             log_events(describe_liveness(self._down, down, agent.cluster))
             self._down = down
@@ -328,6 +333,7 @@ class ClusterRuntime:
         known = {node.id: (node.host, node.port) for node in agent.known_nodes()}
         addresses = dict(known)
         for node_id, member in self.members.items():
+            # Connect only to nodes in the metadata, unless this node has no metadata yet.
             if member.up and (node_id in known or agent.cluster is None):
                 addresses[node_id] = member.profile.host, member.profile.port
         own = agent.me.host, agent.me.port

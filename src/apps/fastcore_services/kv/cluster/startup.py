@@ -29,8 +29,8 @@ def load_identity(settings: Kv) -> Record:
     """
     directory = Path(settings.data)
     record = node_record.load(directory) or node_record.create(directory, settings.node)
-    number = record.alias or record.node
-    if settings.node not in (0, number):
+    number = record.alias or record.node  # `alias` keeps the configured number after the node has changed its ID.
+    if settings.node not in (0, number):  # The setting is 0 on a node that uses `join`.
         raise OSError(
             errno.EINVAL,
             f"this is the directory of node {number}, not {settings.node}; correct the `node` or `data` setting",

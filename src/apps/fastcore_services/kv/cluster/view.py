@@ -172,7 +172,7 @@ def _group(
     mismatch: Mismatch | None,
 ) -> GroupView:
     """Describe a group from its replicas' statuses. `report` is the ID and the status of its leader, if any."""
-    leader, leader_status = report or (0, None)
+    leader, leader_status = report or (0, None)  # The node ID 0 means that no leader is known.
     replicas = {
         node: statuses[node].replicas[number]
         for node in group.members
@@ -193,6 +193,7 @@ def _group(
             return False
         if leader_status and node in leader_status.ready:
             return True
+        # If the group has a leader and this replica knows of none, the replica is cut off.
         if node not in replicas or (leader_status and not replicas[node].leader):
             return False
         return commit_index - replicas[node].commit_index <= LAG_MAX

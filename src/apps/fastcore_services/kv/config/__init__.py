@@ -269,7 +269,7 @@ class Kv(ProcessSettings):
 def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
     """Yield the path and the message of each problem that involves several settings or the file system."""
     has_token = settings.control_token is not None
-    yield from check_addresses(settings.listen, (), settings.control, has_token)
+    yield from check_addresses(settings.listen, tls=(), control=settings.control, has_token=has_token)
     if settings.acl_file is not None:
         problem = find_problem(settings.acl_file)
         if problem:

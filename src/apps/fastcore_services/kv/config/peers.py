@@ -25,6 +25,7 @@ def parse_peer(value: Any) -> Peer:
         return value
     number, equals, address = value.partition("=") if isinstance(value, str) else ("", "", "")
     is_decimal = number.isascii() and number.isdigit()
+    # Numbers below 2**53 are exact in JSON.
     if not equals or not is_decimal or not 1 <= int(number) < 1 << 53:
         raise ValueError(f"a peer must be NUMBER=host:port with a positive number, not {value!r}")
     parsed_address = parse_address(address)

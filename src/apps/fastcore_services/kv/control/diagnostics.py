@@ -166,6 +166,7 @@ def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
                 f"Add nodes with `fastcore kv join` until there are {FAULT_TOLERANT_NODES}.",
             )
         return
+    # A node that is down keeps its replicas until it is marked as failed.
     usable = sum(node.state in ("up", "down") for node in cluster.nodes)
     if usable < cluster.replicas:
         yield Diagnostic(

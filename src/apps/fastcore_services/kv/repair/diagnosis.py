@@ -53,6 +53,7 @@ class Diagnosis:
         self.is_clustered = (path / node_record.NAME).exists() or has_cluster_name
         try:
             self.record = self._read_record() if self.is_clustered else None
+            # The file may be absent only on a cluster node that has not joined yet.
             if self.node_name is None and (not self.record or self.record.joined):
                 self.damage.append(f"the file `{node_record.SERVER_ID_FILE}` is missing or damaged")
             self._scan_log()
@@ -136,6 +137,7 @@ class Diagnosis:
         for match in directory.names_matching(self.path, directory.SNAPSHOT):
             name, group, hex_position = match.group(0, 1, 2)
             snapshots[int(group)] = self.path / name, int(hex_position, 16)
+        # A marker file records that its group has had a snapshot.
         for match in directory.names_matching(self.path, directory.SNAPSHOT_MARKER):
             if int(match[1]) not in snapshots:
                 self.damage.append(f"the snapshot {match[1]}-*.copy is missing")
@@ -168,14 +170,15 @@ class Diagnosis:
         def parts() -> Iterator[tuple[int, int, bytes, int]]:
             undamaged_range = 0
             for position, kind, payload in self.log.records(after):
+                # A record's kind is ENTRY_RECORD plus the flags of its part, so any higher kind is unknown.
                 if kind > ENTRY_RECORD + PART_MORE + PART_CONTINUES:
                     raise OSError(errno.ENOTSUP, OTHER_FORMAT)
                 part = kind - ENTRY_RECORD
-                current = bisect.bisect_left(self.damaged_positions, position)
                 # Damage divides the log into ranges. A part must not continue an entry that began in an earlier one.
-                if current == undamaged_range or not part & PART_CONTINUES:
-                    undamaged_range = current
-                    yield position, 0, payload, part
+                current_range = bisect.bisect_left(self.damaged_positions, position)
+                if current_range == undamaged_range or not part & PART_CONTINUES:
+                    undamaged_range = current_range
+                    yield position, 0, payload, part  # The term is always 0.
 
         has_gap = not self.log.first <= after <= self.log.end
         return has_gap, _join_parts(parts())
@@ -191,10 +194,12 @@ class Diagnosis:
             self.damage.append(f"{source.snapshot.name}, byte {outcome.damaged_at}: the snapshot is damaged")
             if not self.is_clustered and self._log_covers(source, outcome):
                 # The log reaches back to the first write, so replay it alone and lose nothing.
-                self.sources[0] = Source(0, None, 0, functools.partial(self._read_standalone_log, 0))
+                # A standalone node has only group 0.
+                read_whole_log = functools.partial(self._read_standalone_log, 0)
+                self.sources[0] = Source(group=0, snapshot=None, position=0, read_log=read_whole_log)
                 outcome = replay(self.sources[0], self.timeout)
                 self.outcomes[0] = outcome
-        if outcome.has_gap and not self.log.damage:
+        if outcome.has_gap and not self.log.damage:  # Damage to the log already explains a gap.
             prefix = f"group {number}: " if self.is_clustered else ""
             self.damage.append(f"{prefix}the log does not continue from the snapshot")
         if not outcome.unappliable:
@@ -247,13 +252,15 @@ def _join_parts(parts: Iterable[tuple[int, int, bytes, int]]) -> Iterator[Entry]
     payloads: list[bytes] = []
     expected = None
     for position, term, payload, part in parts:
-        if not part & PART_CONTINUES:
+        if not part & PART_CONTINUES:  # This is the first part of an entry.
             payloads = []
-        elif not payloads or (term and (position, term) != expected):  # Only Raft indexes are consecutive.
+        elif not payloads or (term and (position, term) != expected):
+            # An earlier part is missing. The position reveals that only in a Raft log, whose indexes are consecutive. A
+            # standalone log has the term 0.
             payloads = []
             continue
         payloads.append(payload)
         expected = position + 1, term
-        if not part & PART_MORE:
+        if not part & PART_MORE:  # This is the last part.
             yield position, term, b"".join(payloads)
             payloads = []

@@ -132,6 +132,7 @@ def commit(path: Path, replaced: Iterable[str]) -> Path:
     for file in (path / STAGING).rglob("*"):
         durable.sync(file)
     durable.write(path / STAGING / MANIFEST, json.dumps({"backup": backup, "replaced": list(replaced)}).encode())
+    # This rename is the commit point. After it, an interrupted repair is completed instead of discarded.
     durable.rename(path / STAGING, path / PENDING)
     complete(path)
     return path / backup

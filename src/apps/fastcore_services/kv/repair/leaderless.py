@@ -43,6 +43,7 @@ class Replica:
         """
         horizon = 0
         record = self.store.get(record_key, b"") if self.has_valid_horizons else b""
+        # Each byte of a varint has seven bits of the value, lowest first. The top bit is set if more bytes follow.
         for index, byte in enumerate(record):
             horizon |= (byte & 0x7F) << 7 * index
             if byte < 0x80:
@@ -75,11 +76,14 @@ def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = Tr
             if source.leaderless_damaged:
                 integrity.repair(copy)
             store = stack.enter_context(_open(copy))
-            replicas.append(Replica(store, keep_horizons and not source.leaderless_damaged))
+            # A damaged store may have lost keys, which its horizons would make look deleted.
+            has_valid_horizons = keep_horizons and not source.leaderless_damaged
+            replicas.append(Replica(store, has_valid_horizons))
         merged = stack.enter_context(_open(staged / LEADERLESS))
         prefixes: set[str] = set()
         for replica in replicas:
             prefixes.update(replica.store.keyspaces())
+        # Each prefix has a keyspace of its own. The default keyspace holds only their metadata.
         for prefix in sorted(prefixes - {"default"}):
             holders = [replica for replica in replicas if prefix in replica.store.keyspaces()]
             try:
@@ -95,6 +99,7 @@ def _open(path: Path) -> lsm.Store:
 
 def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -> None:
     """Merge the keys under `prefix` into `merged`, one partition at a time. Raises ValueError if their kinds differ."""
+    # The record under the bare prefix holds the CRDT type of its keys.
     stored_kinds = [replica.store.get(prefix.encode()) for replica in replicas]
     kinds = {kind for kind in stored_kinds if kind}
     if len(kinds) > 1:
@@ -117,15 +122,17 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
                 key = stored[KEY_HEADER_BYTES:]
                 replica_states[key] = state
                 stored_keys[key] = stored
+            # Merge this replica into the result so far. Each side's horizon tells whether a key that it lacks may have
+            # been deleted.
             states = {
                 key: crdt_merge(states.get(key, b""), horizon, replica_states.get(key, b""), replica_horizon)
                 for key in stored_keys
             }
             horizon = max(horizon, replica_horizon)
         for key, state in states.items():
-            if state:
+            if state:  # An empty state means that nothing is left of the key.
                 target.put(stored_keys[key], state, durability="memory")
-                if not crdt_is_permanent(state):
+                if not crdt_is_permanent(state):  # Tombstones and expiring values also have an index entry.
                     index_key = bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:]
                     target.put(index_key, b"", durability="memory")
         # Save `horizon`, the time up to which this partition's tombstones were purged. The zero byte records that the

@@ -130,6 +130,7 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
                         "the directory given to --merge must have the same cluster ID as the directory "
                         "that is being repaired"
                     )
+            # Without both node records, the cluster IDs cannot be compared. Require a listed member instead.
             elif not (other.is_clustered and diagnosis.cluster and other.node_id in diagnosis.cluster.nodes):
                 raise RepairError("the directory given to --merge does not belong to a node of this cluster")
         except RepairError as error:
@@ -141,6 +142,7 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
     """Return the repair that fits the damage and the operator's options, or None if there is nothing to repair."""
     needs_repair = bool(diagnosis.damage or diagnosis.unappliable)
     if not diagnosis.is_clustered:
+        # The settings describe a cluster node, but a standalone node has written this directory.
         if options.has_cluster_settings and diagnosis.node_name:
             raise RepairError(node_record.STANDALONE)
         if options.replace or options.force_new_cluster or options.skip_entries:
@@ -163,7 +165,8 @@ def _repair_member(diagnosis: Diagnosis) -> Plan:
     # Data is rebuilt in place only if no other node has a replica, because the replicas would differ afterwards.
     if diagnosis.record and groups and all(group.members == (diagnosis.record.node,) for group in groups.values()):
         description = ["No other node has a replica of this node's groups."]
-        return _rebuild_groups(diagnosis, diagnosis.record, dict.fromkeys(groups, diagnosis), description)
+        origins = dict.fromkeys(groups, diagnosis)  # Every group is read from this node's own directory.
+        return _rebuild_groups(diagnosis, diagnosis.record, origins, description)
     if diagnosis.damage and diagnosis.cluster is None and diagnosis.sources:
         raise RepairError(
             "nothing was changed, because without cluster metadata it is unknown whether other nodes have this data.\n"
@@ -174,6 +177,7 @@ def _repair_member(diagnosis: Diagnosis) -> Plan:
         )
     if diagnosis.damage:
         return _replace(diagnosis)
+    # The files are intact, so the only problem is a log entry that cannot be applied.
     flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in diagnosis.unappliable)
     all_replicas_command = repair_command(diagnosis.path, flags)
     if any(group == META for group, _, _ in diagnosis.unappliable):
@@ -232,11 +236,12 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
 
     With `truncate`, the replay stops at the first damage instead of skipping it.
     """
-    source = diagnosis.sources[0]
+    source = diagnosis.sources[0]  # A standalone node has only group 0.
     outcome = diagnosis.outcomes[0]
     losses = _describe_losses(diagnosis)
     skip = set(outcome.unappliable)
     if truncate:
+        # Stop at the earliest of: damage after the snapshot, the position before a failing entry, and a gap.
         cut_positions = [position for position in diagnosis.damaged_positions if position >= source.position]
         cut_positions += [position - 1 for position, _ in skip]
         if outcome.has_gap:
@@ -253,7 +258,7 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
         replayed = replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end))
         if replayed.unappliable:
             raise RepairError(REPLAY_DIFFERED)
-        server_id = diagnosis.node_name or secrets.token_hex(20).encode()
+        server_id = diagnosis.node_name or secrets.token_hex(20).encode()  # A new ID has 40 digits, as in Redis.
         durable.write(staged / node_record.SERVER_ID_FILE, server_id)
 
     description = [*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."]
@@ -283,13 +288,15 @@ def _rebuild_groups(
 
         for number, origin in origins.items():
             if number not in replayed:
-                save(Replay(number), 0)
+                save(Replay(number), index=0)  # There is nothing to replay, so the snapshot has no keys.
                 continue
             skip = {*origin.outcomes[number].unappliable, *origin.agreed_skips(number)}
+            # `skip` has every entry that failed during the diagnosis, so no other entry may fail now.
             if replay(origin.sources[number], diagnosis.timeout, skip, save).unappliable:
                 raise RepairError(REPLAY_DIFFERED)
         create_log(staged, 0)
-        durable.write(staged / node_record.SERVER_ID_FILE, b"%040x" % identity.node)
+        server_id = b"%040x" % identity.node  # As in Redis, the ID has 40 hexadecimal digits.
+        durable.write(staged / node_record.SERVER_ID_FILE, server_id)
         node_record.save(staged, replace(identity, unappliable=()))
         leaderless.rebuild(sources, staged)
 
@@ -306,7 +313,7 @@ def _has_replica(diagnosis: Diagnosis, number: int) -> bool:
 
     A group without log entries counts as an empty replica if the node is a voter in it and the directory is undamaged.
     """
-    if number in diagnosis.outcomes and diagnosis.outcomes[number].position:
+    if number in diagnosis.outcomes and diagnosis.outcomes[number].position:  # The position is 0 without entries.
         return True
     return number in _voting_groups(diagnosis) and not diagnosis.damage
 
@@ -359,7 +366,7 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         )
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group(voters=(node,), goal=(node,), slots=group.slots) for number, group in old.groups.items()}
-    replicas = 1 if old.replicated else old.replicas
+    replicas = 1 if old.replicated else old.replicas  # In replicated mode, there is one replica per node.
     cluster = Cluster(old.epoch + 1, replicas, {node: me}, groups, old.replicated)
     survivors = [diagnosis, *others]
     old_ids = set()
@@ -381,6 +388,7 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to the surviving data.",
         "Writes that were received but never acknowledged take effect.",
     ]
+    # The metadata group is written from scratch, so only the data groups need their most recent replica.
     origins = {number: diagnosis if number == META else _find_latest_replica(survivors, number) for number in groups}
     for other in others:
         taken = [number for number, origin in origins.items() if origin is other]
@@ -464,6 +472,7 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
                 f"{name} cannot be skipped: in --skip-entry GROUP:INDEX:TERM, the group must be between 1 and "
                 f"{len(cluster.groups) - 1}"
             )
+        # No request is needed if this node has no replica of the group, or if the skip is already agreed.
         if identity.node not in cluster.groups[number].members or (index, term) in diagnosis.agreed_skips(number):
             continue
         if number in diagnosis.sources and entry not in diagnosis.unappliable:

@@ -138,6 +138,7 @@ def _run(
 
     `progress` holds the position and term of the current entry, so that the parent can identify it after a crash.
     """
+    # A crash is an expected outcome here, so write no core dump, and let signals end the process at once.
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     for number in signal.SIGINT, signal.SIGPROF:
         signal.signal(number, signal.SIG_DFL)
@@ -149,7 +150,8 @@ def _run(
             outcome.damaged_at = report["damaged_at"]
             outcome.lost_bytes = report["lost_bytes"]
             # Damage at offset 0 affects the header, whose values can then not be trusted.
-            if outcome.damaged_at or not outcome.lost_bytes:
+            is_header_intact = outcome.damaged_at or not outcome.lost_bytes
+            if is_header_intact:
                 outcome.snapshot_term = report["term"]
                 outcome.snapshot_applied = report["applied"]
         outcome.has_gap, entries = source.read_log(outcome.snapshot_term)
@@ -166,7 +168,7 @@ def _run(
                 sender.send(RepairError(OLD_SCRIPTS) if _has_script(payload) else MALFORMED)
                 return
             signal.setitimer(signal.ITIMER_PROF, 0)
-            PROGRESS.pack_into(progress, 0, 0, 0)
+            PROGRESS.pack_into(progress, 0, 0, 0)  # Position and term 0 mean that no entry is being applied.
         status = keys.status()
         outcome.keys = status["keys"]
         outcome.applied = status["applied"]
@@ -210,6 +212,7 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
     def read_number() -> int:
         nonlocal offset
         value = 0
+        # This is a varint of up to six bytes. Each has seven bits of the value, and a top bit if more follow.
         for shift in range(0, 42, 7):
             value |= (payload[offset] & 0x7F) << shift
             offset += 1
@@ -231,6 +234,7 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
             if count == FLAG_BIT:
                 offset += 16
             elif count:
+                # In a command's record, FLAG_BIT is a flag and not part of the count.
                 yield [read_string() for _ in range(count & ~FLAG_BIT)]
             else:
                 # An argument count of 0 marks the header of a MULTI/EXEC transaction, which is skipped. The header

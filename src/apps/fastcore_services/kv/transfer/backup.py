@@ -32,7 +32,8 @@ def create_backup(store: StoreClient, directory: Path, progress: Progress = lamb
     backup = Backup(created, groups)
 
     def report_progress(done: int, fraction: float) -> None:
-        progress(backup.bytes + done, backup.bytes + int(done / fraction))
+        estimated_bytes = int(done / fraction)
+        progress(backup.bytes + done, backup.bytes + estimated_bytes)
 
     for number, (prefix, kind) in enumerate(leaderless.fetch_kinds(store).items()):
         backup.leaderless.append(leaderless.save(store, prefix, kind, directory / f"{number}.resp", report_progress))
@@ -54,7 +55,8 @@ def _download_snapshot(store: StoreClient, slot: int, directory: Path, saved: in
         number, *fields = opened
         group = SnapshotFile(f"{number}.copy", *fields)
         # Extrapolate from the share of the hash slots that has been covered so far.
-        estimated_total = (saved + group.bytes) * SLOTS // (group.last + 1)
+        covered_slots = group.last + 1
+        estimated_total = (saved + group.bytes) * SLOTS // covered_slots
         done = 0
         with durable.replacing(directory / group.file) as writer:
             while done < group.bytes:

@@ -104,7 +104,7 @@ class Connection:
         replies: list[Any] = []
         while len(replies) < count:
             replies.append(self.read_reply())
-            buffered_replies = iter(self._reader.gets, INCOMPLETE)
+            buffered_replies = iter(self._reader.gets, INCOMPLETE)  # This ends when no whole reply is buffered.
             replies += itertools.islice(buffered_replies, count - len(replies))
         return replies
 
@@ -169,6 +169,7 @@ class StoreClient:
         self.is_sharded = False
         self.leaders: list[tuple[int, int, Address]] = []
         """The first slot, the last slot and the leader's address of each slot range."""
+        # Give up on a node quickly only if there are others to try.
         self.refresh_leaders(PROBE_SECONDS if alternatives else TIMEOUT)
 
     def prepare_connections(self, prepare: Callable[[Connection], None]) -> None:
@@ -191,7 +192,8 @@ class StoreClient:
             else:
                 connection.set_timeout(TIMEOUT)
                 self._seed = address
-                self._known.rotate(-self._known.index(address))  # Do not wait for the same dead nodes next time.
+                # Move this node to the front, so that the next call does not wait for the same dead nodes.
+                self._known.rotate(-self._known.index(address))
                 return
         raise last_error
 
@@ -212,9 +214,10 @@ class StoreClient:
                     # Keep the address that we connected to, because the advertised one may be unreachable from here.
                     replicas.append(address)
                 else:
+                    # An empty host means the same host as the node that was asked.
                     replicas.append((host.decode() if host else address[0], port))
             self._known.extend(replica for replica in dict.fromkeys(replicas) if replica not in self._known)
-            leaders.append((first, last, replicas[0]))
+            leaders.append((first, last, replicas[0]))  # CLUSTER SLOTS lists the leader first.
         self.leaders = leaders or [(0, SLOTS - 1, address)]
 
     def nodes(self) -> list[Address]:
@@ -222,7 +225,7 @@ class StoreClient:
         if not self.is_sharded:
             return [self._seed]
         lines = self.execute(0, "CLUSTER", "NODES").decode().splitlines()
-        if len(lines) <= 1:
+        if len(lines) <= 1:  # The only node is the one that is connected, whose address is known to work.
             return [self._seed]
         addresses = []
         for line in lines:  # Each line starts with "ID HOST:PORT@PEER_PORT".
@@ -269,7 +272,7 @@ class StoreClient:
             address = self.leader(slot)
             with self.attempt(address):
                 return action(self.connection(address))
-        raise AssertionError
+        raise AssertionError  # `retries` ends only by raising.
 
     def execute_on_leaders(self, *command: str | bytes | int) -> None:
         """Run an idempotent command that applies to all groups that a node leads. Retries and raises as `run` does."""
@@ -340,7 +343,7 @@ class StoreClient:
             pending.sort()
             if not pending:
                 return replies
-        raise AssertionError
+        raise AssertionError  # `retries` ends only by raising.
 
     def check_database(self, db: int) -> None:
         """Raise ReplyError unless the store has the database `db`."""
@@ -361,7 +364,8 @@ class StoreClient:
         while time.monotonic() < until:
             self.on_retry()
             time.sleep(RETRY_DELAY)
-            self._known.rotate(-1)  # A node that is cut off from the others still responds, with outdated leaders.
+            # Ask another node each time, because one that is cut off still responds, but with outdated leaders.
+            self._known.rotate(-1)
             with contextlib.suppress(ConnectionError):
                 self.refresh_leaders()
             yield

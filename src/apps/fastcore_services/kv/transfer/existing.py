@@ -29,7 +29,9 @@ def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = F
 
     `keys` is read only if the store has any key.
     """
-    buckets = defaultdict[bytes, bytearray](bytearray)  # Unlike a set, this needs only eight bytes per key.
+    # This is a compact set of `keys`. The first two bytes of a key's hash select a bucket, and the other eight are
+    # appended to it.
+    buckets = defaultdict[bytes, bytearray](bytearray)
     unread = iter(keys)
     found = list[Key]()
 
@@ -41,7 +43,8 @@ def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = F
         _, name = key
         if key == (0, MARKER) or name.startswith(PARTS_PREFIX):  # These belong to the transfer itself.
             return False
-        for bucket, digest in map(locate, unread):  # Only the first call finds anything left to read.
+        # Index the digests of `keys` on first use. Later calls find the iterator exhausted.
+        for bucket, digest in map(locate, unread):
             bucket += digest
         bucket, digest = locate(key)
         return (digest in bucket) == is_among
@@ -69,8 +72,8 @@ def _scan(node: Connection) -> Iterator[Key]:
         cursor = None
         while cursor != b"0":
             node.send(pack("SELECT", db) + pack("SCAN", cursor or 0, "COUNT", SCAN_COUNT) + pack("SELECT", 0))
-            node.read_result()
+            node.read_result()  # The reply to the first SELECT.
             cursor, keys = node.read_result()
-            node.read_result()
+            node.read_result()  # The reply to the second SELECT.
             for key in keys:
                 yield db, key

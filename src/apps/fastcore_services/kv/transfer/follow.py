@@ -41,6 +41,7 @@ class Stream:
         self.db = db
         self._offset = offset
         self._db = db
+        """Unlike `offset` and `db`, `_offset` and `_db` include the commands of an unfinished transaction."""
         self.written_at = time.monotonic()
         """When the last write of a client was parsed."""
         self._reader = create_request_reader()
@@ -57,13 +58,13 @@ class Stream:
             self._offset += len(request)
             if name in (b"MULTI", b"EXEC"):
                 self._is_in_transaction = name == b"MULTI"
-            elif name not in (b"PING", b"REPLCONF"):
-                self._pending += _translate(name, words) or [request]
+            elif name not in (b"PING", b"REPLCONF"):  # These two only maintain the replication link.
+                self._pending += _translate(name, words) or [request]  # Most commands need no translation.
                 if name == b"SELECT":
                     self._db = int(words[1])
                 if name not in BACKGROUND_COMMANDS:
                     self.written_at = now
-            if not self._is_in_transaction:
+            if not self._is_in_transaction:  # The public `offset` and `db` advance only past whole transactions.
                 requests += self._pending
                 self._pending.clear()
                 self.offset = self._offset
@@ -72,8 +73,11 @@ class Stream:
 
 
 def _translate(name: bytes, words: list[bytes]) -> list[bytes] | None:
-    """Return the equivalent of a newer command, or None. The source sends a conditional write only if it succeeded."""
-    if name == b"SET" and len(words) > 4:
+    """Rewrite a command of newer Redis versions as commands that the store knows. Return None if none is needed.
+
+    Conditions are simply dropped, because the source replicates a conditional write only if it has succeeded.
+    """
+    if name == b"SET" and len(words) > 4:  # The options follow SET, the key and the value.
         for at in range(3, len(words) - 1):
             if words[at].upper() in (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"):
                 return [pack(*words[:at], *words[at + 2 :])]  # Drop the condition and its argument.
@@ -98,7 +102,8 @@ class Follower:
         self._report = report
         if writer.is_taken or (not writer.is_resumed and find_key(writer.store)):
             raise TransferError("--follow requires an empty store; empty it with FLUSHALL")
-        # Without a stored position, the replica sends `PSYNC ? -1`, which asks for a snapshot.
+        # The replica requests the byte after `offset`. Without a stored position, the default therefore makes it send
+        # `PSYNC ? -1`, which asks for a snapshot.
         replication_id, offset, db = (writer.position or "? -2 0").split()
         self._feed = Feed(directory, replication_id, int(offset))
         self._stream = Stream(int(offset), int(db))
@@ -108,7 +113,9 @@ class Follower:
         self._state = ""
         self._reported_at = 0.0
         self._stopped_at = float("inf")
+        """The monotonic time at which `stop` was called, or infinity before that."""
         self._drained_at = float("inf")
+        """When the store first caught up with the source after `stop`, or infinity before that."""
 
     def stop(self) -> None:
         """Make `run` finish once the store has all writes. This is for a signal handler, and may raise."""
@@ -118,8 +125,10 @@ class Follower:
 
     def run(self) -> None:
         """Follow the source until `stop`. Raises OSError and RespError."""
-        self._writer.commit()  # Expiry must pause before the source takes its snapshot.
-        # A large store takes long to restart. The replica keeps receiving meanwhile, which a second run would not.
+        # An empty commit pauses key expiry in the store, which must happen before the source takes its snapshot.
+        self._writer.commit()
+        # Wait long for the store, because a large one is slow to restart. The source's writes keep being received
+        # meanwhile, whereas giving up would interrupt the replication.
         self._writer.store.retry_seconds = PAUSE_MS / 1000
         self._writer.store.on_retry = lambda: self._show("waiting for the store")
         self._replica.start()
@@ -134,7 +143,7 @@ class Follower:
             raise
         finally:
             self._replica.closed.set()
-            self._replica.join(1)
+            self._replica.join(timeout=1)
             self._feed.close()
             self._replica.feed.close()
         self._writer.finish()
@@ -146,6 +155,7 @@ class Follower:
         source_offset = self._source.read_offset(feed.replication_id)
         while True:
             problem = self._apply()
+            # If the source's offset is unknown, there is nothing to wait for. That case is reported after the loop.
             if not problem and self._stream.offset >= (source_offset or 0):
                 break
             if problem or feed is not self._feed:  # The offsets may now belong to another stream.
@@ -168,6 +178,7 @@ class Follower:
             if is_quiet:
                 return True
         self._show(SAFE if is_quiet else CAUGHT_UP)
+        # Keep applying writes until it is time to ask the source for its offset again.
         while time.monotonic() < began + POLL_SECONDS:
             self._apply()
         return False
@@ -186,15 +197,18 @@ class Follower:
         """Apply what has arrived, or wait briefly for that. Return why nothing can arrive, if there is a reason."""
         if self._replica.error:
             raise TransferError(f"cannot replicate the source: {self._replica.error}")
-        problem = self._replica.problem  # A new feed is in place before the problem ends.
-        if self._replica.feed is not self._feed:
+        # Read `problem` before `feed`. The replica's thread installs a new feed before it clears the problem, so an
+        # empty problem is never returned together with an outdated feed.
+        problem = self._replica.problem
+        if self._replica.feed is not self._feed:  # The source has sent a new snapshot.
             self._feed.close()
             self._feed = self._replica.feed
             self._load_snapshot()
         select = pack("SELECT", self._stream.db)
         requests = self._stream.parse(self._feed.read(self._writer.batch_bytes, POLL_SECONDS / 2))
         if requests:
-            # SWAPDB would move the marker to another database.
+            # Delete the marker first, because a SWAPDB among the requests would move it to another database. The commit
+            # writes it again.
             self._writer.commit(join_requests([pack("DEL", MARKER), select, *requests]), self._get_position())
         self._renew_pause()
         return problem
@@ -221,7 +235,8 @@ class Follower:
         self._is_loading = True
         assert snapshot
         self._writer.commit(position="")  # A run that is interrupted from here on must load a snapshot again.
-        transfer = RdbImport({"the source's snapshot": snapshot}, self._writer, self._show_phase, {}, "replace")
+        files = {"the source's snapshot": snapshot}
+        transfer = RdbImport(files, self._writer, self._show_phase, databases={}, existing="replace")
         if self._has_written:
             if not transfer.contents.keys and find_key(self._writer.store):
                 raise TransferError("the source has lost all its keys, so the store may have the only copy")
@@ -229,8 +244,10 @@ class Follower:
             self._writer.commit(join_requests([pack("FLUSHALL"), pack("FUNCTION", "FLUSH")]))
         self._has_written = True
         transfer.write()
-        snapshot.seek(0)  # If the source is itself a replica, its stream does not start with SELECT.
-        # The RDB's auxiliary field `repl-stream-db` holds the selected database, as a one-byte integer.
+        # If the source is itself a replica, its stream does not start with SELECT. The RDB's auxiliary field
+        # `repl-stream-db` then gives the selected database. In the pattern, 0xFA starts such a field, 0x0E is the
+        # length of its name, and 0xC0 announces a one-byte integer.
+        snapshot.seek(0)
         db_field = re.search(rb"\xfa\x0erepl-stream-db\xc0(.)", snapshot.read(512), re.DOTALL)
         snapshot.close()
         db = ord(db_field[1]) if db_field else 0

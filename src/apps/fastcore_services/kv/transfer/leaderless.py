@@ -89,10 +89,11 @@ def _list_partition(
         names: list[bytes] = []
         cursor = b""
         try:
+            # The reply is null if the node has no replica of the partition.
             while page := store.connection(address).execute("BACKUP", "KEYS", prefix, partition, cursor):
                 read_quorum, cursor, *page_names = page
                 names += page_names
-                if not cursor:
+                if not cursor:  # Only a complete listing counts as a response.
                     found |= dict.fromkeys(names, address)
                     responses += 1
                     break
@@ -145,7 +146,7 @@ def _read_values(
             with store.attempt(replica):
                 values = read(store.connection(replica))
         has_failed = values is None
-        yield from values or store.run(0, read)
+        yield from values or store.run(0, read)  # Any node can read these keys, so use the leader of slot 0.
 
 
 def _read_batch(node: Connection, keys: list[bytes], commands: tuple[str, ...]) -> list[tuple[bytes, list[Any]]]:
@@ -163,7 +164,7 @@ def _read_batch(node: Connection, keys: list[bytes], commands: tuple[str, ...]) 
 
 def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> Iterable[bytes]:
     """Return the commands that recreate a key, or none if it has been deleted since it was listed."""
-    if value is None or ttl_ms == -2:
+    if value is None or ttl_ms == -2:  # PTTL returns -2 for a missing key, and -1 for a key that does not expire.
         return ()
     if kind == "counter":
         return [pack("INCRBY", key, value)]
@@ -172,10 +173,11 @@ def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> It
     # The key has several concurrent values (siblings). On such a key, a plain SET adds a value instead of replacing the
     # others, so send one SET per value.
     if kind == "siblings":
-        return [pack("SET", key, sibling) for sibling in value[1:]]
+        return [pack("SET", key, sibling) for sibling in value[1:]]  # The first element is the causal context.
     if ttl_ms < 0:
         return [pack("SET", key, value)]
-    return [pack("SET", key, value, "PXAT", time.time_ns() // 1_000_000 + ttl_ms)]
+    expires_at_ms = time.time_ns() // 1_000_000 + ttl_ms
+    return [pack("SET", key, value, "PXAT", expires_at_ms)]
 
 
 # --- restore ---
@@ -218,7 +220,7 @@ def load(store: StoreClient, file: Path, kind: str, is_resumed: bool) -> Iterato
         for commands, position in read_commands(file):
             for failures, _ in enumerate(store.retries("the store did not accept the leaderless keys")):
                 address = store.leader(0)
-                if failures:
+                if failures:  # After a failed attempt, start with new connections, because the leader may have changed.
                     stack.close()
                     writers.clear()
                 with store.attempt(address):
@@ -252,6 +254,7 @@ def _find_missing(writers: list[Connection], kind: str, commands: list[list[byte
             if command[2] not in stored_siblings:
                 missing.append(command)
             continue
+        # The key is a counter. Add only the difference between its stored value and its total in the backup.
         name, key, total = command
         if value != total:
             increment = int(total) - int(value or 0)

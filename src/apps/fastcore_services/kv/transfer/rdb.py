@@ -74,7 +74,9 @@ class RdbImport:
         """Describe what was imported, and what was not."""
         keys = self.contents.keys - self._writer.skipped
         libraries = len(self.libraries)
-        text = f"{keys:,} key{'s' * (keys != 1)} and {libraries} function librar{'y' if libraries == 1 else 'ies'}"
+        key_noun = "key" if keys == 1 else "keys"
+        library_noun = "library" if libraries == 1 else "libraries"
+        text = f"{keys:,} {key_noun} and {libraries} function {library_noun}"
         if self._writer.skipped:
             text += f", but not {self._writer.skipped:,} that the store already had"
         if self.contents.modules:
@@ -124,13 +126,16 @@ class RdbImport:
         for code in self.contents.libraries:
             # A library's name is in its first line, as in `#!lua name=mylib`.
             match = re.match(rb"""#![^\n]*\s["']?(?i:name)=["']?(\w+)""", code)
+            # Code without a name serves as its own key, so that it is still passed to the store.
             libraries[match[1] if match else code] = code
         if not libraries:
             return []
         for fields in self._writer.store.execute(0, "FUNCTION", "LIST", "WITHCODE"):
+            # The reply alternates field names and values: `library_name` is first, and `library_code` is last.
             name = fields[1]
             code = fields[-1]
-            if libraries.get(name, code) != code and self._existing == "fail":
+            has_other_code = libraries.get(name, code) != code
+            if has_other_code and self._existing == "fail":
                 raise TransferError(f"the store has another function library called '{name.decode()}'; {ADVICE}")
             if self._existing == "skip":
                 libraries.pop(name, None)

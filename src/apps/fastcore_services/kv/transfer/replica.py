@@ -54,7 +54,8 @@ class Feed:
     def read(self, size: int, timeout: float) -> bytes:
         """Return up to `size` bytes, or none if none arrive within `timeout` seconds."""
         with self._arrived:
-            self._arrived.wait_for(self._spool.tell, timeout)  # The file is empty unless it has unread data.
+            # The file is emptied once it has been read, so a write position above 0 means that there is unread data.
+            self._arrived.wait_for(lambda: self._spool.tell() > 0, timeout)
             data = os.pread(self._spool.fileno(), size, self._read_at)
             self._read_at += len(data)
             if data and self._read_at == self._spool.tell():
@@ -95,6 +96,7 @@ class Replica(threading.Thread):
             except Exception as error:
                 if not isinstance(error, ConnectionError) and not str(error).startswith(TEMPORARY_ERRORS):
                     self.error = error
+                # Wait longer after a failed download, because each attempt makes the source fork.
                 delay = SNAPSHOT_RETRY_SECONDS if self.problem == DOWNLOADING else ACK_SECONDS
                 self.problem = f"reconnecting to the source: {error}"
                 self.closed.wait(delay)
@@ -106,7 +108,7 @@ class Replica(threading.Thread):
         announce_options(server, ("capa", "psync2"))
         server.send(pack("PSYNC", self.feed.replication_id, self.feed.end + 1))
         match read_line(server).decode(errors="replace").split():
-            case ["+CONTINUE", *new_id]:
+            case ["+CONTINUE", *new_id]:  # The reply may include a new replication ID, as after a failover.
                 self.feed.replication_id = "".join(new_id) or self.feed.replication_id
             case ["+FULLRESYNC", replication_id, offset]:
                 self.problem = DOWNLOADING

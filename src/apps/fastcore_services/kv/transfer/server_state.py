@@ -30,6 +30,7 @@ def find_libraries(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes
     for fields in store.execute(0, "FUNCTION", "LIST", "WITHCODE"):
         library = dict(zip(fields[::2], fields[1::2], strict=True))
         name = library[b"library_name"]
+        # Each function is a list of field names and values, of which the first value is its name.
         functions = [function[1].lower() for function in library[b"functions"]]
         has_same_names = name in sources or any(FUNCTION_PREFIX + function in system for function in functions)
         if has_same_names and sources.get(name) != library[b"library_code"]:

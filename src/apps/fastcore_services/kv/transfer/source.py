@@ -38,6 +38,7 @@ class RedisSource:
         """Return the servers that together hold all keys."""
         with self.connect(self.address) as server:
             info = server.read_info()
+            # Valkey calls this field `server_mode`.
             if info.get("redis_mode", info.get("server_mode")) == "sentinel":
                 raise TransferError("the source is a Sentinel; give the address of the primary that it monitors")
             if info.get("cluster_enabled") != "1":
@@ -51,6 +52,7 @@ class RedisSource:
         primaries = set()
         for _, _, primary, *_ in ranges:
             host, port = primary[:2]
+            # An empty host means the same host as the node that was asked.
             primaries.add((host.decode() if host else self.address[0], port))
         return sorted(primaries)
 
@@ -74,7 +76,7 @@ class RedisSource:
             info = server.read_info()
             is_redis_7 = int(info["redis_version"].partition(".")[0]) >= 7
             file.write(RDB_HEADER)
-            if is_redis_7:
+            if is_redis_7:  # Functions exist since Redis 7. Without its footer, their dump consists of RDB records.
                 file.write(server.execute("FUNCTION", "DUMP")[:-PAYLOAD_FOOTER_BYTES])
             for db in _list_databases(server):
                 server.execute("SELECT", db)
@@ -145,6 +147,7 @@ def read_line(server: Connection) -> bytes:
 def receive_snapshot(server: Connection, file: IO[bytes], estimate: int, progress: Progress) -> None:
     """Copy a snapshot, which starts either with its length or with a random mark that also ends it."""
     header = read_line(server)
+    # The header is either `$<length>` or `$EOF:<mark of 40 bytes>`.
     match = re.fullmatch(rb"\$(?:(\d+)|EOF:(.{40}))\r\n", header)
     if not match:
         raise ReplyError(f"the reply starts with {header[:40]!r}")
@@ -174,7 +177,7 @@ def _write_keys(server: Connection, names: list[bytes], is_recent: bool, file: I
     """Append the keys `names` to `file` in RDB format. `is_recent` is whether the server supports PEXPIRETIME."""
     expiry_command = "PEXPIRETIME" if is_recent else "PTTL"
     server.send(b"".join(pack("DUMP", name) + pack(expiry_command, name) for name in names))
-    now_ms = 0 if is_recent else int(time.time() * 1000)
+    now_ms = 0 if is_recent else int(time.time() * 1000)  # PEXPIRETIME is absolute, but PTTL is relative to now.
     for name in names:
         payload = server.read_result()
         expiry = server.read_result()

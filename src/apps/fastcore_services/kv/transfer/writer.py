@@ -65,7 +65,7 @@ class Writer:
         self._source_id = source_id
         self._pause_ms = pause_ms
         store.prepare_connections(self._prepare)
-        limit = 16 << 20
+        limit = 16 << 20  # The assumed maximum size of one argument, if the store does not reveal it.
         with contextlib.suppress(ReplyError):  # The user may not be allowed to run CONFIG.
             limit = int(store.execute(0, "CONFIG", "GET", "proto-max-bulk-len")[1])
         self.batch_bytes = min(BATCH_BYTES, limit // 4)
@@ -76,7 +76,9 @@ class Writer:
         self._replace = True
         self.skipped = 0
         """The number of keys that were left out because they exist."""
-        for _ in range(2):  # The last transaction of an interrupted run may still commit, until this one has.
+        # To resume a transfer, take over its marker with an empty commit. That fails if the interrupted run's last
+        # transaction commits just now, so read the marker and try a second time.
+        for _ in range(2):
             self._marker: bytes | None = store.execute(MARKER_SLOT, "GET", MARKER)
             # The marker has the form "SOURCE_ID NONCE POSITION".
             found_id, *rest = (self._marker or b"").decode(errors="replace").split(" ", 2)
@@ -90,12 +92,15 @@ class Writer:
 
     def _prepare(self, connection: Connection) -> None:
         """Give a new connection the strongest consistency and, with shards, close the transfer's earlier ones."""
-        # A weaker level could lose writes that are not repeated. Redis and nodes without a log have no such levels.
+        # With a weaker level, an acknowledged write could be lost, and the transfer would not repeat it. The error is
+        # ignored, because Redis and nodes without a log reject this command.
         with contextlib.suppress(ReplyError):
             connection.execute("CONSISTENCY", "READ", "linearizable", "WRITE", "flushed")
         if self.store.is_sharded:
-            for number in re.findall(rb"(?m)^id=(\d+) .* name=%b " % CLIENT_NAME, connection.execute("CLIENT", "LIST")):
-                connection.execute("CLIENT", "KILL", "ID", number)
+            # A write that is still in flight on an earlier connection must not arrive after those of this one.
+            own_client_pattern = rb"(?m)^id=(\d+) .* name=%b " % CLIENT_NAME
+            for client_id in re.findall(own_client_pattern, connection.execute("CLIENT", "LIST")):
+                connection.execute("CLIENT", "KILL", "ID", client_id)
             connection.execute("CLIENT", "SETNAME", CLIENT_NAME)
 
     def create_batcher(self, databases: dict[int, int] | None = None, replace: bool = True) -> Batcher:
@@ -108,6 +113,7 @@ class Writer:
         if isinstance(batch, LargeValue):
             self._write_in_parts(*batch)
         elif self.store.is_sharded:
+            # A transaction cannot span shards. The empty commit only checks that this run still owns the marker.
             self.commit()
             commands = create_request_reader().feed(batch.requests)
             # The key follows the command's name.
@@ -120,6 +126,7 @@ class Writer:
         """Upload a value that is too large for one request to a temporary list in its slot, and restore it from it."""
         slot = crc16_slot(key)
         part_bytes = self._value_bytes // 2
+        # Try numbered names until one hashes to the key's slot, because RESTOREFROM uses both keys.
         names = (PARTS_PREFIX + b"%d" % number for number in itertools.count())
         parts_key = next(name for name in names if crc16_slot(name) == slot)
         self.write(join_requests([pack("DEL", parts_key)], db))
@@ -137,14 +144,17 @@ class Writer:
         if time.monotonic() > self._checked_at + EVICTION_CHECK_SECONDS:
             self.store.run_on_leaders(self._check_evictions)
         self.position = self.position if position is None else position
+        # The random nonce makes each marker unique, so that a retry can tell whether this transaction has committed.
         marker = f"{self._source_id} {secrets.token_hex(8)} {self.position}".encode()
         tail = [pack("SET", MARKER, marker)]
-        if self._pause_ms:
+        if self._pause_ms:  # Renew the pause of key expiry. The marker expires when the pause ends.
             tail = [pack("SET", MARKER, marker, "PX", self._pause_ms), pack("PAUSEEXPIRY", self._pause_ms)]
         try:
             self._transact(batch or join_requests([]), tail, marker)
         except TransferError:
-            if batch and self.position:  # The stream cannot continue without the rejected write.
+            # The stream cannot continue without the rejected write. Clear the position, so that the next run starts
+            # from a new snapshot.
+            if batch and self.position:
                 self.commit(position="")
             raise
 
@@ -156,8 +166,8 @@ class Writer:
         self.store.run_on_leaders(self._check_evictions)
         tail = [pack("DEL", MARKER)]
         if self._pause_ms:
-            tail.append(pack("PAUSEEXPIRY", 0))
-        self._transact(join_requests(requests), tail, None)
+            tail.append(pack("PAUSEEXPIRY", 0))  # A pause of 0 resumes key expiry.
+        self._transact(join_requests(requests), tail, marker=None)
 
     def _transact(self, batch: Batch, tail: list[bytes], marker: bytes | None) -> None:
         """Run `batch`, and then `tail`, which must give the marker the value `marker`."""
@@ -193,6 +203,7 @@ class Writer:
         if ReplyError not in map(type, replies):
             return
         db = batch.db
+        # Parse the batch again to pair each reply with its request. `words` is None for the replies after the batch.
         for words, reply in itertools.zip_longest(create_request_reader().feed(batch.requests), replies):
             if not isinstance(reply, ReplyError):
                 if words and words[0] == b"SELECT":
@@ -201,13 +212,14 @@ class Writer:
             message = str(reply)
             if not words or message.startswith(RETRYABLE_ERRORS):
                 raise reply
-            if not self._replace and message.startswith("BUSYKEY"):
+            if not self._replace and message.startswith("BUSYKEY"):  # The key exists, and is kept.
                 self.skipped += 1
                 continue
-            if self.store.is_sharded and message == "ERR no such key":  # A repeated RESTOREFROM.
+            # A shard may receive RESTOREFROM twice. The second finds that the list of parts is already deleted.
+            if self.store.is_sharded and message == "ERR no such key":
                 continue
             name = words[0].decode(errors="replace").upper()
-            key_position = 2 if name in ("BITOP", "XGROUP") else 1
+            key_position = 2 if name in ("BITOP", "XGROUP") else 1  # These two have a subcommand before the key.
             subject = name
             if key_position < len(words):
                 subject += f" of the key {describe_key(db, words[key_position])}"
@@ -219,8 +231,9 @@ class Writer:
         info = node.read_info()
         self._checked_at = time.monotonic()
         evicted = int(info.get("evicted_keys", 0))
-        is_full = 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))
+        is_full = 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))  # A limit of 0 means none.
         will_evict = is_full and info.get("maxmemory_policy") != "noeviction"
+        # `run_id` identifies the server process, whose counter starts again after a restart.
         evicted_before = self._evicted_before.setdefault(info.get("run_id", ""), evicted)
         if evicted > evicted_before or will_evict:
             raise TransferError(

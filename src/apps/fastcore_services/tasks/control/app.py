@@ -51,6 +51,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     app = create_control_app(
         "tasks",
         BrokerStatus(service, access),
+        # A backup is a stream, which cannot be stored for replay, so it does not honour Idempotency-Key.
         [*map(idempotency.protect, endpoints), *BackupViews(access).endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(accepted_values(service.settings, "password"), service.settings.tls),

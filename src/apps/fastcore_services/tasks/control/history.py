@@ -121,7 +121,8 @@ class TaskHistory(Recorder[TaskTotals]):
         """Return each task's rates and mean run time over the last `seconds`. There is no row for all tasks."""
         rows = {}
         for name, totals in current.items():
-            earlier = previous.get(name, (0, 0, 0, 0))
+            earlier = previous.get(name, (0, 0, 0, 0))  # The totals of a new task start at zero.
+            # Subtract element by element. `timed` counts the attempts whose run time is known.
             done, failed, timed, run_seconds = map(operator.sub, totals, earlier)
             mean_seconds = run_seconds / timed if timed else math.nan
             rows[name] = [done / seconds, failed / seconds, mean_seconds]
@@ -156,6 +157,7 @@ class History(Recorder[Sample]):
                 for queue in queues
             }
             self._demand.sample(now, queues)
+            # Make a new dict, because earlier samples refer to the old one.
             self._last_seen = self._last_seen | samples
             self._record(now / 1000, Sample(now, samples, self._last_seen))
 

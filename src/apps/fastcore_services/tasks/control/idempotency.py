@@ -127,6 +127,7 @@ class Idempotency:
         current = self._swap(key, None, wanted)
         if current is not None and current.fingerprint != fingerprint:
             raise falcon.HTTPError(422, description=f"this {HEADER} was used for a different request; use a new key")
+        # `status` is the HTTP status of the stored response, so it is unset until an attempt has responded.
         if current is not None and not current.status and current.locked_until <= now:
             # An earlier attempt has ended without a response. Its seed makes this one choose the same job ids.
             wanted.seed = current.seed

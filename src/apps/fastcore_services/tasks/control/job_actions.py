@@ -140,7 +140,7 @@ class JobActionViews:
 
         def update(store: JobStore, now: int) -> str:
             outcome = store.cancel([jid], now)[jid]
-            if outcome == "unknown":
+            if outcome == "unknown":  # This raises for a job that is missing or not enqueued, which leaves a dead one.
                 _require_enqueued(store, now, jid)
             return outcome
 
@@ -169,8 +169,9 @@ class JobActionViews:
             nonlocal after, changed
             selected_at = now
             if request.state == "ready" or (request.state, action) == ("held_back", "retry"):
-                # Removing a ready job can make a held-back job ready. That job was not selected, so it must become
-                # ready later than the time for which jobs are listed. Likewise, a retried job must not be listed again.
+                # These changes can add jobs to the very list that is being processed: removing a ready job can make a
+                # held-back job ready, and a retried job waits again. To leave such jobs out, list the jobs as of the
+                # start of the request, and date every change later than that.
                 selected_at = started
                 now = max(now, started + 1)
             change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]

@@ -102,7 +102,7 @@ def _inspect(store: JobStore, now: int, jid: str) -> JobDetails:
     track = store.track(jid, now)
     # With PostgreSQL, the job can be enqueued or finish between these reads.
     is_dead_letter = job is not None and job.died and track.state == "dead"
-    if not track.is_final or is_dead_letter:
+    if not track.is_final or is_dead_letter:  # A dead job has a final status, but is still stored in full.
         return job_details(job or store.job(jid), track, store.explain(jid, now))
     finished = store.finished(track, now)
     if finished is not None:

@@ -206,7 +206,7 @@ def describe_deferral(track: Track) -> str:
     """
     if track.waits_for is not None:
         return f"the job is a workflow step that waits for {track.waits_for}"
-    if track.workflow == track.jid:
+    if track.workflow == track.jid:  # The status of a workflow names the workflow itself.
         return "the id belongs to a workflow that has not finished"
     if track.workflow is not None:
         return f"the job waits for earlier steps of workflow {track.workflow}"

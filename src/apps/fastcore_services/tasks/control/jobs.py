@@ -108,7 +108,7 @@ class JobViews:
         found = self._access.read_pages(req, resp, read, limit, after)
         wid_by_jid: dict[str, str] = {}
         if state == "leased":
-            for worker in self._access.read(lambda store, now: store.list_workers(now, True)):
+            for worker in self._access.read(lambda store, now: store.list_workers(now, with_jobs=True)):
                 wid_by_jid |= dict.fromkeys(worker.jobs, worker.wid)
         resp.media = [job_summary(job, wid_by_jid.get(job.jid)) for job in found]
 
@@ -210,6 +210,6 @@ def _inspect(store: JobStore, now: int, jid: str) -> tuple[Job | None, Track, di
     track = store.track(jid, now)
     if track.state == "unknown":
         raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
-    if job is None and not track.is_final:
+    if job is None and not track.is_final:  # The job may have been enqueued since the first read.
         job = store.job(jid)
     return job, track, store.explain(jid, now)

@@ -122,7 +122,7 @@ class ScheduleViews:
 
         def update(store: JobStore, now: int) -> str:
             text = to_json(_find(store, name).job_members(now))
-            job = read_job(identify_job(req, text, 0), now)
+            job = read_job(identify_job(req, text, index=0), now)
             [refused] = store.push([job], now)
             if refused is not None:
                 raise to_http_error(refused)

@@ -57,6 +57,8 @@ class StoreAccess:
             with server.executor.lock:
                 return query(server.store, server.clock())
         except StoreUnavailableError as failure:
+            # An outage of the database affects all requests, whereas a failed read must not make a local store
+            # read-only.
             if server.store.is_remote:
                 server.executor.fail(str(failure))
             raise _unavailable(server, str(failure)) from None

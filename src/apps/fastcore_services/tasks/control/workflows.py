@@ -167,7 +167,8 @@ class WorkflowViews:
         envelope_json = to_json({"jobtype": WORKFLOW_JOBTYPE} | given_fields)
         try:
             check_job_request(envelope_json)
-            envelope_json = with_trace_context(identify_job(req, envelope_json, 0), read_trace_context(req.get_header))
+            envelope_json = identify_job(req, envelope_json, index=0)
+            envelope_json = with_trace_context(envelope_json, read_trace_context(req.get_header))
             envelope = read_job(envelope_json, self._access.server.clock())
         except InvalidJobError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None

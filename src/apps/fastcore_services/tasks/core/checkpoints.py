@@ -24,7 +24,7 @@ def add_checkpoint(stored: StoredJob | None, token: int, checkpoint: Checkpoint)
         )
     job = stored.job
     others = [each for each in job.checkpoints if each.name != checkpoint.name]
-    is_new = len(others) == len(job.checkpoints)
+    is_new_step = len(others) == len(job.checkpoints)
     job.checkpoints = (*others, checkpoint)
     size = sum(len(each.name) + len(each.result) for each in job.checkpoints)
     if size > BYTES_MAX:
@@ -33,15 +33,17 @@ def add_checkpoint(stored: StoredJob | None, token: int, checkpoint: Checkpoint)
             f"the results of a job's steps must have at most {BYTES_MAX} bytes together, not {size}; store large data "
             "elsewhere and return a reference to it",
         )
-    # The bound ends the crashes of a task that gives its steps other names in each attempt.
-    if is_new and len(job.checkpoints) <= STEPS_MAX:
+    # A new step shows that the job makes progress, so its earlier crashes are forgiven. This stops after STEPS_MAX
+    # steps: a task that names its steps differently in each attempt could otherwise crash and be retried forever.
+    if is_new_step and len(job.checkpoints) <= STEPS_MAX:
         job.crashes = 0
-        job.progress_token = token or stored.token
+        job.progress_token = token or stored.token  # The token 0 stands for the attempt that holds the lease.
     return job
 
 
 def _is_latest_attempt(stored: StoredJob, token: int) -> bool:
     if stored.is_leased:
+        # A caller that passes the token 0 means whichever attempt holds the lease.
         return token in (0, stored.token)
     # The lease may have ended in an outage. The step has had its effect nevertheless, so the next attempt must skip it.
     return token != 0 and token == stored.job.ended_token and stored.state != TAKEN

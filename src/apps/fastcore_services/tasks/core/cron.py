@@ -121,12 +121,13 @@ class Schedule(Struct, omit_defaults=True):
 
         The list has the latest due run, preceded by at most `self.missed` earlier runs that were never enqueued.
         """
-        # All schedules are checked whenever one is due, and only this lookup is a cache hit each time.
+        # All schedules are checked whenever one is due, so most calls end here. This lookup is cheap: its argument
+        # rarely changes, so the result for a cron expression comes from a cache.
         first = self.next(self.last)
         if first is None or first > now:
             return []
         # Search a growing period before `now`. After the restore of an old backup, millions of runs can be overdue.
-        period = 3_600_000
+        period = 3_600_000  # One hour.
         while True:
             found: deque[int] = deque(maxlen=self.missed + 1)
             start = max(self.last, now - period)
@@ -152,7 +153,7 @@ class Schedule(Struct, omit_defaults=True):
         try:
             job = build_job(self.job_at(tick, now), now)
             if job.is_workflow:
-                read_plan(job)
+                read_plan(job)  # This only validates the workflow.
         except InvalidJobError as error:
             return build_dead_job(run_id(self.name, tick), bytes(self.job).decode(), str(error), now)
         return job

@@ -99,7 +99,7 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
         name = qualified
     stored = table.get(name)
     is_known = stored is not None and any(version.matches(known) for known in stored.declarations)
-    if not is_known:
+    if not is_known:  # Validate a version only the first time that it is declared.
         version.applied_to(Schedule(name, version.job)).check(now)
     if stored is not None and not is_known and not _may_join(stored, version):
         if qualified in table or not is_valid_name(qualified):
@@ -111,7 +111,7 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
     # A known version is updated in its place, and a new one is appended, which makes it the one in effect.
     index = next((index for index, known in enumerate(versions) if version.matches(known)), len(versions))
     known = versions[index] if index < len(versions) else version
-    versions[index : index + 1] = [
+    versions[index : index + 1] = [  # At the end of the list, this slice assignment appends.
         replace(
             known,
             entries=_merge(known.entries, [manifest.entry], ENTRIES_MAX),
@@ -128,16 +128,21 @@ def _challenge(
 ) -> None:
     """Challenge the versions of `schedule` that this worker replaces, and drop those challenged for GRACE_MS.
 
+    A challenge marks a version as possibly obsolete. A worker that still declares the version clears the mark.
+
     `confirmed` is the version that the worker declares, if any. A schedule without versions is deleted, but a paused
     one is only retired, so that its pause is remembered.
     """
     kept = []
     for version in schedule.declarations:
+        # A worker that declares the schedule replaces its other versions. One that does not declare it replaces only
+        # the versions of the code that it succeeds.
         is_replaced = _succeeds(manifest, version) if confirmed is None else not confirmed.matches(version)
         if not is_replaced:
             kept.append(version)
             continue
         first_challenge, latest_challenge = version.challenged or (now, now)
+        # Start again after a gap, because the broker may have been down and unable to hear an answer.
         if now - latest_challenge > CHALLENGE_GAP_MS:
             first_challenge = now
             latest_challenge = now
@@ -167,8 +172,9 @@ def _succeeds(manifest: Manifest, version: Declaration) -> bool:
     """
     if manifest.app != version.app:
         return False
-    if _target(version.job).queue in manifest.queues:
+    if _target(version.job).queue in manifest.queues:  # The sender serves the queue of the schedule's job.
         return True
+    # Otherwise, it must run the same entry point as one of those workers, and serve one of their queues.
     shares_a_queue = not set(manifest.queues).isdisjoint(version.queues)
     return manifest.entry in version.entries and shares_a_queue
 

@@ -92,8 +92,8 @@ class Ending(Struct, gc=False):
         attempts = job.failures + job.crashes
         run_ms = self.run_ms
         if run_ms is not None:
-            attempts += 1  # The attempt that ended the job.
-        elif job.failure:
+            attempts += 1  # The attempt that ended the job is not among the failures and crashes.
+        elif job.failure:  # Use the run time of the last failed attempt instead.
             run_ms = job.failure.run_ms
         return FinishedJob(
             jid=job.jid,

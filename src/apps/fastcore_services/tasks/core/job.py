@@ -169,9 +169,11 @@ class Job(Struct, array_like=True, gc=False):
     @property
     def backtrace_lines(self) -> int:
         """The number of lines to keep of a failure's backtrace. Faktory's `backtrace` field can lower it."""
+        # This cheap search avoids decoding the JSON of most jobs.
         if b'"backtrace"' not in self.members:
             return BACKTRACE_MAX
         lines_json = bytes(_MEMBERS.decode(b"{%b}" % self.members).get("backtrace", b""))
+        # Ignore a value that is not a plain number. One with more than two digits exceeds BACKTRACE_MAX.
         if not lines_json.isdigit() or len(lines_json) > 2:
             return BACKTRACE_MAX
         lines = int(lines_json)
@@ -205,7 +207,7 @@ class Job(Struct, array_like=True, gc=False):
         """Return the last failure in Faktory's wire format. The job must have failed at least once."""
         failure = self.failure
         assert failure is not None
-        retry_count = max(0, self.failures - 1)
+        retry_count = max(0, self.failures - 1)  # Faktory's count is 0 after the first failure.
         fields: dict[str, Any] = {
             "retry_count": retry_count,
             "remaining": 0 if self.died else max(0, self.retry - retry_count),
@@ -272,6 +274,7 @@ def read_job(text: bytes, now: int) -> Job:
         priority = _READ_BY_WORKERS.decode(text).priority
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
+    # A missing priority, or 0, means the default. The exact type check rejects booleans and floats.
     if priority and (type(priority) is not int or priority not in FAKTORY_PRIORITIES):
         raise InvalidJobError("`$.priority` must be from 1 to 9, as in Faktory; `$.custom.priority` takes 0 to 255")
     return job
@@ -293,6 +296,7 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
         members = _MEMBERS.decode(text) | {"queue": Raw(b'"default"')}
         return build_job(b"{%b}" % _encode_members(members, ()), now)
     for name in (wire.jid, wire.jobtype, wire.queue):
+        # The decoder has limited the number of characters. Only non-ASCII text can have more bytes than that.
         if not name.isprintable() or (not name.isascii() and len(name.encode()) > NAME_MAX):
             raise InvalidJobError(f"jid, jobtype and queue must each be printable text of at most {NAME_MAX} bytes")
     if bytes(wire.args)[:1] != b"[":
@@ -301,16 +305,16 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
     if type(wire.priority) is int:
         priority = FAKTORY_PRIORITIES.get(wire.priority, DEFAULT_PRIORITY)
     job = Job(
-        wire.jid,
-        wire.jobtype,
-        wire.queue,
-        priority,
-        now,
-        DEFAULT_RETRIES if wire.retry is None else wire.retry,
-        RESERVE_SECONDS,
-        now,
-        now,
-        b"",
+        jid=wire.jid,
+        jobtype=wire.jobtype,
+        queue=wire.queue,
+        priority=priority,
+        run_at=now,
+        retry=DEFAULT_RETRIES if wire.retry is None else wire.retry,
+        reserve=RESERVE_SECONDS,
+        created=now,
+        enqueued=now,
+        members=b"",
     )
     if wire.at:
         job.run_at = max(now, _parse_time(wire.at, "at"))
@@ -321,6 +325,8 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
         job.created = _parse_time(wire.created_at, "created_at")
     if wire.custom is not UNSET and bytes(wire.custom) != b"null":
         _read_custom(job, wire, wire.custom)
+    # `job.members` must not contain `custom` or the fields that the broker sets. If the producer has sent none of them,
+    # its text is kept without being encoded again.
     needs_no_filtering = (
         wire.custom is UNSET
         and wire.created_at is UNSET
@@ -368,6 +374,7 @@ def _default_unique_key(args: Raw, custom: Raw, names: tuple[str, ...]) -> Any:
     """Return the job's arguments, in which the positional ones that have `names` count as keyword arguments."""
     positional = _ANY_JSON.decode(args)
     kwargs = _ANY_JSON.decode(_MEMBERS.decode(custom).get("kwargs", b"{}"))
+    # This gives `f(1)` and `f(x=1)` the same key. If a name is also used as a keyword, nothing is converted.
     named = dict(zip(names, positional, strict=False))
     if isinstance(kwargs, dict) and named.keys().isdisjoint(kwargs):
         positional = positional[len(named) :]

@@ -176,7 +176,7 @@ class Lifecycle(ABC, Generic[S]):
         """Apply the outcome that `worker` reports. Return an error if the worker no longer holds the lease."""
         job = stored.job
         if not stored.is_leased:
-            # Workers resend an outcome if its acknowledgement is lost.
+            # Workers resend an outcome if its acknowledgement is lost, so a report for a dead job is not an error.
             message = f"outcome ignored: the lease of {job.jid} has ended, and the job was requeued"
             return None if job.died else RejectedError("STALE", message)
         if not may_report(worker, stored.worker) or report.token not in (None, stored.token):
@@ -194,7 +194,7 @@ class Lifecycle(ABC, Generic[S]):
             return None
         self.attempts.append((job, "done", run_ms))
         if stored.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
-            self.release(stored)
+            self.release(stored)  # This ends the job as cancelled.
         else:
             result = bytes(report.result or b"") if job.linked else b""
             self._drop(stored, "success", run_ms, result)
@@ -205,7 +205,7 @@ class Lifecycle(ABC, Generic[S]):
         stored.job.redelivered |= interrupted
         stored.job.ended_token = stored.token
         if stored.state == CANCELLED:
-            self._drop(stored, "cancelled", max(0, self.now - stored.claimed))
+            self._drop(stored, "cancelled", run_ms=max(0, self.now - stored.claimed))
         else:
             self._requeue(stored, time_after(self.now, seconds))
 
@@ -222,12 +222,13 @@ class Lifecycle(ABC, Generic[S]):
             and failure.at >= stored.job.enqueued
             and failure.at > self.now - SAME_LOSS_MS
         )
-        # When a worker with several processes is killed, the job of one can be sent to the next before that one ends.
-        # That is the same loss, and a TAKEN job was never sent, so neither counts as a crash.
+        # Two cases do not count as a crash. A TAKEN job was never sent to the worker. And when a worker with several
+        # processes is killed, a job can be requeued from one process and sent to another that is about to die too,
+        # which is still the same loss.
         if stored.state == TAKEN or was_just_lost:
             self.release(stored)
             return
-        self.attempts.append((stored.job, "lost", None))
+        self.attempts.append((stored.job, "lost", None))  # The run time is unknown.
         message = f"worker {stored.worker} was lost while running the job"
         self._fail(stored, Failed(stored.job.jid, None, WORKER_LOST, message, crash=True))
 
@@ -242,6 +243,7 @@ class Lifecycle(ABC, Generic[S]):
         """Record a failed attempt, and then requeue the job, delete it or mark it as dead."""
         job = stored.job
         previous = stored.job.failure
+        # Keep only as many lines of the backtrace as the job has asked for.
         backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
         failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
         job.failure = failure
@@ -274,12 +276,15 @@ class Lifecycle(ABC, Generic[S]):
         """
         was_isolated = previous is not None and previous.isolate
         is_repeated_loss = failure.errtype == WORKER_LOST and job.crashes > 0
-        # Delays cannot keep a long job apart from the culprit. But unlike the culprit, it gets further than before.
+        # An innocent job that runs for long overlaps with the culprit despite the delays. It is recognized by having
+        # run longer than in its previous attempt, and then the loss is not counted against it.
         got_further = is_repeated_loss and job.crashes > 1 and failure.ran_longer_than(previous)
-        # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
+        # A shared crash, in which other jobs ran in the same process, may be their fault. It counts only if the worker
+        # was told to run this job alone (`isolate`) and has not done so.
         if (was_isolated or not report.shared) and not got_further:
             job.crashes += 1
         job.redelivered = True
+        # Run the next attempt alone if the blame is unclear or the job keeps crashing.
         failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
         attempts_left = self._crashes_max - job.crashes
         if attempts_left < 1:
@@ -314,9 +319,12 @@ class Lifecycle(ABC, Generic[S]):
         The request is part of the worker's id, because the id is stored with the lease. It is therefore still known
         when the worker is lost, also after a restart of the broker.
         """
+        # The death of a notice causes no further notice, which could repeat forever.
         if wid.endswith(DEAD_LETTER_SUFFIX) and job.jobtype != DEAD_LETTER_TASK:
-            fields = {"jid": new_jid(), "jobtype": DEAD_LETTER_TASK, "queue": job.queue, "custom": {"priority": 255}}
-            text = b'%b,"args":[%b]}' % (to_json(fields)[:-1], job.to_wire(0))
+            custom = {"priority": 255}  # The highest priority.
+            fields = {"jid": new_jid(), "jobtype": DEAD_LETTER_TASK, "queue": job.queue, "custom": custom}
+            # The dead job is the only argument. Its JSON is spliced in before the closing brace, so it stays unchanged.
+            text = b'%b,"args":[%b]}' % (to_json(fields)[:-1], job.to_wire(token=0))
             self.enqueue_own(build_job(text, self.now, is_notice=True))
 
     # --- requests of producers and operators ---
@@ -325,6 +333,7 @@ class Lifecycle(ABC, Generic[S]):
         """Delete a waiting job, or tell the worker of a leased one to stop it. See `JobStore.cancel` for the result."""
         if stored.is_leased:
             self._mark_cancelled(stored)
+            # `ended` wakes the requests that wait for an id. This id wakes the worker's poll for cancellations.
             self.ended.append(cancellation_topic(stored.worker))
             return "told"
         if stored.state == DEAD:
@@ -407,13 +416,14 @@ class Lifecycle(ABC, Generic[S]):
     def _drop(self, stored: S, outcome: Outcome, run_ms: float | None = None, result: bytes = b"") -> None:
         """Delete a job, and record its end. For `run_ms`, see `Ending`. `result` is JSON, or empty."""
         job = stored.job
+        # A job that is found expired when it is fetched can be leased without ever having reached the worker.
         has_run = run_ms is not None or (stored.is_leased and outcome != "expired")
         started = stored.claimed if has_run else 0
         wid = stored.worker if has_run else ""
         ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
         self.endings.append(ending)
         self.delete(stored)
-        # A dead job's links were already updated when it died.
+        # The rest updates what is linked to the job, such as its batch or workflow. A dead job did that when it died.
         if not job.linked or job.died:
             return
         options = job.options

@@ -46,6 +46,7 @@ def start(limit: Limit, usage: Usage, now: int) -> None:
     # Keep `usage.starts` sorted by time. Its last entry may come from another broker whose clock is ahead.
     now = max(now, last_at)
     # The starts within one slice of the window share an entry, which bounds the length of the list.
+    # A low rate keeps the list short by itself, so its starts are recorded exactly.
     slice_ms = 1 if limit.rate <= SLICES else math.ceil(window / SLICES)
     usage.starts = [(at, count) for at, count in usage.starts if at > now - window]
     if usage.starts and last_at // slice_ms == now // slice_ms:
@@ -66,7 +67,7 @@ def next_available_at(limit: Limit, usage: Usage, now: int) -> int | None:
         if starts_in_window < limit.rate:
             break
         starts_in_window -= count
-        now = max(now, at + _window(limit))
+        now = max(now, at + _window(limit))  # Move on to the time at which this entry leaves the window.
     return now
 
 

@@ -19,8 +19,9 @@ def is_too_deep(text: bytes) -> bool:
     """Return whether the JSON `text` is nested more than NESTING_MAX levels deep. Malformed JSON is tolerated."""
     if len(text) <= NESTING_MAX or text.count(b"[") + text.count(b"{") <= NESTING_MAX:
         return False
-    # Reduce the text to quotes and to the signed bytes +1 and -1 for its brackets. Every other piece between quotes is
-    # outside a string, and the running sum of those pieces is the depth.
+    # Keep only the quotes and brackets. An opening bracket becomes the signed byte +1, and a closing one -1.
     steps_and_quotes = _ESCAPE.sub(b"", text).translate(_STEPS, _OTHER_BYTES)
+    # Splitting at the quotes gives pieces that are alternately outside and inside strings. Keep those outside.
     steps = b"".join(steps_and_quotes.split(b'"')[::2])
-    return max(accumulate(memoryview(steps).cast("b")), default=0) > NESTING_MAX
+    depths = accumulate(memoryview(steps).cast("b"))
+    return max(depths, default=0) > NESTING_MAX

@@ -81,9 +81,7 @@ class Load:
         self._running += n
 
     def finished(self, now: int, seconds: float, n: int = 1) -> None:
-        """Record that `n` jobs finished, each after executing for `seconds`. Time spent waiting to start is
-        excluded.
-        """
+        """Record that `n` jobs finished, each after running for `seconds`, which excludes the time in the queue."""
         # `_ended` counts recent jobs and `_seconds` sums their run times. Both decay per finished job, not with time,
         # so their ratio is the mean of about the last SERVICE_WINDOW_JOBS jobs.
         decay = math.exp(-n / SERVICE_WINDOW_JOBS)

@@ -53,7 +53,7 @@ def decode_job(jid: str, record: bytes) -> Job:
             queue="default",
             priority=DEFAULT_PRIORITY,
             run_at=0,
-            retry=-1,
+            retry=-1,  # As in Faktory, this means that the job is not retried, but is kept as dead.
             reserve=RESERVE_SECONDS,
             created=0,
             enqueued=0,
@@ -72,6 +72,7 @@ def decode_job(jid: str, record: bytes) -> Job:
 
 def _repair_json(job: Job) -> None:
     """Remove what is invalid. The valid options stay, so that the job still ends in its batch and frees its limit."""
+    # If the JSON cannot be repaired, a substitute keeps this original text for the operator.
     damaged = b'{%b,"custom":{%b}}' % (job.members, job.custom)
     try:
         options = _members(b"{%b}" % job.custom)
@@ -111,13 +112,16 @@ def build_callback(text: bytes, now: int) -> Job:
 
 def build_dead_job(jid: str | None, text: str, error: str, now: int) -> Job:
     """Build a dead job from invalid job JSON, keeping the valid fields so that its producer can still find it by id."""
+    # First, try to keep the job's id, type and arguments. If one is missing or invalid, continue after this block.
     with contextlib.suppress(InvalidJobError, KeyError, msgspec.DecodeError, RecursionError):
         members = _members(text)
         members.setdefault("jid", Raw(to_json(jid)))
         kept: dict[str, object] = {name: members[name] for name in ("jid", "jobtype", "args")}
+        # A job of the workflow type is a request to create a workflow and must never be stored, so change its type.
         if msgspec.json.decode(members["jobtype"]) == WORKFLOW_JOBTYPE:
             kept["jobtype"] = JOBTYPE
-        if bytes(members.get("custom", b"")).startswith(b"{"):
+        is_custom_an_object = bytes(members.get("custom", b"")).startswith(b"{")
+        if is_custom_an_object:  # Keep only the options that belong to the arguments.
             kept["custom"] = {
                 name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
             }
@@ -128,7 +132,7 @@ def build_dead_job(jid: str | None, text: str, error: str, now: int) -> Job:
     # Not even the id, type and arguments are usable, so the whole text becomes the argument of a substitute.
     wrapped = {"jobtype": JOBTYPE, "args": [text]}
     if jid is not None:
-        with contextlib.suppress(InvalidJobError):
+        with contextlib.suppress(InvalidJobError):  # If `jid` is invalid too, the substitute gets a new id.
             return mark_dead(read_job(to_json({"jid": jid, **wrapped}), now), error, now)
     return mark_dead(read_job(to_json({"jid": new_jid(), **wrapped}), now), error, now)
 

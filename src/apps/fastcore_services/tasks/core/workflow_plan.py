@@ -79,6 +79,7 @@ def read_plan(envelope: Job) -> Plan:
     options = _read_options(envelope)
     dedupe_seconds = options.dedupe_for or 0
     token_ttl = options.enqueue_token_ttl if options.enqueue_token else 0
+    # The workflow's record is what detects duplicates and resent requests, so it must outlast both of those periods.
     keep_seconds = max(options.track_seconds or KEEP_SECONDS, dedupe_seconds, token_ttl)
     _check_joins(steps)
     job_count = sum(step.job is not None for step in steps)
@@ -100,12 +101,14 @@ def read_plan(envelope: Job) -> Plan:
             _add_step(plan, number, step)
         except (InvalidJobError, msgspec.DecodeError) as error:
             raise InvalidJobError(f"invalid workflow step in `$.args[{number}]`: {error}") from None
-    [(jid, count)] = Counter([workflow.id, *plan.chosen_ids]).most_common(1)
+    id_counts = Counter([workflow.id, *plan.chosen_ids])
+    [(jid, count)] = id_counts.most_common(1)
     if count > 1:
         raise InvalidJobError(f"a workflow and its jobs must have distinct ids, but {count} have the id {jid!r}")
     plan.steps[result_step].is_required = True
     required = _mark_required(plan)
-    if any(plan.definitions[number].watches is not None for number in required):
+    requires_callback = any(plan.definitions[number].watches is not None for number in required)
+    if requires_callback:
         raise InvalidJobError("a workflow's result step must not be, or come after, a step with on_end or on_failure")
     return plan
 
@@ -139,7 +142,8 @@ def _read_options(envelope: Job) -> Custom:
     only_for_jobs = set(Custom.__struct_fields__).difference(_WORKFLOW_OPTIONS)
     job_options = _members(b"{%b}" % envelope.custom).keys() & only_for_jobs
     fields = envelope.queue, envelope.retry, envelope.priority, envelope.reserve
-    if job_options or fields != ("default", DEFAULT_RETRIES, DEFAULT_PRIORITY, RESERVE_SECONDS):
+    default_fields = "default", DEFAULT_RETRIES, DEFAULT_PRIORITY, RESERVE_SECONDS
+    if job_options or fields != default_fields:
         field = f"custom.{min(job_options)}" if job_options else "queue, retry, priority or reserve_for"
         raise InvalidJobError(f"a workflow must not set {field}; set it on the jobs of its steps")
     return envelope.options
@@ -166,10 +170,12 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
         plan.definitions[other].successors.append(number)
     step = Step(jid="", jobtype="", waits=len(predecessors), updated=plan.workflow.created)
     if wire.job is not None:
+        # An id that the producer has set overrides the generated one.
         job = read_job(to_json({"jid": new_jid(), **wire.job}), plan.workflow.created)
         options = job.options
         if job.is_workflow or options.bid:
             raise InvalidJobError("a step's job must not be a workflow, or have custom.bid")
+        # The job receives either the result of the step in `after`, or the failure of the step in `on_failure`.
         if options.takes_result and not after and wire.on_failure is None:
             raise InvalidJobError("custom.takes_result requires `after` or `on_failure`")
         definition.takes_result = options.takes_result
@@ -179,6 +185,7 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
         step.jobtype = job.jobtype
         definition.job = to_json(wire.job)
         plan.jobs[number] = job
+        # Keep the workflow for at least as long as clients may ask for the status of this step.
         plan.workflow.keep = max(plan.workflow.keep, options.track_seconds * 1000)
     plan.steps.append(step)
     plan.definitions.append(definition)

@@ -94,6 +94,7 @@ class WorkflowRun:
 
     def apply(self, events: Sequence[StepEvent]) -> None:
         """Record what has happened to the jobs of steps."""
+        # A step number beyond the size belongs to an earlier, larger workflow with the same id.
         events = [event for event in events if event.job.step < self.workflow.size]
         self._load_definitions([event.job.step for event in events])
         for event, step in zip(events, self._load([event.job.step for event in events]), strict=True):
@@ -116,6 +117,7 @@ class WorkflowRun:
         self.workflow.is_cancelled = True
         self._backlog.clear()
         for number, step in enumerate(self._load(range(self.workflow.size))):
+            # In these states, the step's job may still be stored: as waiting, running or dead.
             if step.was_enqueued and step.state in ("pending", "active", "failed"):
                 # Workers take jobs from the front. Starting at the back avoids competing with them for the same jobs.
                 self._backlog.appendleft(number)
@@ -164,11 +166,12 @@ class WorkflowRun:
         workflow = self.workflow
         workflow.backlog = list(self._backlog)
         workflow.updated = self._now
+        # At `wake_at`, maintenance deletes a finished workflow, or continues with the backlog of a running one.
         if workflow.is_finished:
             workflow.wake_at = self._now + max(workflow.keep, dead_ms if workflow.is_resumable else 0)
         else:
             workflow.wake_at = self._now if workflow.backlog else None
-        if workflow.state != "running":
+        if workflow.state != "running":  # Wake the clients that wait for the workflow.
             self.ended.append(workflow.id)
 
     # --- transitions ---
@@ -190,7 +193,7 @@ class WorkflowRun:
         if definition.on_failure and cause is None:
             self._end(number, "skipped")
             return 0
-        if not definition.job:
+        if not definition.job:  # A step without a job is a join.
             return self._join(number, [] if definition.is_empty_join else definition.after)
         error_argument = None if cause is None else self._error_argument(cause)
         return self._enqueue(number, error_argument)
@@ -221,6 +224,7 @@ class WorkflowRun:
         if argument is None and definition.takes_result:
             [source] = self._load(definition.after)
             [source_definition] = self._load_definitions(definition.after)
+            # Each successor of the source gets its own copy of the result.
             total = source.output_bytes * len(source_definition.successors)
             if total > FAN_OUT_BYTES_MAX:
                 message = f"the copies of a result for a group must have at most {FAN_OUT_BYTES_MAX} bytes, not {total}"
@@ -247,7 +251,7 @@ class WorkflowRun:
         step.jid = job.jid
         step.was_enqueued = True
         self._set_state(number, "active")
-        if job.died:
+        if job.died:  # The job could not be enqueued, and was stored as dead.
             self._end(number, "failed", to_json(job.failure_info()))
         return len(text)
 
@@ -293,7 +297,7 @@ class WorkflowRun:
         workflow = self.workflow
         if state == "active":
             workflow.active += change
-        elif state == "success" and step.jid:
+        elif state == "success" and step.jid:  # Only jobs are counted, and a join has no `jid`.
             workflow.succeeded += change
         elif state == "failed" and step.is_required:
             workflow.failed += change
@@ -311,6 +315,7 @@ class WorkflowRun:
         step.output_bytes = 0
         step.finished = None
         self.changed_steps[number] = step
+        # The step has ended, so wake the clients that wait for its job. A join has no job.
         if step.jid and state not in ("pending", "active"):
             self.ended.append(step.jid)
         return step
@@ -329,6 +334,7 @@ class WorkflowRun:
             return self._encode_failure("Expired", f"job {job.jid} expired before it started") if has_expired else b""
         if job.failure is None:
             return self._encode_failure("Killed", f"job {job.jid} was killed by an operator")
+        # `next_at` is the time of the next retry, and this job has none.
         return to_json({name: value for name, value in job.failure_info().items() if name != "next_at"})
 
     def _encode_failure(self, errtype: str, message: str) -> bytes:

@@ -46,7 +46,7 @@ def ack(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
         except BadRequestError as error:
             replies[index] = error_reply(error)
     for index, refused in zip(valid_indexes, store.report_each(reports, now), strict=True):
-        for rejection in refused.values():
+        for rejection in refused.values():  # Each report has one job, so it has at most one rejection.
             replies[index] = error_reply(rejection)
     return replies
 

@@ -39,7 +39,7 @@ class ClientConnection(Protocol):
         if server.passwords:
             fewest, most = HASH_ROUNDS
             self.salt = secrets.token_hex(8)
-            self.rounds = fewest + secrets.randbelow(most - fewest)
+            self.rounds = fewest + secrets.randbelow(most - fewest)  # The number of iterations of the password hash.
         self.password_hashes: list[str] = []
         """The password hashes that HELLO accepts. They are computed when the first request arrives."""
         self.password: str | None = None
@@ -65,16 +65,19 @@ class ClientConnection(Protocol):
         self._unsent: list[bytes] = []
         """Replies that did not fit into the output buffer. No requests are read or executed until they are sent."""
         self._postponed: list[bytes] = []
+        """Requests that are hidden from the executor while the output buffer is full."""
         self._closing = False
         self._half_closed = False
+        """Whether the client has stopped sending. It still receives its outstanding replies."""
         self._account = ""
+        """The key, derived from the client's address, to which the connection is charged until it logs in."""
         self._login_bytes: int | None = None
         """The input that is charged to the address, or None if the connection does not wait for a password."""
 
     def connection_made(self, connection: Connection) -> None:
         """Send the HI greeting, with a password challenge if one is required, and start the deadline for HELLO."""
         super().connection_made(connection)
-        if self.salt:
+        if self.salt:  # There is a salt only if a password is required.
             # Until it has sent the password, the connection is charged to its address, so that one host cannot exhaust
             # the broker.
             self._account = account_of(connection.peername[0] if connection.peername else "")
@@ -87,7 +90,7 @@ class ClientConnection(Protocol):
         if self.salt:
             peer = connection.peername
             self.address = peer[0] if isinstance(peer, tuple) else ""
-            greeting |= {"s": self.salt, "i": self.rounds}
+            greeting |= {"s": self.salt, "i": self.rounds}  # Faktory's names for the salt and the iterations.
         connection.set_deadline(self._server.hello_seconds)
         connection.write(protocol.simple("HI " + to_json(greeting).decode()))
 
@@ -119,8 +122,9 @@ class ClientConnection(Protocol):
         """
         if self.ended:
             return
-        if self._login_bytes is not None:
-            size = len(data) + LINE_OVERHEAD * (1 + data.count(b"\n"))
+        if self._login_bytes is not None:  # The connection still waits for a password.
+            line_count = 1 + data.count(b"\n")
+            size = len(data) + LINE_OVERHEAD * line_count
             if not self._server.login_bytes.acquire(self._account, size):
                 self._reject()
                 return
@@ -182,6 +186,7 @@ class ClientConnection(Protocol):
             return
         self.pending -= len(replies)
         if self.authenticated and not self.supports_extensions:
+            # Convert the error replies, which start with "-", to the form that Faktory clients expect.
             replies = [protocol.for_faktory(reply) if reply[:1] == b"-" else reply for reply in replies]
         self._unsent += replies
         # If the output buffer is full, hide the queued requests from the executor until `drained` calls this again.

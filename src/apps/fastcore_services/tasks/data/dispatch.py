@@ -50,6 +50,7 @@ class Dispatcher:
         self.started = time.time()
         self.command_count = 0
         self.watches = watches.Watches()
+        # The key is the (queue, weight) pairs. The size of a rotation is its number of queues.
         self._rotations: LRUCache[tuple[tuple[str, int], ...], RoundRobin] = LRUCache(
             ROTATION_QUEUES_MAX, getsizeof=len
         )
@@ -103,7 +104,7 @@ class Dispatcher:
             raise BadRequestError(f"a request must have at most {self.server.line_bytes} bytes (limits.line_bytes)")
         if not client.authenticated:
             return self._hello(client, command, rest, now)
-        handler = HANDLERS.get(command) or HANDLERS.get(command.upper())
+        handler = HANDLERS.get(command) or HANDLERS.get(command.upper())  # Most clients already send upper case.
         if handler is None:
             raise BadRequestError(f"unknown command {command[:20].decode('ascii', 'replace')}")
         return handler(self, client, rest, now)
@@ -123,7 +124,7 @@ class Dispatcher:
         client.supports_extensions = hello.fastcore is not None
         client.authenticate()
         if client.connection is not None:
-            client.connection.set_deadline(None)
+            client.connection.set_deadline(None)  # Cancel the deadline for HELLO.
         return OK
 
     def _register_worker(self, client: "ClientConnection", hello: Hello, rest: bytes, now: int) -> None:
@@ -141,6 +142,7 @@ class Dispatcher:
         if hello.beat_timeout is not None and not BEAT_TIMEOUT_MIN <= hello.beat_timeout <= BEAT_TIMEOUT_MAX:
             raise BadRequestError(f"beat_timeout must be between {BEAT_TIMEOUT_MIN:g} and {BEAT_TIMEOUT_MAX} seconds")
         timeout = None if hello.beat_timeout is None else int(hello.beat_timeout * 1000)
+        # The store keeps these fields as the worker's description, so omit the password hash and the list of jobs.
         fields = {name: value for name, value in read_members(rest).items() if name not in ("pwdhash", "holds")}
         client.worker = self.store.hello(hello.wid, fields, now, timeout)
         if hello.holds is None:

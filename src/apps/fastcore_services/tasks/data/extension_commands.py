@@ -127,7 +127,7 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
     def poll(now: int) -> bytes | None:
         # Send no jobs on this connection if the worker has replaced it with a newer one.
-        if 0 < client.epoch < worker.epoch:
+        if 0 < client.epoch < worker.epoch:  # The epoch is 0 if the client does not number its connections.
             return None
         if rotation is None:
             found = context.store.claim(worker, queues, request.n, now)
@@ -197,7 +197,7 @@ def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, no
         cancelled_jids = context.store.beat(worker, now, worker.rss_kb)
         return None if request.known.issuperset(cancelled_jids) else protocol.bulk(to_json(cancelled_jids))
 
-    jids = context.store.beat(worker, now, worker.rss_kb)
+    jids = context.store.beat(worker, now, worker.rss_kb)  # A heartbeat returns the worker's cancelled jobs.
     reply = protocol.bulk(to_json(jids))
     if request.wait and request.known.issuperset(jids):
         return DeferredReply(request.wait, poll, reply, ids=(cancellation_topic(worker.wid),))
@@ -211,7 +211,8 @@ def checkpoint(context: "Dispatcher", client: "ClientConnection", rest: bytes, n
     failed = reject_result(Done(step.jid, step.token, step.result))
     if failed is not None:
         raise BadRequestError(failed.message)
-    if not context.store.checkpoint(step.jid, step.token, Checkpoint(step.name, now, bytes(step.result))):
+    has_lease = context.store.checkpoint(step.jid, step.token, Checkpoint(step.name, now, bytes(step.result)))
+    if not has_lease:
         raise RejectedError(
             "STALE", f"the job's lease has ended; the result of step {step.name!r} was stored for its next attempt"
         )
@@ -237,7 +238,7 @@ def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
             return protocol.bulk(b"[%b]" % b",".join(statuses))
         case b"JOB":
             job = context.store.job(protocol.utf8(argument).decode())
-            return protocol.bulk(None if job is None else job.to_wire(0))
+            return protocol.bulk(None if job is None else job.to_wire(token=0))  # A lookup grants no lease.
         case b"WAIT":
             return _wait(context, protocol.utf8(argument).decode(), now)
     raise BadRequestError("TRACK subcommand must be GET, JOB, MANY, SET or WAIT")
@@ -249,7 +250,9 @@ def _is_status_request(request: bytes) -> bool:
 
 def _get_status(store: JobStore, client: "ClientConnection", jid: str, now: int) -> bytes:
     """Return the reply to TRACK GET. One lookup also serves the TRACK GET requests that are queued directly next."""
-    if not client.statuses or client.statuses[0][0] != jid:
+    # `client.statuses` holds (job id, reply) pairs that an earlier lookup has prepared, in the order of the requests.
+    is_prepared = bool(client.statuses) and client.statuses[0][0] == jid
+    if not is_prepared:
         client.statuses.clear()
         queued = takewhile(_is_status_request, islice(client.requests, LOOKUPS_MAX - 1))
         jids = [jid, *(request.removeprefix(TRACK_GET).decode() for request in queued)]
@@ -327,10 +330,13 @@ def new_group(definition: Batch, now: int) -> Group:
         if callback in (b"", b"null"):
             continue
         try:
+            # Validate the callback now, with null in place of the results that it will receive.
             job = read_job(callbacks.encode_callback(callback, b"null"), now)
             if job.is_workflow:
                 raise InvalidJobError("a batch's callback must not be a workflow")
-            callbacks.callback_id(callback)  # Unlike `read_job`, this rejects an invalid `jid` that is repeated.
+            # This call only validates. If the JSON has `jid` twice, `read_job` sees only the last value, but
+            # `callback_id` also rejects an invalid earlier one.
+            callbacks.callback_id(callback)
         except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
             raise BadRequestError(f"{name}: {error}") from None
         setattr(group, name, callback)
@@ -395,6 +401,7 @@ def scale(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     workers = context.store.list_workers(now)
     active_workers = sum(not worker.quiet and not worker.queues.isdisjoint(request.queues) for worker in workers)
     recommendation = context.server.demand.scale_reply(queues, now, request.wait, request.slots)
+    # `there` is the protocol's name for the current number of workers.
     return protocol.bulk(to_json({"there": active_workers, **recommendation}))
 
 

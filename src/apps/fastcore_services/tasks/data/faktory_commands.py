@@ -108,6 +108,7 @@ def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedErro
     if isinstance(error, RejectedError) and error.code == DUPLICATE:
         if client.supports_extensions:
             return protocol.simple(DUPLICATE)
+        # Faktory clients know only success and errors. They get an error only if a different job with this id runs.
         if is_harmless(f"{DUPLICATE} {error}"):
             return OK
     return error_reply(error)
@@ -183,7 +184,8 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
         if request.current_state in ("quiet", "terminate") and not worker.state:
             # The worker reports that it has stopped fetching jobs, so record that state ("quiet") in the store.
             store.signal_worker(worker.wid, "quiet")
-        cancelled = store.beat(worker, now, request.rss_kb if type(request.rss_kb) is int else 0)
+        rss_kb = request.rss_kb if type(request.rss_kb) is int else 0  # A malformed value does not fail the heartbeat.
+        cancelled = store.beat(worker, now, rss_kb)
     except StoreUnavailableError:
         # Report the store outage only to fastcore's SDK, which can switch to another broker. Other Faktory clients get
         # a normal reply, because a failed heartbeat might make them exit.
@@ -262,6 +264,7 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     job_filter = Filter(
         jids=None if criteria.jids is None else frozenset(criteria.jids),
         jobtype=criteria.jobtype,
+        # Despite its name, Faktory's `regexp` is a glob pattern.
         text=criteria.regexp,
     )
     jids = [job.jid for job in all_jobs(store, target, job_filter, now)]
@@ -277,22 +280,22 @@ def _latencies(context: "Dispatcher", names: list[str], now: int) -> dict[str, f
         names = list(oldest_by_queue)
     latencies = {}
     for name in names:
-        since = oldest_by_queue.get(name) or now
+        since = oldest_by_queue.get(name) or now  # An empty or unknown queue has a latency of 0.
         latencies[name] = (now - since) / 1000
     return latencies
 
 
 def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle QUEUE: pause, resume, remove or limit queues, or report their latency."""
-    words = rest.decode("utf-8", "replace").split()[: QUEUES_MAX + 1]
+    words = rest.decode("utf-8", "replace").split()[: QUEUES_MAX + 1]  # The subcommand is the extra word.
     if len(words) < 2:
         raise BadRequestError("QUEUE requires a subcommand followed by queue names or *")
     action, *names = words
     match action.upper():
         case "PAUSE":
-            context.store.pause(names, True)
+            context.store.pause(names, paused=True)
         case "RESUME" | "UNPAUSE":
-            context.store.pause(names, False)
+            context.store.pause(names, paused=False)
         case "REMOVE":
             context.store.remove_queues(names)
         case "LATENCY":

@@ -209,7 +209,8 @@ class GreenletExecutor:
         while not self._stopping:
             self._wakeup.wait(self._seconds_to_next())
             self._wakeup.clear()
-            self._log_blocking()  # Unlike the maintenance loop, this one never waits for the database.
+            # This check belongs here and not in the maintenance loop, which can be stuck waiting for the database.
+            self._log_blocking()
             now = self._clock()
             self._checked_at = now
             for jid in list(self._store.ended):

@@ -56,6 +56,7 @@ class InlineExecutor:
         self._full_until = 0
         """After a disk-full error, store maintenance is suspended until this time, in Unix milliseconds."""
         self._ready: dict[ClientConnection, None] = {}
+        """The clients that have requests to execute, as an ordered set."""
         self._disconnected: list[ClientConnection] = []
         self._unsynced_replies: list[tuple[ClientConnection, bytes | None]] = []
         self._has_work = gevent.event.Event()
@@ -123,7 +124,7 @@ class InlineExecutor:
             self._set_timer()  # This overlaps with the sync, which has already begun.
             if self._unsynced_replies and not self._reply_to_sole_client():
                 self._has_replies.set()
-            if self._ready:
+            if self._ready:  # Requests are left over. Let the event loop do its I/O before the next iteration.
                 yield_to_loop()
                 self._has_work.set()
         self._cancel_timer()
@@ -136,6 +137,7 @@ class InlineExecutor:
             self._cancel_timer()
             self._timer = gevent.get_hub().loop.timer(seconds)
             self._timer_at = at
+            # `update` refreshes the loop's cached time, which is stale after a long iteration.
             self._timer.start(self._on_timer, update=True)
 
     def _cancel_timer(self) -> None:
@@ -154,6 +156,7 @@ class InlineExecutor:
         job_due_ms = None
         if self._waiters and not self.failed:
             job_due_ms = self._store.next_due(self._waiters.queues(), now)
+        # `wakeup_seconds` is a Unix time. Only the last line converts it to a delay.
         wakeup_seconds = self._waiters.next_wakeup(job_due_ms, self._checked_at)
         tick_ms = None if self.failed else self._next_tick()
         if tick_ms is not None:
@@ -193,7 +196,7 @@ class InlineExecutor:
             # any, or this iteration's time is used up.
             if not self._ready or self._clock() >= until:
                 break
-        self._store.ended.clear()
+        self._store.ended.clear()  # The clients that waited for these jobs have been served.
 
     def _disconnect_worker(self, client: ClientConnection, worker: Worker, now: int) -> None:
         """Record that one of a worker's connections has closed."""
@@ -231,7 +234,7 @@ class InlineExecutor:
                     self._execute_batch(command, requests, now)
             clients = [client for client in clients if client.requests and not client.busy and not client.ended]
             if clients and self._clock() >= until:
-                self._ready |= dict.fromkeys(clients)
+                self._ready |= dict.fromkeys(clients)  # The next iteration serves them. The dict is an ordered set.
                 return
 
     def _take_requests(
@@ -241,7 +244,7 @@ class InlineExecutor:
 
         Stops after CLIENT_SLICE_MS, or when the next request must wait for the reply to an earlier one.
         """
-        began = 0
+        began = 0  # When the first request outside a batch started, or 0 if none has yet.
         joined_batch: list[tuple[ClientConnection, bytes]] | None = None
         while client.requests and not client.busy and not client.ended:
             command, _, rest = client.requests[0].partition(b" ")
@@ -281,7 +284,7 @@ class InlineExecutor:
                 replies = self._dispatcher.execute_batch(BATCH_HANDLERS[command], self._store, requests, now)
             except StoreUnavailableError as failure:
                 self.fail(str(failure))
-        replies = replies or [self._read_only()] * len(requests)
+        replies = replies or [self._read_only()] * len(requests)  # There are no replies if the store has failed.
         for (client, _), reply in zip(requests, replies, strict=True):
             self._reply_or_block(client, reply, now)
 
@@ -339,11 +342,13 @@ class InlineExecutor:
     def _reply_to_sole_client(self) -> bool:
         """Send the only queued reply from this greenlet if its sync finishes quickly. Return whether it was sent.
 
-        If clients take turns, this does nothing, because one client's request can execute during the other's sync.
+        This blocks the event loop briefly, so it is done only if the same client also got the previous reply. With
+        several clients, it is better to execute one's request during the other's sync.
         """
         client, reply = self._unsynced_replies[-1]
         is_sole = client is self._last_client and len(self._unsynced_replies) == 1
         self._last_client = client
+        # Take the ordinary path also for closing the connection (None), during a sync, or if other requests wait.
         if not is_sole or reply is None or self._is_syncing or self._ready or self.failed:
             return False
         try:

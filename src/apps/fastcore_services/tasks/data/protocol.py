@@ -50,6 +50,7 @@ class LineSplitter:
         # The first part continues the incomplete line, and the last part begins the next one.
         first, *others = data.split(b"\n")
         self._size += len(first)
+        # Some commands have a higher limit, so `_is_too_long` needs the start of the line to recognize them.
         if self._size > self.bytes_max and self._is_too_long(self._size, [*self._pieces[:_PREFIX_MAX], first]):
             return self._end([])
         if not others:

@@ -73,10 +73,12 @@ class TaskServer:
             is_tcp = sock.family != socket.AF_UNIX
             if is_tcp:
                 _enable_keepalive(sock)
+            listener_clients = self._clients_by_listener.setdefault(sock, set())
+            create_client = partial(self._new_client, listener_clients)
             server = Server(
                 reactor,
                 sock,
-                partial(self._new_client, self._clients_by_listener.setdefault(sock, set())),
+                create_client,
                 connections_max=self._connections,
                 tls=self._tls if is_tcp else None,
                 rejection=REJECTION,

@@ -44,7 +44,7 @@ class WaiterRegistry:
         waiter.timer = self._wheel.set(now / 1000 + deferred.seconds, waiter)
         for names, index in ((deferred.queues, self._by_queue), (deferred.ids, self._by_jid)):
             for name in names:
-                index.setdefault(name, {})[waiter] = None
+                index.setdefault(name, {})[waiter] = None  # The dict is an ordered set, so the oldest comes first.
         return waiter
 
     def remove(self, client: ClientConnection) -> None:
@@ -98,8 +98,9 @@ class WaiterRegistry:
     def expire(self, now: int) -> list[Waiter]:
         """Mark the blocked requests whose deadline has passed as timed out, and return them without removing them."""
         found: list[Waiter] = self._wheel.advance(now / 1000)
-        if self._interrupted:
-            found = list(dict.fromkeys([*found, *filter(self.has, self._interrupted)]))
+        if self._interrupted:  # An interrupted request times out at once, unless it has been answered meanwhile.
+            still_blocked = filter(self.has, self._interrupted)
+            found = list(dict.fromkeys([*found, *still_blocked]))  # The dict removes duplicates and keeps the order.
             self._interrupted.clear()
         for waiter in found:
             waiter.timed_out = True

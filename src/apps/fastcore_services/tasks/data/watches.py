@@ -73,8 +73,8 @@ class Watches:
                 "broker",
             )
         for jid in new:
-            self._link(watch, jid, jid)
-        watch.changed |= dict.fromkeys(jids)
+            self._link(watch, jid, parent=jid)  # The job is not known to wait for another one yet.
+        watch.changed |= dict.fromkeys(jids)  # Have all of them looked up, because they may have ended already.
         return watch
 
     def remove(self, client: "ClientConnection", jids: Iterable[str]) -> None:
@@ -102,6 +102,7 @@ class Watches:
 
         The jobs in `audited` are looked up too, in case the store did not report their end.
         """
+        # `watch.changed` is an ordered set of the jobs that must be looked up.
         unreported = {jid for jid in audited if jid not in watch.changed}
         watch.changed |= dict.fromkeys(unreported)
         ended: dict[str, Raw] = {}
@@ -127,7 +128,7 @@ class Watches:
                     self._unlink(watch, jid)
                     self._link(watch, jid, parent)
                     watch.changed[jid] = None  # The parent may have ended before it was linked.
-        except BaseException:
+        except BaseException:  # Restore the marks, so that the next call looks these jobs up.
             watch.changed |= dict.fromkeys(jids)
             raise
         self.remove(watch.client, ended)
@@ -160,7 +161,8 @@ def watch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, n
     watches = context.watches
     watch = watches.add(client, request.jids, now)
     audited: list[str] = []
-    if abs(now - watch.audited_at) >= AUDIT_MS:
+    # From time to time, look up some jobs even though the store has not reported their end.
+    if abs(now - watch.audited_at) >= AUDIT_MS:  # `abs` covers a clock that was set back.
         watch.audited_at = now
         audited = list(islice(watch.jobs, AUDIT_JOBS))
         for jid in audited:

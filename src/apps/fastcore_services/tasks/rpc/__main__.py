@@ -20,10 +20,11 @@ async def serve(settings: ServerSettings) -> None:
     stopping = asyncio.Event()
 
     def stop_at_end_of_input() -> None:
-        if not os.read(0, 1):
+        if not os.read(0, 1):  # File descriptor 0 is standard input.
             stopping.set()
 
-    server = Server(settings, lambda address: print(address, flush=True))
+    # The server reports the address of each failed login to the broker, through standard output.
+    server = Server(settings, report=lambda address: print(address, flush=True))
     asyncio.get_running_loop().add_reader(0, stop_at_end_of_input)
     await server.start()
     await stopping.wait()
@@ -40,6 +41,7 @@ def main() -> None:
     files_line = sys.stdin.buffer.readline()
     if not files_line.endswith(b"\n"):
         return  # The broker stopped before it sent the settings.
+    # This process may lack the privileges to read the TLS files, so it receives their contents, in hex.
     root_only_files.update({file: bytes.fromhex(data) for file, data in json.loads(files_line).items()})
     try:
         asyncio.run(serve(ServerSettings.model_validate_json(settings_line)))

@@ -36,7 +36,7 @@ def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Findin
                 f"{address} is reachable from other machines, so the broker must have a password",
             )
     yield from check_tls(grpc.tls, (*section, "tls"))
-    if grpc.tls is not None and grpc.tls.minimum_version != "1.2":
+    if grpc.tls is not None and grpc.tls.minimum_version != "1.2":  # 1.2 is the default.
         yield (*section, "tls", "minimum_version"), "the gRPC library does not support this setting; remove it"
 
 

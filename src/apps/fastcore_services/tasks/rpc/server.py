@@ -66,7 +66,9 @@ class Server:
     """Serves the Queue service. The constructor raises OSError if an address cannot be bound."""
 
     def __init__(self, settings: ServerSettings, report: Reporter):
-        for handler in logging.root.handlers:  # The name of the logger that grpcio uses is private.
+        # Keep errors that clients cause out of the log. The filter goes on the handlers, because the name of grpcio's
+        # logger is private.
+        for handler in logging.root.handlers:
             handler.addFilter(_is_server_fault)
         self._settings = settings
         password = settings.passwords[0] if settings.passwords else ""

@@ -47,4 +47,5 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         loaded_versions = versions
         return configuration
 
+    # The last argument makes gRPC require a client certificate.
     return grpc.dynamic_ssl_server_credentials(read(), reload_if_changed, tls.ca_file is not None)

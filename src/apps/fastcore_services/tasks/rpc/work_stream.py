@@ -204,6 +204,7 @@ class WorkStream:
         """Forward the worker's job outcomes to the broker, batching those that arrive while a request is in flight."""
         while True:
             requests = await self._inbox.take()
+            # Send the progress updates before the outcomes, because the broker ignores those of an ended job.
             updates = []
             for request in requests:
                 updates += [self._send_progress(progress) for progress in request.progress]
@@ -233,7 +234,8 @@ class WorkStream:
         try:
             return Report(member, jid, self._endpoint.check_size(to_json(fields)))
         except CallError as error:
-            if fields.pop("result", None) is None:
+            result = fields.pop("result", None)
+            if result is None:  # The report is too large for another reason.
                 raise
             failure = {"errtype": "ResultTooLarge", "message": f"the task succeeded, but {error}", "final": True}
             return self._encode_report("failed", jid, fields | failure)
@@ -241,7 +243,7 @@ class WorkStream:
     async def _send(self, reports: list[Report]) -> list[Any]:
         """Send job outcomes to the broker in one request. Return a `Refusal` message for each rejected one."""
         outcome_arrays = []
-        for member in CONVERTERS:
+        for member in CONVERTERS:  # The request has one JSON array for each kind of outcome.
             texts = [report.text for report in reports if report.member == member]
             outcome_arrays.append(b'"%b":[%b]' % (member.encode(), b",".join(texts)))
         try:

@@ -82,6 +82,7 @@ class QueueCounters:
         """Number of jobs, by queue, whose worker disconnected or timed out while running them."""
         self.service_seconds: dict[str, float] = {}
         self.labels = Labels()
+        # This small private registry serves until the service passes its own to `use_registry`.
         self.use_registry(Metrics(series_max=64, slots_max=1))
 
     def use_registry(self, metrics: Metrics) -> None:

@@ -59,7 +59,9 @@ class JobHistory:
         self._lock = threading.Lock()
         """Makes a query wait for a flush that is in progress."""
         self._position = 0
+        """The position of the latest record: its finish time in microseconds, made unique."""
         self._not_before = 0
+        """The earliest time of the next timed flush. The pause grows with the size of the previous flush."""
         self.flush_at: int | None = None
 
     def add(self, endings: Iterable[Ending], now: int) -> None:
@@ -80,6 +82,7 @@ class JobHistory:
             if endings:
                 self._not_before = now + FLUSH_MS_PER_JOB * len(endings)
             for start in range(0, len(endings), CHUNK_SIZE):
+                # If an id has ended twice, the dict keeps only its latest record.
                 records = {ending.job.jid: self._encode(ending) for ending in endings[start : start + CHUNK_SIZE]}
                 try:
                     self._records.write(sorted(records.values()), now)
@@ -111,7 +114,7 @@ class JobHistory:
         position, _, jid = (after or "").partition(":")
         if not after:
             self.flush(now)  # The first page must include the jobs that are still buffered.
-        elif not 0 <= int(position) < 1 << 63 or not jid.isprintable():
+        elif not 0 <= int(position) < 1 << 63 or not jid.isprintable():  # A position is a signed 64-bit integer.
             raise ValueError(f"invalid cursor {after!r}")
         found: list[FinishedJob] = []
         before = (int(position), jid) if after else None

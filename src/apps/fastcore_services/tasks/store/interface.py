@@ -102,7 +102,7 @@ def count_states(queues: Collection[QueueStats], dead: int) -> dict[State, int]:
     return {
         "ready": sum(queue.ready for queue in queues),
         "held_back": sum(queue.held_back for queue in queues),
-        "scheduled": sum(queue.delayed - queue.retries for queue in queues),
+        "scheduled": sum(queue.delayed - queue.retries for queue in queues),  # `delayed` includes the retries.
         "retries": sum(queue.retries for queue in queues),
         "leased": sum(queue.leased for queue in queues),
         "dead": dead,
@@ -199,7 +199,8 @@ class Track(Struct, omit_defaults=True):
         needs_success = parent.pending_callbacks().get(jid)
         if needs_success is None:
             return None
-        if needs_success and parent.ended > parent.done:
+        has_failed_member = parent.ended > parent.done
+        if needs_success and has_failed_member:
             failure = {"errtype": "BatchFailed", "message": f"a job of batch {parent.bid} is dead or was cancelled"}
             return cls(jid, "dead", failure=failure, waits_for=parent.bid)
         return cls(jid, "pending", waits_for=parent.bid)

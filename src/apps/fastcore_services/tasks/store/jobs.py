@@ -100,7 +100,7 @@ class JobsMixin(HistoryMixin):
             return info | {"state": "dead", "reasons": [reason]}
         if stored.is_leased:
             holder = f"worker {stored.worker}" if stored.worker else "a client without a worker ID"
-            until = self.track(jid, now).reserve_until or format_time(now)
+            until = self.track(jid, now).reserve_until or format_time(now)  # The lease may just have ended.
             suffix = "; cancellation was requested" if stored.state == CANCELLED else ""
             return info | {"state": "leased", "reasons": [f"the job is leased to {holder} until {until}{suffix}"]}
         queue = next((queue for queue in self.queues(now) if queue.name == job.queue), QueueStats(name=job.queue))

@@ -66,7 +66,9 @@ class RoundRobin:
                     self._times[queue] -= self._strides[queue]
                 active.remove(queue)
             if not any(payloads_by_queue.values()):
-                self._clock = previous_clock  # A queue that lost a shared limit's capacity to another one must be next.
+                # Nothing was leased, so undo the clock's advance. A queue that has lost the capacity of a shared limit
+                # to another queue then stays next in line.
+                self._clock = previous_clock
             # Interleave the jobs in the order of their turns.
             remaining = {queue: iter(payloads) for queue, payloads in payloads_by_queue.items()}
             for queue in turns:
@@ -82,6 +84,8 @@ class RoundRobin:
         """
         times = self._times
         strides = self._strides
+        # This is stride scheduling: the queue with the lowest virtual time is next. No queue starts behind the clock,
+        # so an idle one cannot save up turns. A sorted list is a valid heap.
         heap = sorted((max(times[queue], self._clock), position, queue) for position, queue in enumerate(active))
         self._clock = heap[0][0]
         if len(active) == 1:

@@ -15,9 +15,11 @@ class SchedulesMixin:
     def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
         """Call `edit` on a copy of the stored schedules, save its changes atomically, and return the previous ones.
 
-        `edit` must replace schedules instead of modifying them. It is called again if another broker interferes.
-        Unless `names` is None, it needs only those schedules and the declared ones. An application can have one
-        schedule per customer, which are too many to read for each announcement of each worker.
+        Args:
+            edit: Must replace schedules instead of modifying them. It is called again if another broker changes them
+                at the same time.
+            names: The schedules that `edit` needs besides those declared in code, or None for all. This saves reading
+                every schedule whenever a worker announces its own, as an application can have one per customer.
         """
         raise NotImplementedError
 
@@ -64,7 +66,7 @@ class SchedulesMixin:
                 return
             if not old.declared_by:
                 del table[name]
-            elif old.paused:
+            elif old.paused:  # Only retire it, so that it is still paused if a worker declares it again.
                 table[name] = replace(old, retired=now)
             else:
                 raise RejectedError(

@@ -57,7 +57,8 @@ class WorkflowChanges:
             full: The error for a new workflow, if the store has no capacity for it.
         """
         existing = self._existing(plan)
-        if existing is not None and existing.token and existing.token == plan.workflow.token:
+        is_resent = existing is not None and existing.token and existing.token == plan.workflow.token
+        if is_resent:
             return None
         error = self._id_conflict(existing) or full or self._job_conflict(plan)
         if error is None:
@@ -71,6 +72,7 @@ class WorkflowChanges:
             return
         log.warning("workflow %s could not be enqueued: %s", plan.workflow.id, error)
         existing = self._existing(plan)
+        # The failed workflow can be stored only if its own id is free. The refusal was then caused by one of its jobs.
         if self._id_conflict(existing) is None:
             errtype = "IdInUse" if error.code == ID_IN_USE else "NotUnique"
             self._create(plan, existing, (errtype, str(error)))
@@ -91,6 +93,7 @@ class WorkflowChanges:
                 f"workflow {existing.id} was cancelled; wait for its running steps to stop before you reuse its id"
             )
             return RejectedError(ID_IN_USE, message)
+        # `runs` has the workflows that this transaction has already created or changed.
         if existing.id in self.runs or self._now < existing.blocks_until:
             return RejectedError(DUPLICATE, "a workflow with this id exists or has recently succeeded")
         return None
@@ -99,7 +102,9 @@ class WorkflowChanges:
         """Return an error if an id in `plan`, or the unique key of one of its first jobs, is already taken."""
         chosen = set(plan.chosen_ids)
         taken = self._txn.ids_in_use([job for job in plan.jobs.values() if job.jid in chosen])
+        # The workflow's own id must not be that of a job. The result is a dict, whose keys are added.
         taken += self._reader.job_states([plan.workflow.id], self._now)
+        # A step of another workflow that has not run yet has no job, but it has reserved its id.
         steps = self._reader.find_steps([plan.workflow.id, *chosen])
         taken += [jid for jid, (_, _, step) in steps.items() if step.state in ("pending", "blocked")]
         if taken:
@@ -156,7 +161,7 @@ class WorkflowChanges:
         if run is None:
             return
         workflow = run.workflow
-        if workflow.backlog:
+        if workflow.backlog:  # `finish` starts the backlog of every open workflow that is not cancelled.
             if workflow.is_cancelled:
                 run.cancel_jobs(BUDGET_BYTES)
             return
@@ -176,6 +181,6 @@ class WorkflowChanges:
         budget = BUDGET_BYTES
         for run in self.runs.values():
             budget = run.advance(budget)
-            run.finish(int(self._rules.dead_days * 86_400_000))
+            run.finish(dead_ms=int(self._rules.dead_days * 86_400_000))
         # A run accounts for the jobs that it starts, so the events that those have caused are not needed.
         self._txn.step_events.clear()

@@ -62,8 +62,9 @@ class WorkflowMixin:
             plan = read_plan(envelope)
             # If the database's result is lost, the change is repeated, and the token identifies its first attempt.
             plan.workflow.token = plan.workflow.token or new_jid()
-            full = self._check_capacity(plan.jobs.values(), now)
-            refusal = self._change_workflow(envelope.jid, now, lambda changes: changes.accept(plan, full))
+            # `accept` decides whether to return this error, because a resent request succeeds even in a full store.
+            capacity_error = self._check_capacity(plan.jobs.values(), now)
+            refusal = self._change_workflow(envelope.jid, now, lambda changes: changes.accept(plan, capacity_error))
         except InvalidJobError as error:
             refusal = RejectedError("ERR", str(error))
         except RejectedError as error:
@@ -120,6 +121,7 @@ class WorkflowMixin:
         if after and not 0 <= int(created) <= TIME_MAX:
             raise ValueError(f"invalid cursor {after!r}")
         before = (int(created), id) if after else None
+        # With a filter on the state, more than `limit` workflows may have to be examined to fill the page.
         scan_max = SCAN_MAX if state else min(limit, SCAN_MAX)
         found: list[WorkflowInfo] = []
         for scanned, workflow in enumerate(self._read_workflows(lambda reader: reader.page(before, scan_max)), 1):
@@ -140,6 +142,7 @@ class WorkflowMixin:
         """
         found = self._read_workflows(lambda reader: _track(reader, known.jid))
         candidates = [track for track in (*found, known) if track.state != "unknown"]
+        # An id can be reused. Prefer a status that has not ended yet, and then the most recently updated one.
         return max(candidates, key=lambda track: (not track.is_final, track.updated_at or ""), default=known)
 
 
@@ -199,11 +202,11 @@ def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
     track = Track(id, "cancelled" if workflow.is_cancelled else "pending", workflow=id)
     if workflow.has_result:
         [result_step] = reader.steps(id, [workflow.result_step])
-        track = _track_step(reader, id, id, workflow.result_step, result_step)
+        track = _track_step(reader, jid=id, id=id, number=workflow.result_step, step=result_step)
     elif workflow.state != "running" and not workflow.is_cancelled:
         for number, step in enumerate(reader.steps(id, range(workflow.size))):
             if step.is_required and step.state == workflow.state:
-                track = _track_step(reader, id, id, number, step)
+                track = _track_step(reader, jid=id, id=id, number=number, step=step)
                 break
     # Progress is the share of the jobs that have succeeded. Callbacks may still be pending after the result.
     track.percent = 100 * workflow.succeeded // max(1, workflow.jobs)
@@ -222,7 +225,7 @@ def _track_step(reader: WorkflowReader, jid: str, id: str, number: int, step: St
     if step.cause is not None:
         number = step.cause
         [step] = reader.steps(id, [step.cause])
-        track.waits_for = step.jid or id
+        track.waits_for = step.jid or id  # A join has no job, so name the workflow instead.
     if step.state in ("pending", "active"):
         return track
     output = reader.outputs(id, [number])[0] if step.output_bytes else b""

@@ -84,7 +84,7 @@ class InProcessBroker(LocalBroker):
         with self._mutex:
             try:
                 encoded_reply = self._dispatcher.execute(self._client, request, self._now())
-            except StoreResizedError:
+            except StoreResizedError:  # The write was too large. The store has grown, so repeat the command.
                 self._store.continue_workflows(self._now())
                 encoded_reply = self._dispatcher.execute(self._client, request, self._now())
             self._store.reclaim_memory()
@@ -95,6 +95,7 @@ class InProcessBroker(LocalBroker):
                 if context is not None:
                     context.cancelled = True
         reader = ReplyReader()
+        # No command blocks here. One that would have to wait gets the reply for its timeout at once.
         reader.feed(encoded_reply.timeout_reply if isinstance(encoded_reply, DeferredReply) else encoded_reply)
         reply: bytes | RejectedError | None = reader.next_reply()
         if isinstance(reply, RejectedError):
@@ -107,7 +108,9 @@ class InProcessBroker(LocalBroker):
 
     def _is_duplicate(self, job: NewJob) -> bool:
         text = to_json(job)
-        self._check_size((b"WORKFLOW PUSH " if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH ") + text)
+        # Apply the size limit to the request line that a real broker would receive.
+        command = b"WORKFLOW PUSH " if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH "
+        self._check_size(command + text)
         with self._mutex:
             try:
                 return self._store.is_duplicate(read_job(text, self._now()), self._now())
@@ -142,11 +145,14 @@ class InProcessBroker(LocalBroker):
     def _next_job(self) -> ReceivedJob | None:
         """Lease the next job, or return None if none can start now."""
         with self._mutex:
-            if not self._busy and self._wid != self._app.hooks.worker_id("test"):  # A test has registered a hook.
+            # The worker's id depends on the app's hooks. If a test has registered one, reconnect with the new id, but
+            # not while a job runs under the old one.
+            if not self._busy and self._wid != self._app.hooks.worker_id("test"):
                 self._connect()
             queues = self._queues()
+            # One fetch may name at most QUEUES_MAX queues.
             for start in range(0, len(queues), QUEUES_MAX):
-                for job in self.fetch(queues[start : start + QUEUES_MAX], 1, 0):
+                for job in self.fetch(queues[start : start + QUEUES_MAX], n=1, wait=0):
                     self._busy.add(job.jid)
                     return job
         return None
@@ -173,8 +179,12 @@ class InProcessBroker(LocalBroker):
 
     def _explain_wait(self, jid: str, status: JobStatus) -> dict[str, Any] | None:
         """Return why the job cannot run, or else why a job that it waits for cannot. The caller holds the mutex."""
-        jids = [status.waits_for or jid]
-        workflow = self._store.workflow(status.workflow or jid, self._now())
+        # A step or callback that is not enqueued yet has no job to explain, so examine what it waits for.
+        blocker_id = status.waits_for or jid
+        jids = [blocker_id]
+        # Any step of the job's workflow may be the one that is stuck. `jid` can also be the id of a workflow itself.
+        workflow_id = status.workflow or jid
+        workflow = self._store.workflow(workflow_id, self._now())
         if workflow:
             jids += [step.jid for step in workflow.steps]
         for candidate in jids:
@@ -188,7 +198,8 @@ class InProcessBroker(LocalBroker):
         Raises RuntimeError if there is no timeout and the job can never end.
         """
         with self._mutex:
-            # A task that waits for another job does not count as busy meanwhile.
+            # If the caller is itself a running task, take it out of `_busy` until the wait is over. Other threads wait
+            # for busy jobs, and this one makes no progress meanwhile.
             context = running()
             waiting_jids = set() if context is None else self._busy & {context.id}
             self._busy -= waiting_jids

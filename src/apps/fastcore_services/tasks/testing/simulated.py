@@ -82,7 +82,7 @@ class Broker(InProcessBroker):
 
     def _run_until(self, has_ended: Callable[[], bool], timeout: float) -> None:
         """Run jobs and advance the clock until `has_ended()`, or until `timeout` simulated seconds have passed."""
-        end = self.clock.ms + round(min(timeout * 1000, YEAR_MS))
+        end = self.clock.ms + round(min(timeout * 1000, YEAR_MS))  # The timeout may be infinite.
         real_deadline = time.monotonic() + timeout
         while True:
             self._drain()
@@ -111,7 +111,7 @@ class Broker(InProcessBroker):
             return
         # The caller is a running task. Jobs run one at a time, so advance the clock without starting other jobs.
         before_deadline = round(context.deadline * 1000) - 1  # One millisecond later, the job's lease may expire.
-        times_out = self.clock.ms < before_deadline < end - 1
+        times_out = self.clock.ms < before_deadline < end - 1  # The deadline is still ahead, and comes before `end`.
         while self._step(before_deadline if times_out else end):
             pass
         if times_out:
@@ -131,7 +131,7 @@ class Broker(InProcessBroker):
             now = self.clock.ms
             times = (self._store.next_at(), self._store.next_due(self._queues(), now))
             upcoming = [at for at in times if at is not None and at > now]
-            at = min(upcoming, default=end + 1)
+            at = min(upcoming, default=end + 1)  # If nothing is upcoming, any time after `end` gives the right result.
             self.clock.ms = max(now, min(at, end))
             self._store.tick(self.clock.ms)
             return at <= end

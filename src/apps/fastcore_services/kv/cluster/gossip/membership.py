@@ -174,10 +174,14 @@ class Membership:
         self._table.merge(MemberUpdate(node, incarnation, ALIVE, profile))
         self._actions: list[Action] = []
         self._now: float | None = None
+        """The caller's clock at the last step."""
         self._time = 0.0
+        """The protocol's own clock, which skips pauses of the process. All deadlines use it."""
         self._next_probe_at = 0.0
         self._number = random.getrandbits(32)
+        """The counter from which pings get their sequence numbers."""
         self._round: list[int] = []
+        """The members that remain to be probed in this round."""
         self._probe: _Probe | None = None
         self._nacks = 0
         self._relays: dict[int, _Relay] = {}
@@ -239,7 +243,7 @@ class Membership:
             self._apply_update(update)
         match message:
             case Ping(sender, number, to=to):
-                if to in (0, self.node):
+                if to in (0, self.node):  # The ID 0 addresses any node.
                     self._send(source, Ack(self.node, number, self._select_updates(sender)))
             case PingRequest(_, number, to=to, host=host, port=port):
                 if len(self._relays) < RELAYS_MAX:
@@ -249,11 +253,11 @@ class Membership:
                     ping_number = self._ping(to, (host, port))
                     self._relays[ping_number] = _Relay(source, number, until)
             case Ack(sender, number):
-                if relay := self._relays.pop(number, None):
+                if relay := self._relays.pop(number, None):  # The ping was on behalf of another member.
                     self._send(relay.to, Ack(self.node, relay.number, self._select_updates(sender)))
                 elif self._probe and self._probe.number == number:
                     self._probe = None
-                    self._adjust_health(-1)
+                    self._adjust_health(-1)  # A successful probe suggests that this node is healthy.
             case Nack(_, number):
                 if self._probe and self._probe.number == number:
                     self._nacks += 1
@@ -305,6 +309,7 @@ class Membership:
         self._expire_suspects()
         if self._time >= self._next_probe_at:
             self._end_probe()
+            # `health` is 0 on a healthy node. As in Lifeguard, a node that is slow itself probes less often.
             self._next_probe_at = self._time + self.options.interval * (1 + self.health)
             self._begin_probe()
             self._ping_dead_members()
@@ -343,6 +348,7 @@ class Membership:
             self._send(
                 self._address(node), PingRequest(self.node, probe.number, updates, probe.node, target.host, target.port)
             )
+        # The infinite deadline keeps this from being repeated. `_end_probe` ends the probe at the next interval.
         self._probe = probe._replace(helpers=len(helpers), until=inf)
 
     def _end_probe(self) -> None:
@@ -353,6 +359,7 @@ class Membership:
         self._probe = None
         # The probe failed. Each member that we asked to probe the target should at least have sent a negative reply
         # (nack). Missing nacks suggest a problem on this node, so lengthen its own timeouts.
+        # If there were no helpers to ask, the failure itself counts once.
         self._adjust_health(probe.helpers - self._nacks if probe.helpers else 1)
         update = self._table.known.get(probe.node)
         if update and update.up:
@@ -374,6 +381,7 @@ class Membership:
         As in the Lifeguard paper, the time shrinks logarithmically as more members confirm the suspicion.
         """
         others = sum(member.up for member in self._table) - 2  # All members except this one and the suspect.
+        # Gossip needs longer to spread in a larger cluster, so the minimum grows with the logarithm of its size.
         minimum = self.options.suspicion_multiplier * max(1.0, log10(others + 2)) * self.options.interval
         expected_confirmations = min(WITNESSES - 1, others)
         if expected_confirmations < 1:
@@ -391,7 +399,8 @@ class Membership:
         """
         dead = [member for member in self._table if member.state == DEAD]
         seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
-        targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
+        targets = [(member.node, self._address(member.node)) for member in dead]
+        targets += [(0, seed) for seed in seeds]  # A seed's ID is unknown, and the ID 0 addresses any node.
         alone = not any(member.up and member.node != self.node for member in self._table)
         # An isolated member tries all targets. Any other pings one per interval, which bounds the traffic.
         if not alone:

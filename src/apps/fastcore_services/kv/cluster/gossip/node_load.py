@@ -49,6 +49,7 @@ class LoadMonitor:
         tenths_of_core = round(10 * (usage.cpu - before.cpu) / elapsed)
         self.load = min(100, 10 * tenths_of_core)
         syncs = usage.syncs - before.syncs
+        # Compare the mean fsync time with the limit, unless a very large write has slowed even a healthy disk.
         if syncs and not usage.bulk and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall:
             self._stalled_until = now + STALL_COOLDOWN
         self._sampled_at = now

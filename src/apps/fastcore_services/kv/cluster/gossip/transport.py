@@ -124,6 +124,7 @@ class Gossip:
 
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
+        # The first secret is the current one. The others are only accepted.
         packet = sign_datagram(self._secrets[0], Datagram(self.cluster_id, message))
         host, port = to
         if ip := self._addresses.get(host):
@@ -151,13 +152,13 @@ class Gossip:
             failed_logins.record("peer_secret in gossip", host)
         elif datagram.cluster_id != self.cluster_id:
             self._on_outsider(datagram, source)
-        elif not isinstance(datagram.message, Greeting):
+        elif not isinstance(datagram.message, Greeting):  # A greeting matters only to a node outside the cluster.
             self._execute(self.member.step(time.monotonic(), datagram.message, source))
 
     def _resolve(self, to: Address) -> str:
         """Look up and remember the IP address of a host. Return "" if the lookup fails."""
         host, port = to
-        self._recent_lookups[host] = None
+        self._recent_lookups[host] = None  # This expiring set limits how often a host is looked up.
         flags = socket.AI_V4MAPPED if self._socket.family == socket.AF_INET6 else 0
         try:
             found = socket.getaddrinfo(host, port, self._socket.family, socket.SOCK_DGRAM, flags=flags)

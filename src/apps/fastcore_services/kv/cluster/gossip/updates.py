@@ -59,6 +59,7 @@ class MemberUpdate(Struct, frozen=True, array_like=True):
 def merge_updates(current: MemberUpdate, other: MemberUpdate) -> MemberUpdate:
     """Merge two updates about the same member. Return `current` itself if `other` adds nothing."""
     if (current.incarnation, current.state) != (other.incarnation, other.state):
+        # As in SWIM, the higher incarnation wins, and within one incarnation the more severe state.
         return max(current, other, key=lambda update: (update.incarnation, update.state))
     if current.witnesses == other.witnesses:
         return current
@@ -91,6 +92,7 @@ class MemberTable:
         if merged is known:
             return False
         self.known[update.node] = merged
+        # The change must be gossiped, so queue the member and restart the count of its transmissions.
         self._send_order.setdefault(update.node)
         self._transmissions[update.node] = 0
         return True
@@ -107,11 +109,13 @@ class MemberTable:
         goes to the least recently sent updates, so that members eventually receive any that they missed.
         """
         chosen = dict.fromkeys(node for node in first if node in self.known)
+        # The recent changes that were sent least often come first.
         fresh = sorted(self._transmissions, key=self._transmissions.__getitem__)
         fresh_slots = count - count // 4 - len(chosen)
         chosen |= dict.fromkeys(fresh[:fresh_slots])
         others = (node for node in self._send_order if node not in chosen)
         chosen |= dict.fromkeys(islice(others, count - len(chosen)))
+        # As in SWIM, a change counts as recent for a number of transmissions that is logarithmic in the cluster's size.
         transmissions_max = RETRANSMIT_MULTIPLIER * ceil(log10(len(self.known) + 1))
         for node in chosen:
             del self._send_order[node]

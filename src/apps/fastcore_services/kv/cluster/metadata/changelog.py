@@ -48,7 +48,7 @@ def describe_skew(skewed: dict[int, float], offsets: Mapping[int, float]) -> Ite
         if abs(offset) > SKEW_MAX and not is_reported:
             skewed[node] = offset
             yield WARNING, None, f"clock skew: the clock of node {node} is {describe_offset(offset)}"
-        elif node in skewed and abs(offset) < SKEW_MAX / 2:
+        elif node in skewed and abs(offset) < SKEW_MAX / 2:  # The lower threshold keeps the reports from flapping.
             del skewed[node]
             yield INFO, None, f"the clock of node {node} is synchronized again"
 

@@ -179,7 +179,8 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
     # the old entry as failed and replaced. If the old member is in fact running, it clears both marks by sending Join
     # again.
     for other in list(cluster.nodes.values()):
-        has_same_number = node.alias == (other.alias or other.id)
+        configured_number = other.alias or other.id  # `alias` is 0 while the ID is the configured number.
+        has_same_number = node.alias == configured_number
         has_same_address = (node.host, node.port) == (other.host, other.port)
         if has_same_number or has_same_address:
             cluster = _with_node(cluster, replace(other, failed=True, replaced=True))

@@ -47,6 +47,7 @@ class MetadataWriter:
         If `command` is None, nothing changes and `callback` receives the metadata's current epoch (version number).
         """
         if len(self._pending) >= PENDING_MAX:
+            # The epoch 0 tells the caller that the command has no result.
             callback(0, "too many metadata changes are pending; try again later")
             return
         self._pending.append(_PendingCommand(command, callback, now + REQUEST_TIMEOUT))

@@ -171,12 +171,12 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
         return None
     elif learners:  # None of them belongs to the goal.
         learners = set()
-    elif missing:
+    elif missing:  # Add one missing node as a learner, so that it can catch up before it votes.
         available = missing & set(live)
         if not available:
             return None
         learners = {min(available)}
-    elif leaving:
+    elif leaving:  # Demote the surplus voters to learners. The next move removes them.
         voters = goal
         learners = set(leaving)
     else:
@@ -200,10 +200,11 @@ def _plan_transfers(
     eligible: dict[int, set[int]] = {}
     for number, report in reports.items():
         group = cluster.groups[number]
-        if report.version == group.version and not group.learners and report.leader in group.voters:
+        is_stable = report.version == group.version and not group.learners and report.leader in group.voters
+        if is_stable:
             up = set(group.voters) & set(report.up)
             fit = {node for node in up if node not in unfit and not cluster.nodes[node].draining}
-            eligible[number] = fit or up
+            eligible[number] = fit or up  # If no node is fit, the group still needs a leader.
     # Each group's one leadership is divided equally among the nodes that could lead it.
     shares: dict[int, float] = defaultdict(float)
     for nodes in eligible.values():

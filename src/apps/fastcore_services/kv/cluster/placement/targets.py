@@ -98,6 +98,7 @@ def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
             nodes.add(best)
             load[best] += 1
 
+    # Finally, even out the load by moving replicas between nodes. No move may exceed the limit of its target's zone.
     def is_allowed(hop: Hop) -> bool:
         number, source, target = hop
         zone = zones[target]
@@ -146,7 +147,8 @@ def fair_shares(nodes: Collection[Node], groups: int, count: int, limit: int) ->
     shares = {}
     for zone, share in _divide_by_weight(groups * count, weights, capacity).items():
         members = {node.id: node.weight for node in zones[zone]}
-        shares.update(_divide_by_weight(share, members, dict.fromkeys(members, groups)))
+        node_capacity = dict.fromkeys(members, groups)  # A node stores at most one replica of each group.
+        shares.update(_divide_by_weight(share, members, node_capacity))
     return shares
 
 

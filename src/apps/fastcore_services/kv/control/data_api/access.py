@@ -36,7 +36,7 @@ def bearer_login(settings: Kv, req: falcon.Request) -> Login | None:
     """Return the default user's credentials if the request's bearer token is, or stands in for, `password`."""
     passwords = accepted_values(settings, "password")
     _, _, token = (req.auth or "").partition(" ")
-    token_bytes = token.encode("latin-1")
+    token_bytes = token.encode("latin-1")  # WSGI decodes headers as Latin-1, so this restores the original bytes.
     # With `token` access, the guard has already required the control_token.
     is_valid = settings.data_api.access == "token" or is_accepted(token_bytes, passwords)
     return Login(password=passwords[0]) if passwords and is_valid else None
@@ -51,7 +51,7 @@ def may_omit_password(settings: Kv, req: falcon.Request, username: str) -> bool:
     if settings.data_api.access == "trusted":
         return True
     if settings.data_api.access == "token":
-        return username == "default"
+        return username == "default"  # The control token stands in for the password of the default user only.
     has_port = any(not address.path for address in settings.listen)  # File permissions protect a Unix socket.
     return has_port and not settings.control_token and not settings.control_hosts and _is_local_caller(req)
 

@@ -113,7 +113,8 @@ class DataViews:
                     # The page first asks without credentials, to find out whether it needs any.
                     if login and error.status_code == 403:
                         audit.record_failed_login(req)
-                        # The store has counted a wrong password, but it does not know the caller's address.
+                        # Log the caller's address, which the store does not know. The count is 0, because the store has
+                        # already counted the wrong password.
                         failed_logins.record("password", req.env.get("REMOTE_ADDR", ""), count=0)
                     raise
                 # The name is logged only now, because that of a failed login could be a misplaced password.

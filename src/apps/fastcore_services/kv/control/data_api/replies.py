@@ -59,7 +59,7 @@ class ReplyParser:
         number = int(text)
         if kind == b":":
             return number
-        if number < 0:
+        if number < 0:  # In RESP, a negative length means null.
             return None
         return self._read_string(number) if kind == b"$" else self._read_array(number, depth)
 

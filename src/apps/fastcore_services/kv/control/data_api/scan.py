@@ -62,6 +62,7 @@ class Scan:
         self._session = session
         self._pattern = pattern
         self._kind = kind
+        # The store may try the text after the first `*` at every position of every key, so its length is limited.
         self._tail_bytes = len(pattern.partition(b"*")[2])
         if self._tail_bytes > TAIL_BYTES_MAX:
             raise falcon.HTTPBadRequest(
@@ -69,10 +70,13 @@ class Scan:
                 f"but has {self._tail_bytes}"
             )
         self._found: dict[bytes, int] = {}
+        """The matching keys, each with the node that probably serves it."""
         self._warnings: dict[str, None] = {}
+        """An ordered set of messages."""
         self._node = LOCAL
         self._position = b""
         self._empty_steps = 0
+        """The number of consecutive steps that have found no key."""
         self._count = PAGE_KEYS
         self._may_list_leaderless = True
 
@@ -107,6 +111,7 @@ class Scan:
         sources = self._list_sources()
         # A cursor holds an index into `sources`, a node ID, and the position within that source in hexadecimal.
         match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):([0-9a-f]*)", cursor or "0:0:")
+        # The position must consist of whole bytes, which have two digits each.
         if not match or len(match[3]) % 2 or int(match[1]) >= len(sources):
             raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same scan")
         index = int(match[1])
@@ -134,9 +139,9 @@ class Scan:
         literal = re.split(rb"[*?[\\]", self._pattern)[0]  # The pattern's text before its first special character.
         for space in self._session.service.settings.leaderless:
             prefix = space.prefix.encode()
-            kind = "set" if space.kind == "set" else "string"
+            kind = "set" if space.kind == "set" else "string"  # TYPE reports all other CRDTs as strings.
             may_match = literal.startswith(prefix) or prefix.startswith(literal)
-            if may_match and self._kind in ("", kind):
+            if may_match and self._kind in ("", kind):  # An empty `_kind` selects all types.
                 sources += [functools.partial(self._scan_partition, space, number) for number in range(PARTITIONS)]
         return sources
 
@@ -158,8 +163,8 @@ class Scan:
         if not group.leader:
             self._skip(f"Group {group.number} has no leader, so its keys are missing.")
             return
-        # A node's cursor modulo GROUPS_MAX is the group. Without READONLY, a node that has just lost the leadership
-        # would silently skip the group.
+        # A SCAN cursor modulo GROUPS_MAX is its group, so the group's number is the cursor at which that group starts.
+        # Without READONLY, a node that has just lost the leadership would silently skip the group.
         commands = [("READONLY",), self._scan_command(self._position or group.number), ("READWRITE",)]
         try:
             _, reply, _ = self._session.pipeline(self._node, commands)
@@ -168,6 +173,7 @@ class Scan:
             self._skip(f"Some keys are missing: {error.description}.")
             return
         self._found |= dict.fromkeys(keys, self._node)
+        # The group is exhausted once the cursor has moved on to another one.
         self._position = cursor if int(cursor) % GROUPS_MAX == group.number else b""
 
     def _scan_partition(self, space: Leaderless, number: int) -> None:

@@ -84,7 +84,8 @@ class Session(contextlib.ExitStack):
             self._require_password()
         self._connect(LOCAL)
         if not may_omit_password:
-            self._require_password()  # A follower may have learned of a change while it checked the password.
+            # Check again, because a follower may have learned during the login that the password was removed.
+            self._require_password()
 
     def _require_password(self) -> None:
         """Reject a user without a password, for which AUTH accepts any password."""

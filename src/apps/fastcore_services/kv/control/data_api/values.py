@@ -96,7 +96,7 @@ def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[by
     for key, (_, kind) in zip(keys, types, strict=True):
         if isinstance(kind, ReplyError):
             found[key] = KeyInfo(escape(key), error=str(kind))
-        elif kind != b"none":
+        elif kind != b"none":  # TYPE returns "none" for a key that does not exist.
             crdt = next((space.kind for space in spaces if key.startswith(space.prefix.encode())), None)
             info = KeyInfo(escape(key), kind.decode(), leaderless=crdt)
             found[key] = info
@@ -107,6 +107,7 @@ def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[by
                 queries.append((info, "length", (LENGTH_COMMANDS[kind.decode()], key)))
     replies = session.route([command for _, _, command in queries], node)
     for (info, field, _), (_, reply) in zip(queries, replies, strict=True):
+        # PTTL is negative for a key without an expiry. A TTL becomes a string, because it may exceed 2^53.
         if isinstance(reply, int) and reply >= 0:
             setattr(info, field, str(reply) if field == "ttl_ms" else reply)
         elif isinstance(reply, ReplyError) and field == "ttl_ms":  # Otherwise the key would seem not to expire.
@@ -120,6 +121,7 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
     info = next(iter(describe_keys(session, {key: LOCAL})), None)
     if info is None or info.type is None:
         raise falcon.HTTPNotFound(description="the key does not exist; it may have expired or been deleted")
+    # A stream's cursor is an entry ID, and any other is a number.
     cursor_pattern = r"([0-9]{1,20}(-[0-9]{1,20})?)?" if info.type == "stream" else "[0-9]{0,20}"
     if not re.fullmatch(cursor_pattern, cursor):
         raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same value")
@@ -129,7 +131,8 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
         return ValuePage(info, *_read_leaderless(session, key, info.leaderless, int(cursor or 0)))
     if info.type == "string":
         return ValuePage(info, *_read_string(session, key, int(cursor or 0)))
-    # The largest elements may all be on this page, and the store serves no other client while it builds a reply.
+    # Read a large value one element at a time. Its largest elements may all be on this page, and the store serves no
+    # other client while it builds a reply.
     rows_per_read = page_rows if (info.memory_bytes or 0) <= READ_BYTES else 1
     rows: list[list[Cell]] = []
     shown_chars = 0
@@ -236,7 +239,8 @@ def _cell(data: bytes, limit: int = CELL_BYTES) -> Cell:
     # Cutting a multibyte character in half would make text look binary.
     whole = shown
     if size > limit:
-        _, consumed = codecs.utf_8_decode(shown, "ignore", False)
+        is_final = False  # The decoder then leaves an incomplete last character unconsumed.
+        _, consumed = codecs.utf_8_decode(shown, "ignore", is_final)
         whole = shown[:consumed]
     text = as_text(whole, allowed="\t\r\n")
     if text is not None:

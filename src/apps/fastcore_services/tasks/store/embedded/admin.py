@@ -96,7 +96,7 @@ class AdminMixin(JobsMixin):
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         """Return a page of the jobs in `state`. It can be short and still have a cursor, as it scans SCAN_MAX jobs."""
-        self._memory.waiting.wake(now)
+        self._memory.waiting.wake(now)  # Jobs that their limit allows by now must be listed as ready.
         found: list[Job] = []
         for scanned, (jid, cursor) in enumerate(self._in_state(state, job_filter, now, after or ""), 1):
             job = self._memory.find(jid)
@@ -138,7 +138,7 @@ class AdminMixin(JobsMixin):
                 yield key[8:].decode(), key.hex()  # The key is the time of death, followed by the job's id.
         elif state == "leased":
             leases = sorted(self._memory.leases.values(), key=lambda lease: lease.token)
-            for lease in leases:
+            for lease in leases:  # The cursor is the fencing token of the last lease on the previous page.
                 if lease.token > int(after or 0):
                     yield lease.jid, str(lease.token)
         elif state == "retries":
@@ -154,6 +154,7 @@ class AdminMixin(JobsMixin):
         """Return the (job index, queue name) pairs that may hold jobs in `state` of `queue`, or of any queue."""
         waiting = self._memory.waiting
         sources = []
+        # A scheduled job can be in either index. Only `ready` has ready jobs, and only `throttled` held-back ones.
         if state != "held_back":
             sources += [(index, name) for index, name in waiting.ready.sources() if queue in (None, name)]
         if state != "ready":
@@ -216,7 +217,8 @@ class AdminMixin(JobsMixin):
                 break
             self._discard(jids, self._now)
         memory.reserve_tokens(1)
-        # Fencing tokens never repeat, so a purge outranks all earlier ones that a job may remember in `spared_by`.
+        # If jobs remain, start a purge. A job that is enqueued during a purge stores that purge's number in
+        # `spared_by`, and survives it. The number is a fencing token, so it is higher than that of any earlier purge.
         purges = dict.fromkeys(names, memory.next_token()) if jids else {}
         batch = self._db.store.write_batch()
         for name in names:
@@ -226,7 +228,7 @@ class AdminMixin(JobsMixin):
         self._db.write(batch, urgent=True)
         if purges:
             memory.purges = memory.purges | purges
-            self._purge_cursor = None
+            self._purge_cursor = None  # Restart the scan, because it may have passed jobs of these queues.
         memory.queues = {name: settings for name, settings in memory.queues.items() if name not in names}
         memory.waiting.remove_queues(names, self._now)
 
@@ -252,6 +254,7 @@ class AdminMixin(JobsMixin):
             last_key, _ = records[-1]
             self._purge_cursor = last_key + b"\0"  # The first possible key after it.
             return
+        # The scan has reached the end, so every purge is complete. Delete their records, even if the disk is full.
         batch = self._db.purges.write_batch()
         batch.delete_range()
         self._db.write(batch, urgent=True)
@@ -277,6 +280,7 @@ class AdminMixin(JobsMixin):
         memory = self._memory
         if len(memory.waiting) + len(memory.leases) + len(jobs) > memory.rules.jobs_max:
             return too_many_jobs(memory.rules.jobs_max)
+        # `counters.pushed` has one entry per queue, so it also serves as the set of known queues.
         new_queues = {job.queue for job in jobs if job.queue not in self.counters.pushed}
         if new_queues and len(self.counters.pushed) + len(new_queues) > QUEUES_MAX:
             return too_many_queues()

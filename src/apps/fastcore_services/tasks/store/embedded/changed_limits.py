@@ -25,6 +25,7 @@ class ChangedLimits:
         if limit is None:
             return
         newest_enqueued, newest_limit = self._newest.get(limit.key, (0, limit))
+        # A limit is disputed if its jobs carry different values for it.
         if newest_limit != limit:
             self._disputed.add(limit.key)
         if job.enqueued >= newest_enqueued:

@@ -132,6 +132,7 @@ class Database:
         options.setdefault("block_bytes", 8192)
         self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes, **options)
         names = self.store.keyspaces()
+        # An empty keyspace with the name FORMAT marks the version of the storage format.
         if "jobs" in names and FORMAT not in names:
             self.store.close()
             raise StoreUnavailableError(
@@ -208,7 +209,7 @@ class Database:
     def translate(self, error: lsm.StoreError) -> Exception:
         """Return the exception that `errors` raises in place of `error`."""
         if isinstance(error, lsm.DiskFullError):
-            self._full_checked_at = None
+            self._full_checked_at = None  # The cached result of the disk check is now out of date.
             return RejectedError("FULL", f"the disk is full: {error}")
         if isinstance(error, lsm.TooLargeError):
             return RejectedError(

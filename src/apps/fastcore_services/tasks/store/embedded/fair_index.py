@@ -53,7 +53,7 @@ class FairIndex:
         share = share_name(queue, priority, key)
         due = max(run_at, now)
         self.keyed.add(jid, queue, priority, run_at)
-        self._shares.add(jid, share, 0, run_at)
+        self._shares.add(jid, share, priority=0, run_at=run_at)
         turn = self._turns.get(share)
         # The share has one turn, which must come no later than its first job is due.
         if turn is None or turn.run_at > due:
@@ -108,7 +108,7 @@ class FairIndex:
                 return
             yield [entry]
             n -= 1
-        if n > 0:
+        if n > 0:  # Without fairness keys there are no turns to take, so the rest comes in one batch.
             entries = self.unkeyed.claim(queue, now, n)
             if entries:
                 yield entries
@@ -116,6 +116,7 @@ class FairIndex:
     def _take_turn(self, queue: str, now: int) -> IndexEntry | None:
         """Remove and return the next job of the first share in line that has a due job."""
         unkeyed_heads = self._unkeyed_heads(queue, now)
+        # The jobs without a key take turns too, as one share per priority.
         for head in unkeyed_heads.values():
             self.add_unkeyed_turn(queue, head.priority, now)
         while turns := self._turns.claim(queue, now):
@@ -142,6 +143,7 @@ class FairIndex:
         if oldest is None or oldest > now:
             return {}
         heads = {}
+        # The first pass finds the most urgent of all due jobs, and the second finds the oldest one.
         for due in (now, oldest):
             # A page is in order of priority, so this is the most urgent job that was due by then.
             page, _ = self.unkeyed.page(queue, None, 1, due=due)
@@ -174,6 +176,7 @@ class FairIndex:
         if self.keyed.drop(queue):
             turns, _ = self._turns.page(queue, None, len(self._turns))
             for turn in turns:
+                # The id of a turn is the name of its share.
                 self._shares.drop(str(turn.id))
         self.unkeyed.drop(queue)
         self._turns.drop(queue)

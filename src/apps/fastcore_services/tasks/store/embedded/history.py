@@ -43,7 +43,9 @@ class HistoryKeyspace:
             batch.put(jid.encode(), position.to_bytes(8, "big") + text, ttl=RETENTION_MS / 1000)
         for jid in evicted:
             batch.delete(jid.encode())
-        self._db.write(batch, urgent=not records)  # If this fails, the index must not change.
+        # A batch that only evicts may use the disk's reserve. It is written first, so that a failure leaves `positions`
+        # unchanged.
+        self._db.write(batch, urgent=not records)
         # A rewritten job is removed too, so that adding it again moves it to the end of the order.
         for jid in (*evicted, *added):
             positions.pop(jid, None)

@@ -76,6 +76,7 @@ cdef class Intake:
     cdef set_options(self, options):
         cdef list encoded = [name.encode() for name in options]
         cdef size_t i
+        # The extra element avoids an allocation of zero bytes, which may return NULL.
         cdef fc_slice *names = <fc_slice *>calloc(len(encoded) + 1, sizeof(fc_slice))
         if names == NULL:
             raise MemoryError
@@ -83,7 +84,7 @@ cdef class Intake:
             names[i].p = PyBytes_AS_STRING(encoded[i])
             names[i].n = <size_t>PyBytes_GET_SIZE(encoded[i])
         free(<void *>self.options.names)
-        self.option_names = encoded
+        self.option_names = encoded  # This keeps alive the bytes objects to which `names` points.
         self.options.names = names
         self.options.count = <size_t>len(encoded)
 
@@ -149,6 +150,7 @@ cdef class Intake:
             if p == end or p[0] != c",":
                 break
             p = fc_json_skip_space(p + 1, end)
+        # The array must be closed, and only white space may follow it. `index` is now the number of jobs.
         if p == end or p[0] != c"]" or fc_json_skip_space(p + 1, end) != end or index > max_jobs:
             return None
         cdef dict added = self.enqueue(now)
@@ -201,6 +203,7 @@ cdef class Intake:
         if fc_read_begin(keyspace.core.use(), keyspace.id, NULL, &r) < 0:
             return True
         for i in range(self.n):
+            # True means memory only: a lookup that needs the disk fails, and so counts as a possible match.
             status = fc_read_get(&r, self.found[i].jid, True, &v)
             if status > 0:
                 fc_value_release(&v)
@@ -222,7 +225,7 @@ cdef class Intake:
             self.packed_capacity = max_size
         value.p = self.packed
         value.n = fc_jobtext_pack(job, now, self.packed)
-        fc_batch_put(&batch.c, self.jobs.id, job.jid, value, 0)
+        fc_batch_put(&batch.c, self.jobs.id, job.jid, value, 0)  # The expiry time 0 means that it never expires.
         return batch.check()
 
     cdef dict add_to_index(self, size_t n, uint64_t now):
@@ -268,7 +271,7 @@ cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
     cdef bint found = False
     cdef fc_hash_key key
     memset(&key, 0, sizeof(key))
-    while size < 2 * n:
+    while size < 2 * n:  # The table stays at most half full, and a power of two allows masking instead of division.
         size *= 2
     cdef const fc_slice **table = <const fc_slice **>calloc(size, sizeof(void *))
     if table == NULL:
@@ -277,7 +280,7 @@ cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
         slot = fc_hash(&key, jobs[i].jid.p, jobs[i].jid.n) & (size - 1)
         while table[slot] != NULL and not slices_equal(table[slot][0], jobs[i].jid):
             slot = (slot + 1) & (size - 1)
-        found = found or table[slot] != NULL
+        found = found or table[slot] != NULL  # Linear probing stops at a used slot only if it has the same id.
         table[slot] = &jobs[i].jid
     free(table)
     return found

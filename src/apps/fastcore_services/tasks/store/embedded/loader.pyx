@@ -102,12 +102,14 @@ cdef const uint8_t *read_scalar(const uint8_t *p, const uint8_t *end, Field *fie
         return NULL
     cdef uint8_t tag = p[0]
     cdef size_t i, width = 0
+    # In MessagePack, the tags 0xA0 to 0xBF are fixstr, 0xC4 to 0xC6 are bin, and 0xD9 to 0xDB are str.
     cdef bint is_string = tag >> 5 == 5 or 0xC4 <= tag <= 0xC6 or 0xD9 <= tag <= 0xDB
     if tag < 0x80 or tag >= 0xE0 or tag >> 5 == 5:  # A fixint or a fixstr has its value or length in the tag.
         field.n = tag & 31 if is_string else tag
     elif tag == 0xC0 or tag == 0xC2 or tag == 0xC3:  # These are nil, false and true.
         field.n = tag == 0xC3
     elif is_string or 0xCC <= tag <= 0xCF:  # A length or an unsigned integer follows, in 1, 2, 4 or 8 bytes.
+        # Within each family of tags, the next tag doubles the width. Those of bin and uint start at a multiple of 4.
         width = <size_t>1 << (tag - 0xD9 if tag >= 0xD9 else tag & 3)
     else:
         return NULL

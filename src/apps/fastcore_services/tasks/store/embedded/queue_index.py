@@ -102,21 +102,23 @@ class QueueIndex:
         if limit is None:
             self.ready.add(job.jid, job.queue, job.priority, job.run_at, job.fairness_key, now)
         else:
-            self._limit_state(limit)
+            # A job with a limit starts as throttled. `_admit` moves it to `ready` if the limit allows.
+            self._limit_state(limit)  # This creates the limit's state if it is new.
             limited = self._limited_queue(limit.key, job.queue)
             limited.has_fairness_keys |= bool(job.fairness_key)
             self.throttled.add(job.jid, limited.name, job.priority, job.run_at, job.fairness_key, now)
             self.held_back[job.queue] += 1
             if job.run_at > now:
-                self._delayed_throttled.add(job.jid, job.queue, 0, job.run_at)
+                self._delayed_throttled.add(job.jid, job.queue, priority=0, run_at=job.run_at)
             self._admit(limited, now)
         if job.failures and job.run_at > now:
-            self.retries.add(job.jid, SINGLE_QUEUE, 0, job.run_at)
-            self._retries_by_queue.add(job.jid, job.queue, 0, job.run_at)
+            self.retries.add(job.jid, SINGLE_QUEUE, priority=0, run_at=job.run_at)
+            self._retries_by_queue.add(job.jid, job.queue, priority=0, run_at=job.run_at)
 
     def count(self, queue: str, now: int) -> QueueStats:
         """Return statistics in which only the numbers of waiting jobs are set."""
         depth = self.ready.depth(queue, now)
+        # A throttled job that is not due yet is reported as delayed, not as held back.
         delayed_throttled = self._delayed_throttled.depth(queue, now).delayed
         return QueueStats(
             name=queue,
@@ -132,7 +134,10 @@ class QueueIndex:
         return self.key_limits[limit.key]
 
     def reconcile(self, limit: Limit, is_new: bool, now: int) -> None:
-        """Decide between a limit's current values and those of a job that was just added. Only a new job's prevail."""
+        """Handle a just added job whose `limit` may have other values than the current ones.
+
+        A new job changes the limit. A requeued job carries old values, so the current ones stay.
+        """
         limit_state = self.key_limits[limit.key]
         if limit == limit_state.limit:
             return
@@ -144,7 +149,7 @@ class QueueIndex:
     def redefine(self, limit: Limit, now: int) -> None:
         """Change the values of a limit, and save them until no job uses it."""
         limit_state = self.key_limits.get(limit.key)
-        if limit_state is None:
+        if limit_state is None:  # No job uses the limit, so delete its stored values.
             self._save_limit(limit.key, None)
             return
         limit_state.limit = limit
@@ -185,6 +190,7 @@ class QueueIndex:
     def remove_queues(self, queues: Collection[str], now: int) -> None:
         """Remove queues with their limits and jobs. Only the jobs that await a retry are visited one by one."""
         for queue in queues:
+            # Claiming at the latest possible time removes all of the queue's entries, due or not, in chunks.
             while entries := self._retries_by_queue.claim(queue, RUN_AT_MAX, 1000):
                 for entry in entries:
                     self.retries.discard(entry.id)
@@ -196,7 +202,7 @@ class QueueIndex:
         for limited in [limited for limited in self._limited_queues.values() if limited.queue in queues]:
             self.throttled.drop(limited.name)
             limited.admitted = 0
-            self._admit(limited, now)
+            self._admit(limited, now)  # With no jobs left, this forgets the queue, and its limit if that is unused.
 
     def clear(self) -> None:
         for index in (
@@ -252,7 +258,7 @@ class QueueIndex:
             key = limit.key
             limit_state = self.key_limits[limit.key]
             limited = limit_state.queues[job.queue]
-            limited.admitted -= 1
+            limited.admitted -= 1  # The job gives up the capacity that it reserved when it became ready.
             self.admitted_at.pop(job.jid, None)
             # Every queue that shares the limit was offered its whole capacity, so another may have used it up.
             if limit_state.available(now) < 1:
@@ -354,9 +360,9 @@ class QueueIndex:
         limit_state = self.key_limits[limited.key]
         name = limited.name
         capacity = limit_state.available(now)
-        if limited.has_fairness_keys:
+        if limited.has_fairness_keys:  # Admit only a few, so that one key's backlog cannot reserve the whole rate.
             capacity = min(capacity, FAIR_ADMITTED_MAX)
-        free = capacity - limited.admitted
+        free = capacity - limited.admitted  # The admitted jobs are in `ready`, and have reserved their share.
         if free > 0:
             for entry in chain.from_iterable(self.throttled.claim(name, now, free)):
                 job = self._load(str(entry.id))
@@ -374,11 +380,11 @@ class QueueIndex:
             if not limited.admitted:
                 self._drop(limited, now)
         elif free > 0:  # There is capacity, but the next job is not due yet.
-            self._wakes.add(name, SINGLE_QUEUE, 0, due)
+            self._wakes.add(name, SINGLE_QUEUE, priority=0, run_at=due)
         elif not limited.admitted:  # Otherwise, the start of an admitted job causes the next check.
             available_at = limits.next_available_at(limit_state.limit, limit_state.usage, now)
             if available_at is not None:
-                self._wakes.add(name, SINGLE_QUEUE, 0, max(due, available_at))
+                self._wakes.add(name, SINGLE_QUEUE, priority=0, run_at=max(due, available_at))
 
     def _drop(self, limited: LimitedQueue, now: int) -> None:
         """Forget a queue in which no job waits for a limit, and the limit too if no job uses it.
@@ -386,13 +392,14 @@ class QueueIndex:
         If recent job starts still count against the rate of an unused limit, recheck it later.
         """
         limit_state = self.key_limits[limited.key]
-        if len(limit_state.queues) == 1 and not limit_state.usage.running:
+        is_limit_unused = len(limit_state.queues) == 1 and not limit_state.usage.running
+        if is_limit_unused:
             until = limits.window_end(limit_state.limit, limit_state.usage)
             if until > now:
-                self._wakes.add(limited.name, SINGLE_QUEUE, 0, until)
+                self._wakes.add(limited.name, SINGLE_QUEUE, priority=0, run_at=until)
                 return
             del self.key_limits[limited.key]
             if limit_state.is_saved:
-                self._save_limit(limited.key, None)
+                self._save_limit(limited.key, None)  # None deletes the stored values.
         del limit_state.queues[limited.queue], self._limited_queues[limited.name]
         self.throttled.drop(limited.name)

@@ -53,7 +53,8 @@ class Snapshot:
         assert db.store.path is not None
         self.is_closed = False
         self._files: list[tuple[_File, BinaryIO]] = []
-        # The marker stays in the checkpoint, so any way of restoring it gives fresh fencing tokens.
+        # Set the marker only while the checkpoint is written, so that the copy has it and this store does not. However
+        # the copy is restored, the marker makes it skip the fencing tokens that this store issues later.
         db.put(db.meta, RESTORED, b"")
         try:
             in_thread(self._open_checkpoint, db.store, Path(os.fsdecode(db.store.path)) / CHECKPOINT)

@@ -72,12 +72,14 @@ class MemoryState:
         self.dead = 0
         self.unreadable: list[str] = []
         """The waiting jobs that could not be read at startup."""
+        # A timer's key begins with its time, so the first key is the earliest timer.
         timers = db.workflow_timers.scan(limit=1, include_value=False)
         self.workflows_at = next((int.from_bytes(key[:8], "big") for key in timers), None)
         """No workflow needs maintenance before this time."""
         self._token = db.highest_token(now)
         self._tokens_end = self._token
-        if RESTORED in db.meta:
+        """The highest fencing token that may be issued before a higher bound must be stored."""
+        if RESTORED in db.meta:  # `highest_token` has skipped the tokens that the original may have issued. Store that.
             db.put(db.meta, TOKEN, self._token.to_bytes(8, "big"))
             db.delete(db.meta, RESTORED)
         self._recover(now)
@@ -91,6 +93,7 @@ class MemoryState:
             self.schedules[key.decode()] = decode_schedule(value)
         for _, value in db.starts.scan(prefix=b"key:"):
             self.waiting.restore_starts(*decode_starts(value), now)
+        # Both kinds of record count towards `receipts_max` until they expire.
         for space in (db.receipts, db.idempotency):
             for key in space.scan(include_value=False):
                 entry = space.get_entry(key)
@@ -130,6 +133,7 @@ class MemoryState:
         """Mark the leases whose jobs may not have reached their workers, such as the last ones before a crash."""
         db = self.db
         clean_shutdown = db.meta.get(CLOSED) is not None
+        # The time of a crash is unknown, so "recent" is measured from the newest lease.
         newest = max((lease.claimed for lease in self.leases.values()), default=0)
         for lease in self.leases.values():
             is_recent = lease.claimed > newest - UNCONFIRMED_MS
@@ -155,6 +159,7 @@ class MemoryState:
                 log.info("loading the store: read %d jobs in %.0f s", count, logged - began)
 
         records = self.db.jobs.scan(fill_cache=False)
+        # The compiled loader indexes the simple jobs itself, and yields only the others.
         for key, record in index_simple_jobs(ready, records, self.purges, log_progress):
             job = self.db.decode_job(key, record)
             if job.died:
@@ -170,6 +175,7 @@ class MemoryState:
         # `index_simple_jobs` does not know the leases, so it has also indexed the running jobs.
         for jid in self.leases:
             ready.discard(jid)
+        # A limit whose values were changed overrides the values that its jobs carry.
         for limit in changed_limits.current():
             self.waiting.redefine(limit, now)
 
@@ -202,6 +208,7 @@ class MemoryState:
         if settings.limit:
             running = sum(lease.queue == queue for lease in self.leases.values())
         usage = Usage(running, [])
+        # Recent job starts are stored, so that they still count against the rate after a restart.
         if record := self.db.starts.get(b"queue:" + queue.encode()):
             _, starts = decode_starts(record)
             usage = Usage(running, starts)
@@ -279,6 +286,7 @@ class MemoryState:
         if worker is not None:
             worker.jobs.discard(lease.jid)
             worker.cancelled.discard(lease.jid)
+        # Skip the call in the common case that neither the job nor any queue has a limit.
         if lease.limit or self.waiting.queue_limits:
             self.waiting.ended(lease.queue, lease.limit, now)
 

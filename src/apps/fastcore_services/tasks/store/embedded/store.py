@@ -95,7 +95,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         self.ended = self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
         self._next_tick = earliest_run(self._memory.schedules.values())
-        # A job that has lost the name of its queue may never be fetched. With a full disk, it has to wait for that.
+        # Dead-letter the unreadable jobs now instead of when they are fetched, because one that has lost the name of
+        # its queue may never be fetched. If the disk is full, they stay where they are.
         with contextlib.suppress(RejectedError):
             self._change_in_chunks(self._memory.unreadable, Transaction.kill_if_unreadable, now)
 
@@ -138,7 +139,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                     fast_result = self._intake.push(texts, now)
             except RejectedError as full:
                 return [full] * len(texts)
-        # The fast path returns its counts per queue and the indexes that it has left, or None if it has left all.
+        # `added` counts the jobs that the fast path has enqueued, by queue. `slow_path` has the indexes of the other
+        # jobs. Without a result from the fast path, all jobs take the slow one.
         added, slow_path = fast_result or ({}, range(len(texts)))
         for queue, count in added.items():
             self.counters.pushed[queue] += count
@@ -194,7 +196,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             return None
         if current is None and not self._memory.can_add_receipt(now):
             raise too_many_receipts(self._memory.rules.receipts_max)
-        self._db.put(self._db.idempotency, key.encode(), record, max(1, until - now) / 1000)
+        ttl_seconds = max(1, until - now) / 1000
+        self._db.put(self._db.idempotency, key.encode(), record, ttl_seconds)
         if current is None:
             self._memory.receipts.add(until, now)
         return record
@@ -205,7 +208,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         worker = self.workers.hello(wid, hello, timeout or self._memory.rules.worker_timeout, now)
         # Leases are shortened when it is uncertain whether their jobs reached the worker. Restore their full duration
         # for a fastcore SDK worker: it reports which jobs it has when it connects, and the others are then requeued.
-        if "fastcore" in hello:
+        is_fastcore_sdk = "fastcore" in hello
+        if is_fastcore_sdk:
             for jid in worker.jobs:
                 self._memory.confirm(self._memory.leases[jid])
         return worker
@@ -232,7 +236,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             if worker.quiet or leased_bytes > CLAIM_BYTES_MAX:
                 break
             try:
-                found[queue] = self._claim([worker] * share, (queue,), now)
+                found[queue] = self._claim([worker] * share, (queue,), now)  # Each list entry gets one job.
             except RejectedError:  # The disk is full. The jobs that are already leased must reach the worker.
                 if not leased_bytes:
                     raise
@@ -273,7 +277,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             wanted = len(workers) - len(payloads)
             self._memory.reserve_tokens(wanted)
             batches = self._memory.waiting.take(queues, wanted, now)
-            first = next(batches, None)
+            first = next(batches, None)  # Peek, so that no transaction begins if there is no job.
             if first is None:
                 break
             leased, examined = self._lease(chain([first], batches), workers[len(payloads) :], now)
@@ -318,7 +322,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             if job.fault:
                 txn.kill_if_unreadable(StoredJob(job, WAITING, job.run_at))
                 not_started.append(entry)
-                reply_bytes += job.size
+                reply_bytes += job.size  # Dead-lettering rewrites the job, so it counts towards the size limit.
                 continue
             limit_key = waiting.start(job, now)
             if limit_key is None:  # The job's limit is exhausted, and `start` has put it back.
@@ -335,7 +339,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             waiting.put_back(entry)
         try:
             txn.commit()
-        except BaseException:
+        except BaseException:  # Nothing was leased, so return the jobs and free their share of the limits.
             for lease, job, _ in leases:
                 waiting.add(job, now)
                 waiting.ended(lease.queue, lease.limit, now)
@@ -372,6 +376,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         refused = {}
         for outcome in report.outcomes():
             jid = outcome.jid
+            # The cached copy may be trimmed. That suffices for a success, but other outcomes store the job again.
             cached = memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None
             stored = memory.load(jid, cached)
             # The job has already ended, so this outcome is a repetition and not an error.
@@ -426,6 +431,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self.workers.next_expiry(),
             self._memory.lease_expiries.next_run_at(SINGLE_QUEUE),
             self._next_tick,
+            # The purge of a removed queue continues at once. `_purge_at` is the next purge of old dead jobs.
             self._now if self._memory.purges else self._purge_at,
             self._memory.workflows_at,
             self._history.flush_at,
@@ -466,7 +472,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         # `claim` pops the leases from the expiry index. Put them back, so that the next tick finds them again if a
         # commit fails. A successful commit removes them.
         for entry in expired:
-            self._memory.lease_expiries.add(entry.id, SINGLE_QUEUE, 0, entry.run_at)
+            self._memory.lease_expiries.add(entry.id, SINGLE_QUEUE, priority=0, run_at=entry.run_at)
         self._change_in_chunks([str(entry.id) for entry in expired], end, now)
 
     def _maintain_workflows(self, now: int) -> None:
@@ -530,7 +536,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         self._memory.confirm(lease)  # The report proves that the worker has received the job.
         self._now = now
         if percent is not None or desc is not None:
-            self._db.put(self._db.tracks, jid.encode(), encode(Tracked(now, "", percent, desc)), PROGRESS_SECONDS)
+            tracked = Tracked(updated=now, state="", percent=percent, desc=desc)
+            self._db.put(self._db.tracks, jid.encode(), encode(tracked), PROGRESS_SECONDS)
         if reserve_until is not None:
             lease.until = max(now, reserve_until)
             self._db.put(self._db.leases, jid.encode(), encode(lease))
@@ -547,7 +554,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         """Create a batch, or reopen the one with this id. Raise RejectedError if its callbacks have been enqueued."""
         old = self.group(group.bid)
         if old is not None:
-            if old.complete_state or old.success_state:
+            has_enqueued_callback = old.complete_state or old.success_state
+            if has_enqueued_callback:
                 raise cannot_reopen_batch(group.bid)
             old.committed = False
             group = old

@@ -63,8 +63,11 @@ class Transaction(Lifecycle[StoredJob]):
         self._unique_keys: dict[bytes, str] = {}
         self._results: dict[bytes, bytes] = {}
         self._ticked: dict[str, Schedule] = {}
+        """The schedules whose last run time has advanced."""
         self._dead = 0
+        """The change in the number of dead jobs."""
         self._pushed: list[str] = []
+        """The queue of each new job."""
         self._cancelled_leases: list[Lease] = []
         self._workflows: WorkflowChanges | None = None
 
@@ -106,6 +109,7 @@ class Transaction(Lifecycle[StoredJob]):
             job_count = len(memory.waiting) + len(memory.leases) + len(self._added)
             if job_count >= memory.rules.jobs_max:
                 return too_many_jobs(memory.rules.jobs_max)
+            # `counters.pushed` has one entry per queue, so it also serves as the set of known queues.
             if len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
                 return too_many_queues()
         if job.linked:
@@ -154,6 +158,7 @@ class Transaction(Lifecycle[StoredJob]):
         if existing is not None:
             return existing
         key = job.jid.encode()
+        # Only a linked job can have deduplication options, so the others save this read.
         packed = self._db.receipts.get(key) if job.linked else None
         if packed is not None:
             receipt = decode_receipt(packed)
@@ -196,7 +201,7 @@ class Transaction(Lifecycle[StoredJob]):
 
     def _add_step(self, job: Job) -> None:
         """Store a workflow step or callback. One that cannot be admitted is dead, and fails in its batch."""
-        if job.died or self.admit(job, forced=True) is not None:
+        if job.died or self.admit(job, forced=True) is not None:  # `admit` stores the job, or returns an error.
             job.died = self.now
             self._join_batch(job, job.options)
             self._put_dead(job)
@@ -238,6 +243,7 @@ class Transaction(Lifecycle[StoredJob]):
             self._batch.delete(key, keyspace=self._db.leases)
             self.ended_leases[lease.jid] = lease
         elif stored.state == DEAD:
+            # For a dead job, `run_at` is the time of death, with which its key in the dead set begins.
             self._batch.delete(stored.run_at.to_bytes(8, "big") + key, keyspace=self._db.dead)
             self._dead -= 1
         else:
@@ -261,7 +267,7 @@ class Transaction(Lifecycle[StoredJob]):
         queue_limit = waiting.queue_limits.get(lease.queue)
         if queue_limit is not None:
             self._save_starts("queue:" + lease.queue, queue_limit)
-        if job.unique:
+        if job.unique:  # A job that is unique only until it starts releases its key now.
             self.start(job)
 
     def _save_starts(self, name: str, limit_state: LimitState) -> None:

@@ -51,9 +51,7 @@ class WorkflowRecords:
         return self._read(self._db.step_outputs, id, numbers)
 
     def _read(self, space: lsm.Keyspace, id: str, numbers: Sequence[int]) -> list[bytes]:
-        """Return the records of these steps from the keyspace `space`. A missing one means that the
-        store is damaged.
-        """
+        """Return the records of these steps from the keyspace `space`. A missing one means a damaged store."""
         values = []
         for number in numbers:
             value = space.get(_step_key(id, number))
@@ -105,6 +103,7 @@ class WorkflowRecords:
                 batch.put(_step_key(id, number), encode(definition), keyspace=db.step_definitions)
         for number, step in run.changed_steps.items():
             batch.put(_step_key(id, number), encode(step), keyspace=db.step_states)
+            # Index the step by its job's id, if that id is new: the workflow is new, or the job was renamed.
             if step.jid and (run.plan is not None or number in run.renamed):
                 batch.put(step.jid.encode(), _step_key(id, number), keyspace=db.step_ids)
         for number, jid in run.renamed.items():

@@ -142,6 +142,7 @@ class AdminMixin(JobsMixin):
             parked = counts.get(("p", lane.id), EMPTY_COUNT)
             stats.ready += waiting.due
             unparked = counts.get(("u", lane.id), EMPTY_COUNT).delayed
+            # The unparked jobs are included in `waiting.delayed`, so move them from there to `held_back`.
             stats.delayed += waiting.delayed - unparked + parked.delayed
             stats.retries += counts.get(("r", lane.id), EMPTY_COUNT).delayed
             stats.held_back += parked.due + unparked
@@ -233,6 +234,7 @@ class AdminMixin(JobsMixin):
             "WITH flushed AS (SELECT fastcore.flush(), fastcore.flush_workflows())"
             " UPDATE fastcore.last_flush SET job_id = nextval('fastcore.arrivals') FROM flushed"
         )
+        # Each WITH clause lets one statement empty two tables.
         self._db.run("WITH cleared AS (DELETE FROM fastcore.history) DELETE FROM fastcore.callbacks")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._delete_queue_settings(self._resolve_queues(["*"]))
@@ -251,6 +253,7 @@ class AdminMixin(JobsMixin):
         if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
             return too_many_jobs(self._rules.jobs_max)
         try:
+            # Create the jobs' lanes now, which raises if there would be too many queues.
             for queue, priority in {(job.queue, job.priority) for job in jobs}:
                 self._lanes.lane(queue, priority)
         except RejectedError as error:
@@ -264,10 +267,11 @@ class AdminMixin(JobsMixin):
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         """Yield the status of each job, in order. A query returns about TRACK_BYTES, and the next continues there."""
-        if self._lanes.has_purges:
-            self._purges.finish(jids, [], now)
+        if self._lanes.has_purges:  # Delete those that were purged, so that they are not reported as waiting.
+            self._purges.finish(jids, keys=[], now=now)
         while jids:
-            storable_jids = ["" if "\0" in jid else jid for jid in jids]  # No job has an empty id.
+            # PostgreSQL rejects NUL. The empty id matches no job, and keeps the rows aligned with `jids`.
+            storable_jids = ["" if "\0" in jid else jid for jid in jids]
             if len(storable_jids) == 1:
                 rows = self._db.run(TRACK_ONE, (storable_jids[0], now))
             else:
@@ -289,6 +293,7 @@ class AdminMixin(JobsMixin):
         status_json, has_ended, lease_until, in_inbox, in_workflow, *columns = found
         job_columns = tuple(columns[:COLUMN_COUNT])
         group_columns = tuple(columns[COLUMN_COUNT:])
+        # The first column of the job or the batch is null if there is none with this id.
         has_job = job_columns[0] is not None
         has_group = bool(group_columns[0])
         if has_job:
@@ -316,6 +321,7 @@ class AdminMixin(JobsMixin):
             if limit_state.available(now) < 1:
                 subject = "the queue" if limit_state.name.startswith("queue:") else repr(limit_state.limit.key)
                 rows = self._db.run(
+                    # The holders are the leased jobs ('l'), and the cancelled ones that still run ('c').
                     "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN ('l', 'c') ORDER BY token LIMIT 3",
                     (limit_state.name,),
                 )

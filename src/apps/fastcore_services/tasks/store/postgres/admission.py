@@ -24,7 +24,8 @@ class Admission:
         self._committer = committer
 
     def __call__(self, rows: list[JobRow], now: int) -> set[str]:
-        # The other jobs were started by the claim itself, and need no further statement.
+        # A job needs another statement if it has a limit (TAKEN), has expired, is unreadable, or must release its
+        # unique key. The claim itself has started the others.
         special = [row for row in rows if row.state == TAKEN or _needs_change(row.job, now)]
         started = {row.job.jid for row in rows}
         if special:
@@ -59,6 +60,7 @@ class Admission:
             # Set the other jobs of an exhausted limit aside, and then return as many as it will allow.
             for name in exhausted_limits:
                 self._limits.park(name, now)
+            # A limit that already has parked jobs is reopened too, in case it has capacity left for them.
             with_parked = {name for name, limit_state in limit_states.items() if limit_state.has_parked}
             self._committer.reopen(exhausted_limits | with_parked, now)
             return started
@@ -81,6 +83,7 @@ def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transactio
             is_job_limit = limit_state.name.startswith("key:")
             if is_job_limit:
                 full.add(limit_state.name)
+            # Parking keeps the job from blocking the others of its queue. A queue's limit blocks them all anyway.
             txn.move(row, PARKED if is_job_limit else WAITING)
             return False
     for limit_state in applicable:

@@ -94,7 +94,7 @@ class CallBatcher(Generic[RequestT, ResultT]):
             # The greenlet that was executing the batch was killed. Requeue the other callers' requests, and wake one of
             # those callers to execute them.
             with self._lock:
-                self._waiting[:0] = calls[1:]
+                self._waiting[:0] = calls[1:]  # They go to the front.
                 self._promote_next()
             raise
         with self._lock:

@@ -27,13 +27,13 @@ class Cancellations:
         """The id of the receipt of the latest attempt, by job id."""
 
     def record(self, txn: Transaction) -> None:
-        """Add a receipt to `txn` if it deletes jobs."""
+        """Add a receipt to `txn` if it deletes jobs. If the commit's result is lost, the receipt proves it."""
         if not txn.change.ends:
             return
         receipt = CANCEL_RECEIPT_PREFIX + new_jid()
         txn.change.receipts.append({"jid": receipt, "token": "", "blocks_until": 0, "until": txn.now + RECEIPT_MS})
         while len(self._receipts) > JOBS_MAX:
-            self._receipts.popitem(last=False)
+            self._receipts.popitem(last=False)  # Forget the oldest.
         self._receipts.update((end.jid, receipt) for end in txn.change.ends)
 
     def committed(self, jids: Iterable[str], now: int) -> list[str]:

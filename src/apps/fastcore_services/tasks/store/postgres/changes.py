@@ -222,9 +222,10 @@ class ChangeWriter:
             return error
 
     def _send_guarded(self, change: Change) -> Outcome:
-        """Send `change`, and again with guards for the pushes whose ids workflows hold, so that those are refused.
+        """Send `change`. If a workflow holds the id of a pushed job, send it again with a guard for that push.
 
-        Guarding every push from the start would slow down all of them.
+        The guard makes the database refuse only that job, instead of failing the whole change. Guarding every push
+        from the start would slow down all of them.
         """
         while True:
             try:
@@ -243,6 +244,7 @@ class ChangeWriter:
             if push.state == WAITING and push.jid.isascii():  # Other text depends on the connection's encoding.
                 return self._insert_job(push)
         if used_sections == ["ends"] and all(end.token for end in change.ends):
+            # Each row must still have the expected state letter and fencing token, which are sent as in "l42".
             expected = {end.jid: f"{end.expected}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])
@@ -271,12 +273,13 @@ def _build_statement(change: Change, sections: list[tuple[LiteralString, Any]]) 
     statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
     values = [section for _, section in sections]
     if change.workflows:
+        # Each further function takes `c.refused`, which also makes it run after `fastcore.change`.
         statement += ", fastcore.change_workflows(%s, %s, c.refused)"
         values += [change.workflows, change.step_records]
     if unguarded := _unguarded(change):
         statement += ", fastcore.check_unguarded(%s, c.refused)"
         values.append(unguarded)
-    # A workflow cannot reserve its id against a job of the same change, which would fail on every attempt.
+    # Leave out the ids that this change itself inserts as jobs. Reserving one would fail on every attempt.
     if change.reserved_ids:
         ids = set(change.reserved_ids).difference(push.jid for push in change.pushes)
         if ids:

@@ -87,6 +87,7 @@ class Claims:
         Stale entries are harmless, because the database checks the lease's fencing token.
         """
         self._number = 0
+        """The sequence number of the latest job-leasing query."""
         self._uncertain: dict[int, UncertainClaim] = {}
         """Job-leasing queries whose results may have been lost with their connection, by query sequence number."""
 
@@ -104,14 +105,16 @@ class Claims:
                 may_find_more = self._claim_more(requests, claimed, now, max_bytes)
                 if not may_find_more:
                     break
-                # Parking a large backlog is slow, and the jobs that were leased meanwhile would hold their limit idle.
+                # Stop if a limit's backlog was too large to park in one round. Parking the rest is slow, and meanwhile
+                # the jobs that are already leased would take up their limit without running.
                 if self._limits.partial_parks != partial_parks and any(claimed):
                     break
-        except BaseException:
+        except BaseException:  # The query may have leased jobs that no worker will receive.
             self._mark_uncertain(delivered=set())
             raise
         if self._db.lost_results != lost_results:
-            self._mark_uncertain({row.token for row in chain.from_iterable(claimed)})
+            # A query was sent again, and its lost first attempt may have leased other jobs than these.
+            self._mark_uncertain(delivered={row.token for row in chain.from_iterable(claimed)})
         # Cache the leases, so that a job's success can be recorded without reading its row.
         for row in chain.from_iterable(claimed):
             job = row.job
@@ -146,6 +149,7 @@ class Claims:
         self._leases.release(undelivered, now)
         for number, claim in claims.items():
             # The database may still be executing the query, so keep looking for its leases for SERVER_MS.
+            # That period starts at the first search.
             claim.until = claim.until or now + SERVER_MS
             if claim.until <= now:
                 del self._uncertain[number]
@@ -155,6 +159,7 @@ class Claims:
 
         `size` is the approximate maximum of their total bytes. Returns whether calling again may find more jobs.
         """
+        # A worker's epoch increases when it reconnects. Only its newest connection may get jobs.
         epochs: dict[str, int] = {}
         for request in requests:
             epochs[request.wid] = max(request.epoch, epochs.get(request.wid, 0))
@@ -165,6 +170,7 @@ class Claims:
         slots, parts = self._distribute(requests, wanted, now)
         if not parts:
             return False
+        # A slot stands for one job to lease, and `slots[slot]` is the index of the request that receives it.
         wids = [requests[number].wid for number in slots]
         try:
             rows = self._execute_claim(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
@@ -178,7 +184,7 @@ class Claims:
         for slot, row in rows:
             if row.job.jid in started:
                 claimed[slots[slot]].append(row)
-        return len(started) < len(rows)
+        return len(started) < len(rows)  # Jobs that could not start have left slots that other jobs may fill.
 
     def _distribute(
         self, requests: list[ClaimRequest], wanted: list[int], now: int
@@ -197,6 +203,7 @@ class Claims:
         parts: list[dict[str, Any]] = []
         for queues, numbers in by_queues.items():
             # Deal the slots to the requests in turn, so that they share the jobs if there are too few.
+            # For example, requests 0 and 1 that want three jobs and one job give the order 0, 1, 0, 0.
             rounds = zip_longest(*([number] * wanted[number] for number in numbers))
             dealt_slots = [number for number in chain.from_iterable(rounds) if number is not None]
             for lanes, maximum in self._choose_lanes(queues, len(dealt_slots), now):

@@ -115,7 +115,10 @@ class Committer:
                 }
                 # The callbacks are the pushes that `_with_callbacks` has appended.
                 callback_names = {push.jid for push in extended.change.pushes[len(txn.change.pushes) :]}
+                # The name "id JID" means that a step's id is in use. The next attempt looks up what holds it.
                 self.ids.suspected.update(jid for jid in extended.change.steps if f"id {jid}" in conflict.names)
+                # A conflict can name a callback in either form. Any name that is neither a callback nor a batch is a
+                # conflict that only the caller can resolve.
                 callback_names |= {f"id {jid}" for jid in callback_names}
                 resolvable_count = len(conflicting_batches) + len(callback_names & conflict.names)
                 if resolvable_count < len(conflict.names):
@@ -180,11 +183,12 @@ class Committer:
         rows of `txn` itself is raised, because only the caller can read those again.
         """
         with contextlib.ExitStack() as locks:
+            # Locking in sorted order prevents a deadlock between transactions that share several workflows.
             ordered_locks = [self._workflow_locks.setdefault(id, threading.Lock()) for id in sorted(ids)]
             for lock in ordered_locks:
                 locks.enter_context(lock)
             while True:
-                extended = txn.copy()
+                extended = txn.copy()  # Each attempt adds the workflows' changes to a fresh copy.
                 records = WorkflowRecords(self._db)
                 changes = WorkflowChanges(records, extended, self._rules, txn.now)
                 try:
@@ -196,7 +200,8 @@ class Committer:
                     outcome = self._commit(extended)
                 except ConflictError as conflict:
                     exclusive, _ = txn.change.names()
-                    if not conflict.names.isdisjoint(exclusive):
+                    has_own_rows_conflict = not conflict.names.isdisjoint(exclusive)
+                    if has_own_rows_conflict:
                         raise
                 else:
                     backlogged = [id for id, run in changes.runs.items() if run.workflow.backlog]
@@ -228,6 +233,7 @@ class Committer:
                 if count["bid"] == bid:
                     group.ended += count["ended"]
                     group.done += count["done"]
+            # `callbacks` also marks them as enqueued in `group`, which changes the two states below.
             for text in group.callbacks():
                 callback = encode_callback(text, self._collect_results(group, txn))
                 extended.enqueue_step(build_callback(callback, txn.now))
@@ -242,5 +248,6 @@ class Committer:
         results: dict[int, str] = dict(
             self._db.run("SELECT member, result FROM fastcore.results WHERE bid = %s", (group.bid,))
         )
+        # This transaction's own results are not in the database yet.
         results |= {entry["member"]: entry["result"] for entry in txn.change.results if entry["bid"] == group.bid}
         return f"[{','.join(results[member] for member in sorted(results))}]".encode()

@@ -25,6 +25,7 @@ class HistoryTable:
             texts.append(text)
             row_ids.append(row_id)
         # The row lock makes a concurrent FLUSH wait for this write, whose records it then deletes.
+        # A record's position is based on its time in microseconds, so the retention limit is multiplied by 1000.
         [(self._deleted,)] = self._db.run(
             "SELECT fastcore.write_history(array_agg(ordinal), array_agg(jid), array_agg(record), %s::integer,"
             " %s::bigint, %s::bigint)"

@@ -46,6 +46,7 @@ class JobIds:
         """
         if now >= self._count_at:
             started = time.monotonic()
+            # The LIKE pattern leaves out the receipts of cancellations, which share the table.
             [(self.receipts,)] = self._db.run(_COUNT, {"now": now, "cancellations": f"{CANCEL_RECEIPT_PREFIX}%"})
             self._count_at = now + round(count_interval(time.monotonic() - started, self.receipts) * 1000)
 
@@ -90,7 +91,7 @@ class JobIds:
             except RejectedError:
                 custom = msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, msgspec.Raw])
                 del custom[option]
-                job.custom = to_json(custom)[1:-1]
+                job.custom = to_json(custom)[1:-1]  # `custom` is stored without its braces.
 
     def reject_new(self, jobs: Sequence[Job], error: RejectedError, now: int) -> dict[str, RejectedError | None]:
         """Return the replies, by job id, to a request to enqueue `jobs` in a store that is full.
@@ -131,6 +132,7 @@ class JobIds:
         """
         if not isinstance(holder, JobRow):
             return resolve_id_conflict(job, holder)
+        # The same enqueue time and the same JSON identify the row that this broker's first INSERT has created.
         if was_resent and (holder.job.enqueued, holder.job.members) == (job.enqueued, job.members):
             return None
         return resolve_id_conflict(job, holder.job, holder.is_leased)

@@ -56,13 +56,16 @@ class Inbox:
         had_backlog = self._has_backlog
         self._has_backlog = pending == BATCH_JOBS
         if not pending:
-            if had_backlog:  # Otherwise, every poll would scan the backlog's dead rows until they are vacuumed.
+            if had_backlog:
+                # The backlog has just been cleared. Record a snapshot, so that later polls look only at newer rows.
+                # They would otherwise scan all the deleted rows until those are vacuumed.
                 self._db.run(
                     "SELECT fastcore.record_inbox_snapshot(pg_current_snapshot())"
                     " WHERE NOT EXISTS (SELECT FROM fastcore.new_inbox_rows(1))"
                 )
             return False
         txn = self._committer.begin(now)
+        # The transaction commits only if this broker is still the leader.
         txn.change.terms.append(self._membership.condition())
         # A backlog is imported share by share, so that one producer's large transaction does not delay the others.
         rows = self._read_in_order(txn) if pending < BATCH_JOBS else self._read_in_turns()
@@ -78,6 +81,7 @@ class Inbox:
         )
         if rows:
             *_, last_text, _, snapshot = rows[-1]
+            # The snapshot is None if more rows remain, and the text is None if the byte limit has cut it off.
             if snapshot is not None and last_text is not None:
                 txn.change.inbox_snapshot.append(snapshot)
         return rows
@@ -92,6 +96,7 @@ class Inbox:
                 (after, BATCH_JOBS),
             )
             if rows:
+                # A row's text is None if the earlier rows have used up the byte limit. It is not imported yet.
                 self._last_share = max(share for *_, text, _, share in rows if text is not None)
                 break
         return rows
@@ -103,6 +108,8 @@ class Inbox:
         """
         jids = [jid for jid in jids if "\0" not in jid]
         self._move_matching("jid = ANY (%s)", jids, now)
+        # Also move the workflows that contain one of these ids. The cheap `strpos` test for the end of the workflow job
+        # type saves parsing the other jobs, and `&&` tests whether two arrays overlap.
         self._move_matching("strpos(job, '.workflow\"') > 0 AND fastcore.workflow_jids(job) && %s::text[]", jids, now)
 
     def import_batch_members(self, bid: str, now: int) -> None:
@@ -155,6 +162,7 @@ class Inbox:
                 # Store the job as dead, with the error message, so that an operator can see it.
                 jobs.append(build_dead_job(jid, text, str(error), now))
             base.change.imported.append({"xid": xid, "id": id})
+        # A purged job that is still stored must not keep a new job from its id or its uniqueness key.
         self._purges.finish((job.jid for job in jobs), (job.unique for job in jobs), now)
         while True:
             txn = base.copy()
@@ -174,7 +182,7 @@ class Inbox:
                 jobs = [job for job in jobs if job.jid not in refused or _dead_letter(job, holders.get(job.jid), now)]
             else:
                 live = [job for job in jobs if not job.died]
-                log_pushed(live, [None] * len(live))
+                log_pushed(live, refusals=[None] * len(live))
                 return True
 
 
@@ -187,6 +195,7 @@ def _dead_letter(job: Job, holder: Holder | None, now: int) -> bool:
     Args:
         holder: The existing record with the same id, if there is one.
     """
+    # No other job has this id, so the insert must have been refused because of the job's batch.
     if holder is None and not job.died and job.options.bid:
         mark_dead(job, f"there is no open batch {job.options.bid}", now)
         return True

@@ -37,7 +37,9 @@ class JobCounts:
         self._counts: dict[tuple[str, int], LaneCount] = {}
         self._previous_duration = 0.0
         self._duration = 0.0
+        """The seconds that the last count took. `_previous_duration` is that of the one before."""
         self._next = 0.0
+        """The earliest time of the next count, if counting is slow."""
         self.total = 0
         """Estimated number of waiting and leased jobs: the last count plus this broker's changes since then."""
 
@@ -65,7 +67,8 @@ class JobCounts:
         self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
         self._previous_duration = self._duration
         self._duration = self._clock() - started
-        self._next = started + count_interval(self._duration, sum(due + delayed for _, _, due, delayed, _ in rows))
+        counted_jobs = sum(due + delayed for _, _, due, delayed, _ in rows)
+        self._next = started + count_interval(self._duration, counted_jobs)
 
     def has_capacity(self, jobs: int, maximum: int, now: int) -> bool:
         """Return whether adding `jobs` new jobs keeps the number of waiting and leased jobs within `maximum`."""

@@ -73,6 +73,7 @@ class Lanes:
         self.limits: dict[str, Limit] = {}
         """Queue-level limits, by queue name."""
         self._served: dict[str, int] = {}
+        """For each queue, the number of jobs requested since one was last claimed by age. See `fair_share`."""
 
     def refresh(self) -> None:
         """Reload from the database which queues and job priorities exist, and which queues are paused or limited.
@@ -80,13 +81,14 @@ class Lanes:
         This picks up the changes that other brokers have made.
         """
         [(lane_count,)] = self._db.run("SELECT count(*) FROM fastcore.lanes")
-        if lane_count != len(self.by_id):
+        if lane_count != len(self.by_id):  # Lanes are never deleted, so the same count means the same lanes.
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
-                self._add(Lane(id, queue, priority, due=0))
+                self._add(Lane(id, queue, priority, due=0))  # The time 0 makes the next fetch query the lane.
         # To save a query, a row with NULL reports that a purge is in progress.
         rows = self._db.run("SELECT name FROM fastcore.queues WHERE paused UNION SELECT NULL FROM fastcore.purges")
         paused = {name for (name,) in rows if name is not None}
         self.has_purges = (None,) in rows
+        # `substr` removes the prefix "queue:".
         rows = self._db.run("SELECT substr(name, 7), rule FROM fastcore.limits WHERE name LIKE 'queue:%%'")
         limits = {name: decode_limit(rule) for name, rule in rows}
         resumed = self.paused - paused
@@ -105,6 +107,7 @@ class Lanes:
             self.by_id[lane.id] = lane
             lanes = [*self._by_queue.get(lane.queue, ()), lane]
             # The highest priority comes first, and within a priority the keyed lane comes before the plain one.
+            # A lane for jobs with fairness keys has KEYED added to its priority, which the modulo removes.
             self._by_queue[lane.queue] = sorted(lanes, key=lambda lane: (-(lane.priority % KEYED), -lane.priority))
             return lane
 
@@ -190,7 +193,7 @@ class Lanes:
         oldest: dict[int, int] = {}
         for lane in lanes:
             due = lane.due or 0
-            priority = lane.priority % KEYED
+            priority = lane.priority % KEYED  # This removes the mark of a lane for jobs with fairness keys.
             oldest[priority] = min(due, oldest.get(priority, due))
         if len(oldest) < 2:
             return []

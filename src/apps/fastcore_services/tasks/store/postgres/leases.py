@@ -69,6 +69,7 @@ class Leases:
             "SELECT jid, token FROM fastcore.leases() WHERE worker = %s AND token <= %s", (wid, last_token)
         )
         unheld = {jid: token for jid, token in rows if jid not in holds}
+        # A departing worker may have started these jobs, so `take_back` also marks them as redelivered.
         self._end(unheld, now, Transaction.take_back if departs else Transaction.release)
         return True
 
@@ -99,7 +100,7 @@ class Leases:
         db_now = self._membership.at(now)
         [(expires,)] = self._db.run("SELECT min(expires) FROM fastcore.worker_expiries")
         if expires is None or expires > db_now:
-            return None if expires is None else now + expires - db_now
+            return None if expires is None else now + expires - db_now  # Convert to this broker's clock.
         # A changed clock could make live workers look dead. If the offset has moved, start over with the new one.
         self._membership.follow_clock()
         if self._membership.at(now) != db_now:
@@ -133,6 +134,8 @@ class Leases:
         lease's expiry time is stored, so that `expire_reservations` can enforce it.
         """
         rows = self._db.run(
+            # Select the old leases whose worker has no session, or that have no timer yet. The anonymous worker never
+            # has a session, so it is added to `alive`.
             "WITH alive AS (SELECT wid FROM fastcore.sessions UNION ALL SELECT %s)"
             " SELECT jid, token, worker IN (TABLE alive) FROM fastcore.leases() l"
             " WHERE claimed <= %s AND (worker NOT IN (TABLE alive)"
@@ -167,8 +170,9 @@ class Leases:
     def _commit(
         self, now: int, end: Callable[[Transaction, JobRow], None], leases: list[tuple[str, int]]
     ) -> list[JobRow]:
-        """Call `end` with each of `leases` that is still held, and commit, again after a conflict.
-        Return those rows.
+        """Call `end` with the row of each (job id, fencing token) lease that is still held, and return those rows.
+
+        The changes are committed together. After a conflict, the rows are read again and the whole step is repeated.
         """
         while True:
             txn = self._committer.begin(now)

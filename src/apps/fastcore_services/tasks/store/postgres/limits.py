@@ -100,9 +100,10 @@ class Limits:
 
         If it allows none, the queue is not polled again until the limit may have capacity.
         """
+        # Note the versions before the query, so that `update_due` can tell if a job has arrived meanwhile.
         versions = {lane: lane.version for lane in self._lanes.of_queue(queue)}
         limit_state = self.load([f"queue:{queue}"]).get(f"queue:{queue}")
-        if limit_state is None:
+        if limit_state is None:  # The limit has just been removed, so any large number will do.
             return UNPARK_MAX
         available = limit_state.available(now)
         if available < 1:

@@ -58,6 +58,7 @@ class Maintenance:
         self._schedules = schedules
         self._purges = purges
         self._membership = membership
+        # Each `_at` attribute is the time at which one maintenance step is due next. All are due at once.
         self._inbox_at = clock()
         self._sweep_at = self._inbox_at
         self._audit_at = self._inbox_at
@@ -84,6 +85,7 @@ class Maintenance:
         # of the other steps, heartbeats could not be recorded, and live workers would look dead.
         if self._expire_at <= now:
             self._expire_at = now + SWEEP_MS
+            # `expire_workers` returns when the next worker may time out, or None if there is no worker.
             self._expire_at = min(self._expire_at, self._leases.expire_workers(now) or self._expire_at)
         # A step that returns True has more to do, so it is due again at once.
         if self._audit_at <= now:
@@ -123,8 +125,9 @@ class Maintenance:
         """
         rows = self._db.run("SELECT fastcore.limits_with_parked_jobs(%s, %s)", (self._limit_cursor, CHUNK_SIZE))
         names = [name for (name,) in rows]
-        self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""
-        # With the tick's earlier time, a bulk action that has started since would take these jobs for ones it selected.
+        self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""  # After the last chunk, start over.
+        # Use the current time, not that of the tick. A bulk action selects the jobs that were ready when it started, so
+        # an earlier time could add these jobs to one that has started since.
         self._committer.reopen(names, self._clock())
 
     def _maintain_workflows(self, now: int) -> bool:
@@ -152,6 +155,7 @@ class Maintenance:
         self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
         self._db.run("DELETE FROM fastcore.callbacks WHERE until <= %s", (now,))
         rows = self._db.run(
+            # For a dead job ('d'), `run_at` is the time of death.
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608
             (now - int(self._rules.dead_days * 86_400_000), CHUNK_SIZE),
         )

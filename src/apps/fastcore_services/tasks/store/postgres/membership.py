@@ -53,6 +53,7 @@ class Membership:
         self._next_beat = 0
         self._failures = db.failures
         self._renewed = timer()
+        """The count of database failures, and the time, at the last heartbeat. See `_was_interrupted`."""
 
     def at(self, now: int) -> int:
         """Convert `now` (Unix milliseconds) from this broker's clock to the database's clock."""
@@ -112,7 +113,8 @@ class Membership:
 
     def beat(self, now: int) -> None:
         """Send this broker's heartbeat. This also renews its leadership, or makes it the leader if there is none."""
-        # These are read first and stored last, so that a failure or stall during this heartbeat counts for the next.
+        # Take these two values now, but store them only at the end. The next heartbeat then also notices a database
+        # failure or a stall that happens during this one.
         failures = self._db.failures
         began = self._timer()
         self.follow_clock()

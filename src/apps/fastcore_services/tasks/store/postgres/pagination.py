@@ -42,6 +42,7 @@ Their time does not identify them, because a delayed call or another broker can 
 
 def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan]:
     """Return the queries, one `IndexScan` each, that must be run in order to list the jobs in `state`."""
+    # The states are 'w' (waiting), 'p' (parked by a limit), 't' (taken), 'l' (leased), 'c' (cancelled) and 'd' (dead).
     match state:
         case "dead":
             return [IndexScan("state = 'd'", "run_at, id", backwards=job_filter.newest_first)]
@@ -57,7 +58,7 @@ def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan
     scans = []
     for queue in queues:
         scans += [IndexScan(condition, "run_at, id", lane.id) for lane in lanes.of_queue(queue)]
-    if state != "ready":
+    if state != "ready":  # A scheduled job may also be parked.
         scans.append(IndexScan("state = 'p' AND " + when, "limited, lane, run_at, id"))
     return scans
 
@@ -100,6 +101,7 @@ def _scan(
         operator: LiteralString = "<" if scan.backwards else ">"
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if sort_key:
+            # The cursor comes from the client, so check its types. `limited` is the only text column.
             key_types = [str if column == "limited" else int for column in scan.order.split(", ")]
             if [type(value) for value in sort_key] != key_types:
                 raise ValueError(f"pagination cursor {after!r} does not fit this listing; start from the first page")

@@ -53,7 +53,7 @@ class Purges:
             return self._db.run(_PURGED, (some_names, unique_keys))
 
         found = False
-        # No job has an id that PostgreSQL rejects.
+        # Ignore the ids that PostgreSQL rejects, because no stored job can have one.
         while rows := isolate_rejected(select, storable_jids, lambda name, error: None):
             self._discard(rows, now)
             found = True

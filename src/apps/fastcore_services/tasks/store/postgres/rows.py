@@ -86,11 +86,12 @@ class JobLookup:
 
     def _lookup_batch(self, requests: list[list[str]]) -> list[dict[str, JobRow]]:
         """Look up the job ids of all requests with one query, and return each request's rows by id."""
-        # No job has an id that PostgreSQL rejects. Those with NUL are recognized without a query.
+        # An id that PostgreSQL rejects cannot belong to a stored job, so it is simply reported as missing. Ids with NUL
+        # are filtered out here, and `isolate_rejected` finds any others.
         requested: set[str] = set().union(*requests)
         jids = [jid for jid in requested if "\0" not in jid]
         rows = isolate_rejected(self._select, jids, lambda jid, error: None)
-        by_jid = {row[0]: row for row in rows}
+        by_jid = {row[0]: row for row in rows}  # The first column is the job's id.
         results = []
         for request in requests:
             found = {jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid}

@@ -64,7 +64,9 @@ class Schedules:
 
         `names` limits the result to those schedules and the declared ones.
         """
-        rows = self._db.run(LOAD, (names is None, list(names or ())))
+        loads_all = names is None
+        rows = self._db.run(LOAD, (loads_all, list(names or ())))
+        # The time of the last run has a column of its own, which overrides the value in the JSON.
         table = {name: msgspec.structs.replace(_decode_schedule(text), last=last) for name, text, last in rows}
         return table, {name: text for name, text, _ in rows}
 
@@ -87,6 +89,7 @@ class Schedules:
                     continue
                 change = {
                     "name": name,
+                    # Compare-and-swap: the change applies only if the row still has the expected values.
                     "expected": texts.get(name),
                     "expected_last": old.last if old else None,
                     "schedule": msgspec.json.encode(new).decode() if new else None,
@@ -101,6 +104,7 @@ class Schedules:
                 if tick is not None:
                     self.next_tick = min(tick, self.next_tick or tick)
                 return before
+            # The swap may have failed only because a lost first attempt has succeeded. Do not apply `edit` twice.
             self._db.check_not_resent(lost_results)
 
     def push_due(self, now: int) -> None:
@@ -115,7 +119,7 @@ class Schedules:
                 self._push(schedule, schedule.to_enqueue(due_runs, now), due_runs[-1], now)
             except RejectedError as error:
                 log.error("schedule %r: skipped a run, because the database rejects its job: %s", schedule.name, error)
-                self._push(schedule, [], due_runs[-1], now)
+                self._push(schedule, ticks=[], last=due_runs[-1], now=now)
         self.next_tick = earliest_run(schedules)
 
     def _push(self, schedule: Schedule, ticks: list[int], last: int, now: int) -> None:

@@ -69,8 +69,11 @@ class Sessions:
         self._membership = membership
         self._connected: dict[str, Worker] = {}
         self._unrecorded: dict[str, Worker] = {}
+        """The workers whose latest heartbeat has not been written yet."""
         self._greeted: set[str] = set()
+        """The ids of the workers that have sent HELLO since the last write."""
         self._disconnected: set[str] = set()
+        """The ids of the workers that have closed their last connection since the last write."""
         self._write = CallBatcher(self._write_unrecorded)
         self.flush_at: int | None = None
 
@@ -99,7 +102,7 @@ class Sessions:
         """
         worker.connections -= 1
         if self._connected.get(worker.wid) is worker:
-            self.touch(worker, now, force=True)
+            self.touch(worker, now, force=True)  # Write the new number of connections, even after a recent heartbeat.
             if worker.connections <= 0:
                 del self._connected[worker.wid]
                 self._disconnected.add(worker.wid)
@@ -135,7 +138,11 @@ class Sessions:
         self._write(None)
 
     def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
-        """Write the pending heartbeats in one statement for all `callers`. If that fails, they stay pending."""
+        """Write the pending heartbeats in one statement. If that fails, they stay pending.
+
+        `CallBatcher` expects one result per caller. These calls have neither arguments nor results, so `callers`, a
+        list of None, is returned as it is.
+        """
         self._membership.follow_clock_if_set()
         workers = self._unrecorded
         greeted = self._greeted
@@ -185,6 +192,7 @@ class Sessions:
             "seen": worker.seen,
             "timeout": worker.timeout,
             "expires": self._membership.at(worker.seen) + lifetime,
+            # The host name and process ID tell apart the processes that use the same worker id.
             "process": self._to_json([hello.get("hostname"), hello["pid"]]) if "pid" in hello else None,
             "info": self._to_json(Info(worker.started, worker.connections, worker.rss_kb, hello, queues)),
             "greeted": greeted,

@@ -124,6 +124,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         """When a worker last waited on each queue."""
         self._poll_at = clock()
         self._not_before = 0
+        """After a failed tick, the time before which the next one must not run."""
         self._watched: dict[str, int] = {}
         """When a client last requested the status of each unfinished job, while LISTEN/NOTIFY is unavailable."""
         self._membership.join(clock())
@@ -231,14 +232,17 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             was_resent = self._db.lost_results != lost_results
             refused |= self._explain_refusals(admitted, refused, was_resent, is_repeated, now)
         replies = [refused.get(job.jid) for job in jobs]
-        if not is_repeated:
+        if not is_repeated:  # The call for the first attempt logs the final replies.
             log_pushed(jobs, replies)
         return replies
 
     def _explain_refusals(
         self, jobs: Sequence[Job], refused: Replies, was_resent: bool, is_repeated: bool, now: int
     ) -> Replies:
-        """Return the replies for jobs whose id is taken, and push those again that a purged job has blocked."""
+        """Return the final replies for the jobs that were refused because another job holds their id or unique key.
+
+        If that holder has since been purged or has ended, the job is pushed once more, unless `is_repeated` is set.
+        """
         ids = self._committer.ids
         codes = {jid: error.code for jid, error in refused.items() if error}
         blocked = [job for job in jobs if codes.get(job.jid) in (ID_TAKEN, "NOTUNIQUE")]
@@ -248,8 +252,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         was_purged = self._purges.finish((job.jid for job in blocked), (job.unique for job in blocked), now)
         holders = ids.holders(taken, now) if taken else {}
         replies = {job.jid: ids.resolve_conflict(job, holders.get(job.jid), was_resent) for job in taken}
-        # A holder that is gone may have been purged before this request, so the job must not count as its duplicate.
-        if was_purged:
+        # Choose the jobs that get a second attempt if no job holds their id any more.
+        if was_purged:  # A job that was purged before this request must not make a new job count as its duplicate.
             candidates = blocked
         elif was_resent:  # The lost attempt may have inserted the job, which has ended since. It must not run twice.
             candidates = []
@@ -325,7 +329,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         """Yield the status of each job. Without notifications, unfinished jobs are also polled until they end."""
         for jid, track in zip(jids, super().track_many(jids, now), strict=True):
             if not track.is_final and not self._wakeups.listens:
-                if not self._watched:
+                if not self._watched:  # This is the first watched job, so no poll may be scheduled yet.
                     self._poll_at = min(self._poll_at, now + FAST_POLL_MS)
                 self._watched[jid] = now
             yield track
@@ -338,7 +342,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # If the database is down, the worker's registration stays buffered, and a later flush writes it.
         with contextlib.suppress(StoreUnavailableError):
             self._sessions.flush()
-        if worker.rejection:
+        if worker.rejection:  # Undo the registration, because `check_accepted` is about to raise.
             self._sessions.disconnect(worker, now)
         check_accepted(worker)
         return worker
@@ -361,7 +365,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     ) -> list[list[bytes]]:
         """Lease jobs for each (queues, number of jobs) pair in `wanted`. The worker serves all of `queues`."""
         epoch = worker.epoch
-        # Without notifications, only polling reveals the jobs that compete with a backlog that keeps the workers busy.
+        # Without notifications, only polling finds the jobs that other brokers enqueue. `next_due` registers the queues
+        # for polling. A worker that is kept busy by a backlog never waits, so it would not get there otherwise.
         if not self._wakeups.listens:
             self.next_due(queues, now)
         if worker is not ANONYMOUS:
@@ -383,12 +388,11 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # jobs.
         if not worker.recorded or now - worker.recorded > worker.timeout // 2:
             self._sessions.flush()
-        check_accepted(worker)  # Its id would fail the statement that it shares with other workers' fetches.
+        # Stop a worker whose id the database cannot store. It would fail the query that serves other workers too.
+        check_accepted(worker)
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
-        """Record job outcomes, again after a conflict. Return the error for each job whose lease the
-        worker has lost.
-        """
+        """Record job outcomes, retrying after a conflict. Return the error for each job whose lease has been lost."""
         if worker is not None:
             self._sessions.touch(worker, now)
         outcome_by_jid: dict[str, JobReport] = {}
@@ -407,7 +411,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             rows = cached | self._lookup([jid for jid in outcome_by_jid if jid not in cached])
             refused = {}
             for jid, outcome in outcome_by_jid.items():
-                if jid not in rows:
+                if jid not in rows:  # The job has already ended, so this outcome is a repetition and not an error.
                     continue
                 if error := txn.report(rows[jid], worker, outcome):
                     refused[jid] = error
@@ -418,10 +422,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 # A statement that is sent again after its result was lost conflicts with its own first attempt.
                 was_resent = self._db.lost_results != lost_results
                 has_committed = was_resent and self._leases.were_ended_by(txn)
-                if not has_committed:
+                if not has_committed:  # Try again, and read the conflicting rows instead of using the cached ones.
                     cached = {jid: row for jid, row in cached.items() if jid not in conflict.names}
                     continue
-                self.counters.record(txn.attempts, txn.now)
+                self.counters.record(txn.attempts, txn.now)  # The commit has raised before it could count them.
             return refused
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
@@ -461,7 +465,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._membership.beat(now)
             self._claims.clean_up(now)
             self._committer.ids.count_receipts(now)
-            if self._membership.brokers > 1:
+            if self._membership.brokers > 1:  # The estimate does not include the changes of other brokers.
                 self._job_counts.refresh(now)
         self._maintenance.run(now)
         self._history.flush_if_due(now)
@@ -480,6 +484,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         Notifications alone are not enough: they can be lost, and LISTEN does not work through a connection pooler.
         """
         self._poll_at = now + (POLL_MS if self._wakeups.listens else FAST_POLL_MS)
+        # Poll only the queues for which a fetch has waited recently.
         self._awaited = {queue: at for queue, at in self._awaited.items() if at > now - AWAITED_MS}
         self._lanes.refresh()
         self._lanes.poll(self._awaited)
@@ -493,6 +498,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         Jobs that were last requested WATCHED_MS ago are reported too. If a client still waits, it requests them again.
         """
         watched = dict(self._watched)
+        # A job has ended if its row is gone or its state is 'd' (dead).
         rows = self._db.run("SELECT jid FROM fastcore.jobs WHERE jid = ANY (%s) AND state <> 'd'", (list(watched),))
         still_watched = {jid for (jid,) in rows if watched[jid] > now - WATCHED_MS}
         for jid in watched.keys() - still_watched:
@@ -507,7 +513,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     def _on_notification(self, notification: Notification) -> None:
         """Handle a notification from another broker."""
         # A notification from another broker proves that at least two are running, even if the cached count is stale.
-        if notification.broker:
+        if notification.broker:  # The id is 0 in the notification that this broker's own listener makes up.
             self._membership.brokers = max(2, self._membership.brokers)
         # The notification is incomplete, or names a lane that this broker does not know, so ask the database.
         if not notification.is_all or any(id not in self._lanes.by_id for id in notification.lanes):
@@ -527,6 +533,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     ) -> None:
         """Store a running job's progress, and extend its lease to `reserve_until`. Any other job is ignored."""
         if percent is not None or desc is not None:
+            # Write the status only while the job runs ('l' is leased, 'c' is cancelled), and never over a final one.
             status = Track(jid, "working", percent, desc, format_time(now))
             self._db.run(
                 "INSERT INTO fastcore.tracks AS t (jid, until, ended, status)"
@@ -542,11 +549,11 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
         """Store the result of a step, and return whether its attempt still has the lease."""
-        self._claims.recent.pop(jid, None)
+        self._claims.recent.pop(jid, None)  # The cached copy of the job lacks the new checkpoint.
         while True:
             row = self._lookup.one(jid)
             job = add_checkpoint(row, token, checkpoint)
-            assert row is not None
+            assert row is not None  # `add_checkpoint` has raised otherwise.
             # The condition on the size keeps concurrent steps of one job from overwriting each other.
             updated = self._db.run(
                 "UPDATE fastcore.jobs SET job = %s"

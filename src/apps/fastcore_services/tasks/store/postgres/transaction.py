@@ -47,6 +47,7 @@ class Transaction(Lifecycle[JobRow]):
         """Return a copy that can be extended without affecting this transaction."""
         clone = Transaction(self._lanes, self._rules, self.now, self._rng, self._ids)
         clone.change.add(self.change)
+        # Copy every collection of pending effects, including those that the base class defines.
         for name, attribute in vars(self).items():
             if type(attribute) in (list, set, dict):
                 setattr(clone, name, attribute.copy())
@@ -72,6 +73,7 @@ class Transaction(Lifecycle[JobRow]):
         try:
             if options is not None or job.fairness_key:
                 self._ids.check_keys(job, options)
+            # Jobs with a fairness key have lanes of their own, which are marked by adding KEYED to the priority.
             priority = job.priority + KEYED if job.fairness_key else job.priority
             lane = self._lanes.lane(job.queue, priority)
         except RejectedError as rejection:
@@ -88,13 +90,14 @@ class Transaction(Lifecycle[JobRow]):
                 options = job.options
             lane = self._lanes.lane(job.queue, job.priority, beyond_limit=True)
         state = DEAD if job.died else WAITING
-        push = Push(job.jid, lane.id, job.died or job.run_at, state, encode_job(job))
+        run_at = job.died or job.run_at  # The row of a dead job holds its time of death in this column.
+        push = Push(job.jid, lane.id, run_at, state, encode_job(job))
         self.change.pushes.append(push)
         if job.fairness_key:
             self.change.fairness_keys.append({"jid": job.jid, "key": storable(job.fairness_key)})
         self.awaited.append((lane.id, push.run_at))
         if options is not None:
-            if job.died:
+            if job.died:  # Wake the clients that wait for the job.
                 self.ended.append(job.jid)
             else:
                 self._link(job, options, push, follows)
@@ -107,7 +110,7 @@ class Transaction(Lifecycle[JobRow]):
         try:
             self.admit(job)
         except RejectedError:
-            self.admit(job, follows=True)
+            self.admit(job, follows=True)  # With `follows`, a rejected job is stored as dead.
 
     def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
         return self._steps.get(job.jid) or self._ids.holder_of_step(job, self.now)
@@ -125,7 +128,7 @@ class Transaction(Lifecycle[JobRow]):
         If `job` is already marked as permanently failed and belongs to a batch, this also adds it to the batch's
         failures.
         """
-        self.change.steps.append(job.jid)
+        self.change.steps.append(job.jid)  # `steps` lists the ids whose insert must succeed.
         if job.died:
             options = job.options
             self._join_batch(job, options, follows=True)
@@ -144,6 +147,7 @@ class Transaction(Lifecycle[JobRow]):
     def _link(self, job: Job, options: Custom, push: Push, follows: bool) -> None:
         """Add what a new job's options need to the change: deduplication, its uniqueness lock, batch and limit."""
         change = self.change
+        # A guard makes the database check the job's id against the deduplication records.
         if options.uses_receipts:
             change.guards.append({"jid": job.jid, "token": options.enqueue_token, "now": self.now})
         if job.unique:
@@ -185,7 +189,7 @@ class Transaction(Lifecycle[JobRow]):
         if run_at is not None:
             move.failed = row.job.failures > 0
             move.job = encode_job(row.job)
-            move.size = row.size
+            move.size = row.size  # The move requires the old size, which a concurrent checkpoint would change.
         self.change.moves.append(move)
         if row.job.fairness_key and state in (WAITING, PARKED):
             self.change.fairness_keys.append({"jid": row.job.jid})

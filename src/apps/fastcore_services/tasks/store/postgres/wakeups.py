@@ -54,7 +54,9 @@ class Wakeups:
         [(self._channel,)] = db.run("SELECT name FROM fastcore.notification_channel")
         self._lock = threading.Lock()
         self._lanes: dict[int, int] = {}
+        """The earliest due time of the new jobs that are not announced yet, by lane id."""
         self._ended: list[str] = []
+        """The ids of the ended jobs that are not announced yet."""
         self._pending = threading.Event()
         self._closing = threading.Event()
         self._first_attempt_done = threading.Event()
@@ -81,7 +83,7 @@ class Wakeups:
             lanes: (lane id, due time) pairs for the new jobs. A lane is a combination of queue and priority.
             ended: Ids of the finished jobs.
         """
-        if self._membership.brokers > 1:
+        if self._membership.brokers > 1:  # A broker that is alone has no one to notify.
             with self._lock:
                 for lane, due in lanes:
                     self._lanes[lane] = min(due, self._lanes.get(lane, due))
@@ -90,7 +92,7 @@ class Wakeups:
 
     def close(self) -> None:
         self._closing.set()
-        self._pending.set()
+        self._pending.set()  # Wake the sending thread, so that it can exit.
         if self.listens:
             with contextlib.suppress(StoreUnavailableError):
                 # Send an empty notification to unblock this broker's own listener thread, so that the thread can exit.
@@ -110,6 +112,7 @@ class Wakeups:
             self._send(Notification(notification.broker, notification.lanes, notification.ended[:half]))
             self._send(Notification(notification.broker, ended=notification.ended[half:]))
         else:
+            # The lanes are too many. Leave them out: `is_all=False` makes the other brokers poll instead.
             self._send(Notification(notification.broker, ended=notification.ended, is_all=False))
 
     def _send_forever(self) -> None:

@@ -86,7 +86,7 @@ class WorkflowRecords:
         return states
 
     def page(self, before: tuple[int, str] | None, limit: int) -> list[Workflow]:
-        created, id = before or (1 << 62, "")
+        created, id = before or (1 << 62, "")  # The first page starts at a time later than any workflow's.
         rows = self._db.run(
             "SELECT record FROM fastcore.workflows WHERE (created, id) < (%s, %s) ORDER BY created DESC, id DESC"
             " LIMIT %s",
@@ -96,10 +96,12 @@ class WorkflowRecords:
 
     def write(self, change: Change, changes: WorkflowChanges) -> None:
         """Add the changed records to `change`."""
+        # An entry without a record deletes the workflow. `clears` removes its steps.
         for id in changes.deleted.keys() - changes.runs.keys():
             change.workflows.append({"id": id, "expected": self._version(id), "clears": True})
         for id, run in changes.runs.items():
             workflow = run.workflow
+            # Only a new workflow has a plan. No job had its id when that was checked, and the commit checks again.
             if run.plan is not None and id in self._missing_jobs:
                 change.reserved_ids.append(id)
             times = {"created": workflow.created, "wake_at": workflow.wake_at, "blocks_until": workflow.blocks_until}

@@ -47,6 +47,7 @@ class Mover:
         self._source = Source(db, now, worker_timeout)
         self._done = 0
         self._total = 0
+        """The progress in bytes: `_done` have been processed, of an estimated `_total`."""
 
     def run(self) -> dict[str, int] | None:
         """Return the number of rows in each table, or None if an earlier run has already moved the data.
@@ -104,6 +105,7 @@ class Mover:
             raise TransferError(earlier.describe())
         if self._execute("SELECT 1 FROM fastcore.brokers WHERE until > extract(epoch FROM clock_timestamp()) * 1000"):
             raise TransferError(f"brokers are using {destination}; stop them, and wait 10 seconds if one was killed")
+        # No broker is running, so any sessions are stale. They must not make the schema count as used.
         self._execute("DELETE FROM fastcore.sessions")
         for name in (*(table.name for table in TABLES), "transfers"):
             if self._execute(f"SELECT 1 FROM fastcore.{name} LIMIT 1"):  # noqa: S608
@@ -125,6 +127,7 @@ class Mover:
         # The moved jobs keep their ids, which an earlier FLUSH of this schema would exclude from the history.
         self._execute("UPDATE fastcore.last_flush SET job_id = DEFAULT")
         self._execute(
+            # Give each fairness key that has waiting jobs ('w') a turn, in the order of its first job's arrival.
             "INSERT INTO fastcore.turns (lane, line, key, due) SELECT lane, '', fairness_key, min(run_at)"
             " FROM fastcore.jobs WHERE fairness_key IS NOT NULL AND state = 'w' GROUP BY lane, fairness_key"
             " ORDER BY min(id)"
@@ -140,6 +143,7 @@ class Mover:
             in_schema(f"COPY fastcore.{table.name} ({table.columns}) FROM STDIN")
         ) as copy:
             sent_count, sent_checksum = self._summarize(table.rows(self._source), copy.write_row)
+        # A named cursor stays on the server, so the rows arrive in chunks instead of all at once.
         with self._connection.cursor("verification", binary=True) as cursor:
             cursor.itersize = ROWS_PER_FETCH
             cursor.execute(in_schema(f"SELECT {table.columns} FROM fastcore.{table.name}"))  # noqa: S608

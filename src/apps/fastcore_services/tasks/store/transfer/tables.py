@@ -62,16 +62,17 @@ class Source:
             if job.linked and job.options.bid:
                 job.batch_position += 1  # In PostgreSQL, 0 means that the job has no position yet.
             state = DEAD if job.died else WAITING
-            lease_columns: Row = 0, None, None
+            lease_columns: Row = 0, None, None  # The token, the worker and the time of the claim.
             lease = self._leases.get(job.jid)
             if lease is not None:
                 state = CANCELLED if lease.cancelled else LEASED
                 lease_columns = (lease.token, lease.worker, lease.claimed)
             self._changed_limits.note(job)
             is_purged = state == WAITING and job.spared_by < self._purges.get(job.queue, 0)
-            # The version keeps the jobs in their order of arrival. The id 0 puts a job within its queue's purge.
+            # The record's version serves as the row id, which keeps the jobs in their order of arrival. A purge deletes
+            # the rows up to some id, so a purged job gets the id 0.
             id = 0 if is_purged else record.version
-            run_at = job.died or job.run_at
+            run_at = job.died or job.run_at  # The row of a dead job holds its time of death in this column.
             fairness_key = storable(job.fairness_key) or None
             position_columns = id, run_at, self._lane(job), fairness_key
             yield job.jid, *position_columns, state, job.failures > 0, limit_name(job), encode(job), *lease_columns
@@ -168,7 +169,7 @@ class Source:
             if group.collects_results:
                 for position in range(group.total):
                     result = self._db.results.get(bid + b"\0" + position.to_bytes(4, "big"), b"null")
-                    yield group.bid, position + 1, result.decode()
+                    yield group.bid, position + 1, result.decode()  # PostgreSQL numbers the members from 1.
 
     def callbacks(self) -> Iterator[Row]:
         return ((jid.decode(), bid.decode(), until) for jid, bid, _, until in _records(self._db.callbacks))
@@ -185,7 +186,8 @@ class Source:
         db = self._db
         for key, packed in db.step_states.scan(fill_cache=False):
             jid = decode_step(packed).jid
-            # Of the steps that share a jid, the latest arrival is found. Later steps are numbered from 1.
+            # If several steps share a jid, PostgreSQL finds the one with the highest `arrival`. The step that the
+            # embedded index points to gets 0 and the others get -1, because steps created later get 1 or more.
             arrival = 0 if jid and db.step_ids.get(jid.encode()) == key else -1
             records = packed, db.step_definitions.get(key), db.step_outputs.get(key)
             workflow_id, number = split_step_key(key)
