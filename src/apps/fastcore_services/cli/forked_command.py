@@ -25,7 +25,7 @@ def run(arguments: Sequence[str], environment: Mapping[str, str], kept_fds: Coll
         gc.freeze()  # A finalizer of the supervisor's garbage could close a descriptor whose number has been reused.
         signal.set_wakeup_fd(-1)
         for number in signal.valid_signals():
-            if callable(signal.getsignal(number)):
+            if callable(signal.getsignal(number)):  # As with exec, an ignored signal stays ignored.
                 handler = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
                 signal.signal(number, handler)
         for fd in map(int, os.listdir("/proc/self/fd")):  # noqa: PTH208
@@ -54,7 +54,8 @@ def _set_title(title: str) -> None:
     """Replace the command line that `ps` shows, which is the supervisor's."""
     with contextlib.suppress(OSError), Path("/proc/self/mem").open("r+b", buffering=0) as memory:
         # Fields 48 and 49 in proc(5) are the addresses at which the command line starts and ends.
-        start, end = map(int, process_stat(os.getpid())[45:47])
+        # `process_stat` starts with field 3.
+        start, end = map(int, process_stat(os.getpid())[48 - 3 : 50 - 3])
         size = end - start
         text = title.encode()[: size - 1]
         memory.seek(start)

@@ -23,6 +23,7 @@ def back_up_for_root(
             shutil.rmtree(checkpoint, ignore_errors=True)  # A crashed backup may have left its checkpoint.
             try:
                 store.checkpoint(checkpoint)
+                # The open files stay readable after the checkpoint has been removed.
                 files = {path.name: stack.enter_context(path.open("rb")) for path in checkpoint.iterdir()}
             finally:
                 shutil.rmtree(checkpoint, ignore_errors=True)

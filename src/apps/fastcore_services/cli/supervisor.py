@@ -64,6 +64,7 @@ class Supervisor:
         """The exit status of the main child, as a shell would report it. Ctrl-C counts as success."""
         self._is_serving = False
         self._is_reload_pending = False
+        # HUP means a reload, unless it comes from a closing terminal. Under nohup, even that does not stop anything.
         self._stops_on_hangup = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
 
     def __enter__(self) -> "Supervisor":
@@ -80,7 +81,8 @@ class Supervisor:
         self._stops_on_hangup = False
         if kind is _StopRequestedError:
             log.info("stopping; press Ctrl-C again to kill the remaining services")
-            # One Ctrl-C arrives twice if a wrapper such as an init process also forwards it.
+            # One Ctrl-C arrives twice if a wrapper such as an init process also forwards it. Wait for that duplicate
+            # and discard it.
             time.sleep(POLL_SECONDS)
             with contextlib.suppress(_StopRequestedError):
                 self._pause(0)
@@ -205,7 +207,7 @@ class Supervisor:
                 continue
             status = run.process.poll()
             if status is None:
-                if run.loan is not None:
+                if run.loan is not None:  # The terminal is lent to this child.
                     run.loan.update()
             elif child.row.state != "exited":
                 self._handle_exit(child, run, status)
@@ -280,7 +282,7 @@ class Supervisor:
 
     def _stop(self, child: Child, run: Run) -> None:
         """Send TERM to a child, wait for its exit until the timeout, and then kill what is left of its group."""
-        if child.is_user_command:
+        if child.is_user_command:  # It may be a shell, which would not pass the signal on to its children.
             run.signal_group(signal.SIGTERM)
             run.signal_group(signal.SIGCONT)  # It may be suspended.
         else:

@@ -61,7 +61,7 @@ def fetch_package(registry: str, package: str, pinned: modules.Modules) -> dict[
             tarball = response.read(MAX_BYTES)
         with tarfile.open(fileobj=io.BytesIO(tarball), mode="r:gz") as archive:
             for member in archive:
-                _, _, name = member.name.partition("/")
+                _, _, name = member.name.partition("/")  # npm puts all files into one top-level directory.
                 path = f"{package}/{name}"
                 is_needed = path in pinned.integrity or METADATA.fullmatch(name)
                 if not is_needed or not member.isfile():

@@ -117,9 +117,11 @@ def _package(path: str) -> str:
 
 def _exported(manifest: Any, path: str) -> str:
     """Return the file that a package exports for browsers. See https://nodejs.org/api/packages.html#exports."""
+    # Packages without `exports` name their entry point in one of the two older fields.
     target = manifest.get("exports", manifest.get("module", manifest.get("main")))
     if isinstance(target, dict) and path in target:
         target = target[path]
+    # Conditional exports can be nested. At each level, the first condition that applies wins.
     while isinstance(target, dict):
         target = next(value for condition, value in target.items() if condition in CONDITIONS)
     return str(target).removeprefix("./")

@@ -86,7 +86,7 @@ class Windows:
         self._panes = panes
         self._late = late
         self._ahead = ahead
-        self._first = self._first_open_pane(now)
+        self._first = self._first_open_pane(now)  # The index of the oldest pane that still accepts events.
         self._summaries: dict[int, Summary] = {}
 
     def add(self, at: float, now: float, key: str, user: str, value: float) -> bool:
@@ -113,7 +113,7 @@ class Windows:
         self._first = max(self._first, first_open - self._panes)
         while self._first < first_open:
             self._first += 1
-            yield self._window(self._first)
+            yield self._window(end=self._first)
 
     def clear(self) -> None:
         """Discard all events."""

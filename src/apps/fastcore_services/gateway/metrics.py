@@ -103,6 +103,7 @@ class EngineMetrics:
         }
         for name, value in values.items():
             self.gauges[name].set(value)
+        # In `_delta`, None in place of an upstream selects a counter of the whole proxy.
         for name, counter in self._http2.items():
             counter.inc(self._delta(None, "http2", name, stats[name]))
         if errors := self._delta(None, "proxy_protocol", "errors", stats["proxy_protocol_errors"]):
@@ -122,6 +123,7 @@ class EngineMetrics:
         for removed in self._endpoint_gauges.keys() - published:
             self._endpoint_gauges.pop(removed).set(0)
         published_endpoints = {series[:2] for series in published}
+        # A counter of an endpoint that is no longer published shows that a target has been removed.
         if any(series[:2] not in published_endpoints for series in self._counters):
             self.prune()
 
@@ -132,11 +134,16 @@ class EngineMetrics:
             current.add((member.engine, ""))  # The series of the upstream as a whole.
             for endpoint in member.engine.endpoints():
                 current.add((member.engine, endpoint["address"]))
-        # The keys are (upstream, address, counter). Totals without an upstream belong to the whole proxy.
-        self._totals = {key: total for key, total in self._totals.items() if key[0] is None or key[:2] in current}
+        # Totals without an upstream belong to the whole proxy.
+        self._totals = {
+            (engine, address, counter): total
+            for (engine, address, counter), total in self._totals.items()
+            if engine is None or (engine, address) in current
+        }
         names = {(engine.name, address) for engine, address in current}
         self._failed_at = {key: at for key, at in self._failed_at.items() if key in names}
-        # Dropped series are registered again on their next use. By then, those that overflowed may fit.
+        # A series has overflowed if the registry had no room for it. Drop the handles, so that each series is
+        # registered again on its next use, when there may be room.
         self._counters = {}
         for gauge in self._endpoint_gauges.values():
             if gauge.overflowed:

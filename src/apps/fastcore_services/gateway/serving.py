@@ -97,7 +97,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
     base_plan = replace(
         base_plan, restart_only={**base_plan.restart_only, "auth.revocations": settings.auth.revocations}
     )
-    watch = MasterWatch(watched, versions | files.versions, propose, history.has_proposal)
+    watch = MasterWatch(watched, trusted=versions | files.versions, propose=propose, has_proposal=history.has_proposal)
     return switch_account(base_plan, account, files, watch)
 
 

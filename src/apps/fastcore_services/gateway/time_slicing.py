@@ -34,6 +34,8 @@ class TimeSlicer:
             with contextlib.closing(self._hub.loop.timer(0)) as timer:
                 self._hub.wait(timer)
             self.begin()
-            others_seconds = self._started - now  # The other greenlets ran for this long.
+            # `begin` has just reset `_started`, so this is how long the other greenlets ran. The busier they are, the
+            # longer the next slice is, so that they cannot starve this work.
+            others_seconds = self._started - now
             stretched = min(others_seconds * BUSY_FRACTION, STRETCHED_SECONDS_MAX)
             self._seconds = max(self._seconds_min, stretched)

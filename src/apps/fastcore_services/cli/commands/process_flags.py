@@ -67,7 +67,7 @@ def add_process_flags(parser: argparse.ArgumentParser) -> None:
 
 def _parse_umask(text: str) -> int:
     """Parse a mask as gunicorn does: it is octal only with a leading zero."""
-    base = 8 if re.fullmatch(r"0\d+", text) else 0
+    base = 8 if re.fullmatch(r"0\d+", text) else 0  # Base 0 reads a Python literal, such as 18 or 0o22.
     try:
         mask = int(text, base)
     except ValueError:

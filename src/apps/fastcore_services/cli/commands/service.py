@@ -38,6 +38,7 @@ def run_service(service: ServiceDescriptor[Any], arguments: argparse.Namespace, 
         logformat.configure(settings.log_level, settings.log_format)
         account = worker_account(service.prefix, file, flags)
         configured_account = account or account_of(dict(settings))
+        # `account` is None if this process does not switch users. It must then already run as the configured one.
         if (
             account is None
             and configured_account

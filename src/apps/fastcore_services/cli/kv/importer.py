@@ -273,4 +273,4 @@ def _translate_errors(consequence: str) -> Iterator[None]:
         raise CommandError(f"I/O error: {error.strerror or error}\n{consequence}") from None
     except KeyboardInterrupt:
         print(consequence, file=sys.stderr)
-        raise SystemExit(130) from None
+        raise SystemExit(130) from None  # A shell reports Ctrl-C as 128 + SIGINT.

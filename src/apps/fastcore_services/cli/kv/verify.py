@@ -72,7 +72,7 @@ def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results
         The checksums of the Raft groups whose replicas have all reported, and the numbers of the remaining groups.
     """
     applied = call("POST", "/cluster/checksums", {})["applied"]
-    # Only a checksum after the log index that a group had applied at the request is a new one.
+    # `pending` has the log index that each group had applied at the request. Only a checksum at a later index is new.
     pending = {int(number): index for number, index in applied.items()}
     results: Results = {}
     # Checksums are accumulated across polls by (group, log index), because the nodes report them at different times.
@@ -94,6 +94,7 @@ def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results
                 if is_requested and checksum_by_node.keys() >= replicas:
                     results[group.number] = index, checksum_by_node
                     del pending[group.number]
+        # Ask again with backoff, because a replica ignores the request while it writes a snapshot.
         if pending and elapsed > retry_after:
             retry_after *= 2
             call("POST", "/cluster/checksums", {"groups": list(pending)})

@@ -75,6 +75,7 @@ def read_settings(arguments: argparse.Namespace) -> Tasks:
 def backup(arguments: argparse.Namespace) -> int:
     """Run `fastcore tasks backup` and return its exit status."""
     if arguments.verify:
+        # A backup is verified by restoring it into a temporary directory.
         with _translate_errors(), tempfile.TemporaryDirectory() as scratch, Progress("verify") as progress:
             info = restore_store(arguments.dir, scratch, progress=progress)
         print(f"{arguments.dir}: verified backup {info.number}, {readable_bytes(info.bytes)}")
@@ -109,6 +110,7 @@ def restore(arguments: argparse.Namespace) -> int:
 
     def mark_restored(directory: Path) -> None:
         """Add the marker that a backup of a stopped broker, made by `fastcore store backup`, does not have."""
+        # Only one key is written, so the log needs neither large segments nor reserved disk space.
         with lsm.Store(directory, create_if_missing=False, segment_bytes=1 << 20, ballast=False) as store:
             if "jobs" not in store.keyspaces():
                 raise lsm.FormatError(errno.EBADMSG, "this is not a backup of a task broker", arguments.dir)

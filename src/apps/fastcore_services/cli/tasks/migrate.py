@@ -63,7 +63,8 @@ def _unlock(db: Database) -> str:
     """Remove the marker that keeps brokers from opening a moved store, and return the message for the user."""
     if (moved := db.moved()) is None:
         return "the directory is not locked"
-    db.put(db.meta, RESTORED, b"")  # Brokers on PostgreSQL may have issued more fencing tokens.
+    # Treat the store like a restored backup, because brokers on PostgreSQL may have issued later fencing tokens.
+    db.put(db.meta, RESTORED, b"")
     db.delete(db.meta, MOVED)
     db.sync()
     return f"unlocked; drop {moved.destination}, or its jobs can run twice"

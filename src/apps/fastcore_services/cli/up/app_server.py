@@ -60,9 +60,11 @@ class AppServer(WSGIApplication, _WithIdleMaster):  # type: ignore[misc]
         """Load gunicorn's settings, and adjust them to a supervised server that stays in the foreground."""
         super().load_config()
         self.cfg.set("daemon", False)
-        # With several threads, gunicorn would replace the sync worker that the user has asked for.
+        # With several threads, gunicorn would replace the sync worker that the user has asked for. THREADS is our
+        # own default, so withdraw it.
         if self.cfg.settings["worker_class"].get() == "sync" and self.cfg.threads == THREADS:
             self.cfg.set("threads", 1)
+        # WsgiWorker is the gthread worker with a warning for when all its threads are busy.
         if self.cfg.settings["worker_class"].get() == "gthread":
             self.cfg.set("worker_class", "fastcore_services.cli.up.wsgi_worker.WsgiWorker")
 

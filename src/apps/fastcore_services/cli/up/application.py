@@ -103,7 +103,8 @@ class Application:
                 raise CommandError(f"invalid address for the worker's health endpoint: {error}", USAGE) from None
         else:
             command.append(f"--health={health}")
-        # The probe does not support the TLS that the other health options enable.
+        # Further health options, as flags or variables, can enable TLS. The readiness probe does not support TLS, so
+        # it is used only without them.
         has_health_variables = any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ)
         if "--health-" not in target and not has_health_variables:
             child.is_ready = functools.partial(passes_readyz, health)

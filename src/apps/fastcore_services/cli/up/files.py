@@ -41,7 +41,7 @@ class Files:
             file = path.open("ab")  # Not durable: a lock file has no contents, so it needs no fsync.
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                durable.remove(self.processes)
+                durable.remove(self.processes)  # An earlier run that crashed may have left its process table.
             except OSError:
                 file.close()
                 raise

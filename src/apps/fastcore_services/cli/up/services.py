@@ -152,10 +152,11 @@ class Service:
         command = ["fastcore", self.name]
         if self.file:
             command += ["-c", self.file]
-        # The user's OTEL_SERVICE_NAME names the application.
         environment = {
-            **dict.fromkeys(CLIENT_VARIABLES),
+            # None removes these variables, which the service would report as unknown settings.
+            **dict.fromkeys(CLIENT_VARIABLES, None),
             **self.variables,
+            # The user's OTEL_SERVICE_NAME names the application, so each service gets its own.
             "OTEL_SERVICE_NAME": f"fastcore-{self.name}",
         }
         control = self.settings.control

@@ -115,14 +115,14 @@ class Stack:
             self._write_demo_routes()
         elif not (self._config or self._arguments.app):
             self._files.write_gateway(routes.web_routes(self._realtime, with_web=with_web))
-        for name in (
-            "gateway",
-            *service_names,
-        ):  # The services are forks of this process, and share what it has imported.
+        # The services are forks of this process, and share what it has imported.
+        for name in ("gateway", *service_names):
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
         prepare_patching()
-        # Each eviction from Python's method cache changes a name's reference count, and so copies a shared page.
-        os.register_at_fork(before=getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)
+        # Empty Python's method cache before each fork, to save memory. In a child, each eviction from it would change
+        # a name's reference count, and so copy a shared page. Python 3.13 has a new name for the function.
+        clear_method_cache = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache
+        os.register_at_fork(before=clear_method_cache)
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
@@ -239,6 +239,7 @@ class Stack:
             rows["application"] = f"{arguments.app} ({info.interface.upper()})"
             if not worker_target and len(info.task_apps) == 1:
                 [task_app] = info.task_apps
+                # `app_tasks.TARGET` is a stand-in that finds the task app by importing the user's application.
                 worker_target = task_app if task_app.startswith(DJANGO_TASKS) else app_tasks.TARGET
         wants_worker = not arguments.no_worker and (self._services.tasks or arguments.worker)
         if worker_target and wants_worker:

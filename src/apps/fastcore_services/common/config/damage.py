@@ -32,7 +32,8 @@ def is_empty(text: str) -> bool:
     lines = text.removeprefix("\ufeff").replace("\0", " ").splitlines()
     words = []
     for line in lines:
-        if not line.startswith("%"):
+        is_directive = line.startswith("%")
+        if not is_directive:
             content, _, _ = line.partition("#")
             words += content.split()
     return all(word.lower() in ("---", "...", "null", "~") for word in words)

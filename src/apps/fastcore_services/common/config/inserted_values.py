@@ -53,6 +53,7 @@ class _Location(NamedTuple):
             annotation = type(value).model_fields[name].annotation
             sections = (*self.sections, (value, len(self.path)))
             return _Location(getattr(value, name), path, f"{self.setting}.{key}", annotation, sections)
+        # An item of a list or mapping belongs to the same setting as its container.
         return self._replace(value=value[key], path=path) if key in self._keys() else None
 
     def strings(self) -> "Iterator[_Location]":

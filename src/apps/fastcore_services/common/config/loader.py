@@ -371,6 +371,7 @@ def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
 
 def describe_invalid(model: type[BaseModel], entry: Mapping[str, Any]) -> tuple[Path, str]:
     """Return the path and the message for one `entry` of a pydantic error from validating `model`."""
+    # pydantic adds the step "[key]" if the error is in a key of a mapping.
     path = tuple(step for step in entry["loc"] if step != "[key]")
     if entry["type"] == "missing":
         return path[:-1], f"required key {path[-1]} is missing"

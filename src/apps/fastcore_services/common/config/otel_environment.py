@@ -50,12 +50,12 @@ def tracing_defaults(
         if endpoint:
             add("export", *endpoint)
     if section is None and not defaults:
-        return {}
-    for option in _options(variables):
-        add(*option)
+        return {}  # Neither a section nor an endpoint enables tracing, so the other variables do not apply.
+    for setting, variable, value in _options(variables):
+        add(setting, variable, value)
     lacks_sample = "sample" in model.model_fields and "sample" not in explicit
     if lacks_sample and (SAMPLER in variables or "export" in defaults):
-        # OpenTelemetry's default samples everything. It stays if the variables' value is invalid.
+        # Start with OpenTelemetry's default, which samples everything. `add` replaces it only with a valid fraction.
         defaults["sample"] = SAMPLER, 1.0
         add("sample", *_sample(variables, warn))
     return defaults
@@ -114,7 +114,8 @@ def _options(variables: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
         yield "service_name", *named
     if name := _exporter_variable(variables, "TIMEOUT"):
         # The specification says milliseconds, but Python's SDK reads seconds, so both are in use.
-        unit = "ms" if re.fullmatch(r"[1-9]\d{2,}", variables[name]) else "s"
+        is_at_least_100 = re.fullmatch(r"[1-9]\d{2,}", variables[name])
+        unit = "ms" if is_at_least_100 else "s"
         yield "export_timeout", name, variables[name] + unit
     if delay := variables.get("OTEL_BSP_SCHEDULE_DELAY"):
         yield "export_interval", "OTEL_BSP_SCHEDULE_DELAY", f"{delay}ms"
@@ -127,6 +128,7 @@ def _sample(variables: Mapping[str, str], warn: Warn) -> tuple[str, float | str]
     if root_sampler not in ("always_on", "always_off", "traceidratio"):
         warn(f"environment {SAMPLER}={sampler} is not supported; parentbased_always_on is used instead")
     elif root_sampler == sampler and sampler != "always_off":
+        # The name lacks the prefix "parentbased_", but only the parent-based samplers are supported.
         warn(f"environment {SAMPLER}={sampler} is applied as parentbased_{sampler}")
     if root_sampler == "traceidratio":
         return SAMPLER_ARGUMENT, variables.get(SAMPLER_ARGUMENT, 1.0)

@@ -4,6 +4,7 @@ import importlib.util
 import re
 from collections.abc import Iterator
 from typing import Annotated, Any
+from urllib.parse import SplitResult
 
 from pydantic import AfterValidator, AliasChoices, BeforeValidator, Field, SecretStr
 
@@ -18,7 +19,7 @@ def _check_url(value: SecretStr) -> SecretStr:
         raise ValueError(
             "the URL must have the form redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH"
         )
-    split_url(value.get_secret_value())
+    split_url(value.get_secret_value())  # This raises ValueError if the URL is malformed.
     if scheme != "unix":
         check_url_syntax(value.get_secret_value())
     if importlib.util.find_spec("redis") is None:
@@ -76,19 +77,24 @@ class RedisConnection(Section):
     replicas; otherwise lost publications, purges and revocations can go unnoticed."""
 
 
+def _selects_nonzero_database(url: SplitResult) -> bool:
+    """Return whether the path of a Redis URL, or its parameter `db`, names another database than 0."""
+    return bool(url.path.lstrip("/0") or re.search(r"\bdb=0*[1-9]", url.query))
+
+
 def check_connection(settings: RedisConnection) -> Iterator[Finding]:
     """Yield (setting path, error message) for each invalid combination in the `redis` section."""
     urls = [split_url(url.get_secret_value()) for url in settings.url]
     if settings.sentinel and settings.cluster:
         yield ("redis", "cluster"), "cluster cannot be combined with sentinel"
     if settings.sentinel or settings.cluster:
-        # The path is the database number, which is 0 by default.
+        # The path is the database number. It is stripped so that "", "/" and "/0", which all mean 0, are equal.
         other_parts = {(url.scheme, url.username, url.password, url.path.lstrip("/0"), url.query) for url in urls}
         if any(url.scheme == "unix" for url in urls):
             yield ("redis", "url"), "Sentinel and Cluster require redis:// or rediss:// URLs"
         elif len(other_parts) > 1:
             yield ("redis", "url"), "the URLs of Sentinels or cluster nodes must differ only in host and port"
-        elif settings.cluster and (urls[0].path.lstrip("/0") or re.search(r"\bdb=0*[1-9]", urls[0].query)):
+        elif settings.cluster and _selects_nonzero_database(urls[0]):
             yield ("redis", "url"), "the database number must be 0 in a Redis Cluster"
     elif len(urls) > 1:
         yield ("redis", "url"), "several URLs require `sentinel` or `cluster: true`"

@@ -37,6 +37,7 @@ def join(*pieces: tuple[str, Callable[[str], str]]) -> str:
     if not any(isinstance(piece, Expanded) for piece, _ in pieces):
         return text
     joined = Expanded(text)
+    # A plain string has no references, so it is its own written form and its own template.
     joined.written = "".join(getattr(piece, "written", piece) for piece, _ in pieces)
     joined.template = "".join(convert(getattr(piece, "template", piece)) for piece, convert in pieces)
     joined.inserted = {}

@@ -159,6 +159,7 @@ def check_tls(tls: Tls | None, path: Path, placeholder: bytes | None = None) -> 
             arguments["certificates"] = arguments["certificates"] or [(placeholder, placeholder)]
             ServerContext(**arguments)
         except (OSError, ValueError) as error:
+            # The error's key path already identifies the certificate.
             yield error_path, describe_error(error).removeprefix("cannot load TLS certificate 1: ")
 
 

@@ -136,7 +136,8 @@ class _Reader:
         self.document = document
         self.bounds = bounds
         self.stack: list[_OpenContainer] = []
-        self.anchors: dict[str, tuple[Any, Path]] = {}
+        self.anchors: dict[str, tuple[Any, Path]] = {}  # The value of each anchor, and where it is defined.
+        # These count what has been read so far.
         self.values = 0
         self.aliases = 0
         self.documents = 0
@@ -247,7 +248,8 @@ class _Reader:
         path = self.next_path()
         self.reject_tag(event, path)
         if len(self.stack) >= self.bounds.depth:
-            self.abort(event, path[:3], f"values must not be nested deeper than {self.bounds.depth} levels")
+            outer_path = path[:3]  # The whole path would make the message very long.
+            self.abort(event, outer_path, f"values must not be nested deeper than {self.bounds.depth} levels")
         self.put(event, value)
         self.stack.append(_OpenContainer(value, path))
         if event.anchor:

@@ -79,6 +79,7 @@ class Guard:
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
         """Raise an HTTP error if the request names another host, comes from another origin, or lacks credentials."""
+        # This prevents DNS rebinding, with which a web page could reach a control plane on loopback.
         if self._local and not self._is_allowed_host(req):
             raise falcon.HTTPError(
                 421, description="the Host header does not name this control plane; see control_hosts"

@@ -63,7 +63,7 @@ def read_query(req: falcon.Request, declared: Mapping[str, Parameter]) -> dict[s
 
 def read_body(req: falcon.Request) -> bytes:
     """Return the request body. Raise 400 if it is not valid UTF-8."""
-    if "body" not in req.context:
+    if "body" not in req.context:  # The stream can be read only once, so keep the body for later calls.
         req.context.body = req.bounded_stream.read()
     body: bytes = req.context.body
     try:

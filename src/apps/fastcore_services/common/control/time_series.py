@@ -54,8 +54,10 @@ class TimeSeries:
         for label in self.labelled.keys() - labelled.keys():
             del self.labelled[label]
         for label, row in labelled.items():
-            if label in self.labelled or len(self.labelled) < (self._labels_max or LABELS_MAX):
-                self.labelled.setdefault(label, deque(maxlen=self.times.maxlen)).append(array("f", row))
+            labels_max = self._labels_max or LABELS_MAX
+            if label in self.labelled or len(self.labelled) < labels_max:
+                label_rows = self.labelled.setdefault(label, deque(maxlen=self.times.maxlen))
+                label_rows.append(array("f", row))
 
     def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
         """Return the samples for JSON, as {"at": [timestamps], metric name: [values], ...}.

@@ -38,7 +38,8 @@ def discovering_fetcher(issuer: str, timeout: float, ca_file: str | None, allow_
         if metadata.get("issuer") != issuer:
             raise ValueError(f"the discovered issuer must be {issuer!r}, not {metadata.get('issuer')!r:.200}")
         jwks_url = issuer_url(str(metadata.get("jwks_uri")))
-        # The exception for loopback must not let a remote issuer send requests to local services.
+        # `check_https` accepts http on loopback. A remote issuer must not use that to direct requests to local
+        # services, so an https issuer needs an https URL.
         if not allow_http and (urlsplit(issuer).scheme, urlsplit(jwks_url).scheme) == ("https", "http"):
             raise ValueError("the discovered jwks_uri must use https, as the issuer does")
         for _, problem in check_https((), jwks_url, allow_http):

@@ -25,6 +25,7 @@ def from_secret(secret: bytes, alg: str, kid: str | None = None, may_be_short: b
     """
     # The name ends with the size of the hash, as in HS256.
     bits = int(alg[2:])
+    # Even `may_be_short` does not allow an empty secret.
     if len(secret) * 8 < bits and not (may_be_short and secret):
         raise ValueError(f"a secret for {alg} must have at least {bits // 8} bytes; this one has {len(secret)}")
     if b"-----BEGIN " in secret or secret.startswith((b"ssh-", b"ecdsa-sha2-")):

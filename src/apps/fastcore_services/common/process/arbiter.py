@@ -152,7 +152,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             return [signal.SIGTERM]
         if self._pending is None and self.app.plan.needs_reload():
             self.SIG_QUEUE.put_nowait(signal.SIGHUP)
-        # Workers of another user cannot signal the master, and a new master polls for the exit of the old one.
+        # The master can sleep longer if all events arrive as signals. That is not so if the workers run as another
+        # user, who cannot signal it, or after USR2, when it polls for the exit of the old master (`master_pid`).
         if self.cfg.uid == os.geteuid() and not self.master_pid:
             timeout = IDLE_POLL_SECONDS
         if self._pending is not None:

@@ -66,7 +66,8 @@ def serve(worker: FastcoreWorker) -> None:
             os.eventfd_read(_doorbell)
         if state() is not Update.REQUESTED:
             continue
-        outcome = Update.NONE
+        # The first byte of the shared memory is the state of the request, and the pickled update follows it.
+        outcome = Update.NONE  # This tells the master that the update was not applied.
         try:
             update: Callable[[Any], bool]
             update, log_settings = pickle.loads(memoryview(_shared)[1:])  # noqa: S301

@@ -83,6 +83,7 @@ def acting_as(account: Account | None) -> Iterator[RootOnlyFiles]:
     files = RootOnlyFiles()
     with contextlib.ExitStack() as restore:
         if account is not None:
+            # Each change is preceded by the callback that undoes it.
             restore.callback(os.environ.update, {name: os.environ[name] for name in account.environment()})
             os.environ.update(account.environment())
             restore.callback(os.setgroups, os.getgroups())
@@ -90,7 +91,8 @@ def acting_as(account: Account | None) -> Iterator[RootOnlyFiles]:
             restore.callback(os.setresgid, *os.getresgid())
             os.setresgid(account.gid, account.gid, account.gid)
             restore.callback(os.setresuid, 0, 0, 0)
-            os.setresuid(account.uid, account.uid, 0)
+            os.setresuid(account.uid, account.uid, 0)  # The saved user ID stays root, so that the switch can be undone.
+            # Within the block, `files.read` reads the files that the account cannot.
             restore.callback(root_reader.reset, root_reader.set(files.read))
         yield files
 

@@ -70,6 +70,7 @@ def switch_account(plan: Plan, account: Account, files: RootOnlyFiles, watch: Ma
         options={**plan.options, "user": account.uid, "group": account.gid},
         load=load,
         update=plan.update and partial(_update_with_files, plan.update, files.contents),
+        # The master calls these two. `acting_as` serves as a decorator, so that they run with the workers' rights.
         on_commit=acting_as(account)(plan.on_commit),
         on_refusal=acting_as(account)(plan.on_refusal),
         needs_reload=watch.needs_reload,
@@ -124,7 +125,7 @@ def verify_unprivileged(launch: Launch, setting: str, addresses: Iterable[Addres
     try:
         port_min = int(UNPRIVILEGED_PORT_START.read_text())
     except OSError:
-        port_min = 1024
+        port_min = 1024  # This is the kernel's default.
     for address in addresses:
         if address.path and not can_write(Path(address.path).parent):
             raise InvalidSettingsError(f"{setting}: {account.name} must be able to create {address.path}")

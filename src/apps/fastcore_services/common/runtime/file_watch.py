@@ -85,10 +85,10 @@ class MasterWatch:
 
 def _has_writer(file: str) -> bool:
     """Return whether the file is open for writing, in which case the kernel refuses a read lease (fcntl(2))."""
-    age = math.inf
+    age = math.inf  # Seconds since the last write. A file that cannot be opened counts as old.
     try:
         listed = files_of(file)
-        if listed != [file]:
+        if listed != [file]:  # The name stands for several files, or for none.
             return any(map(_has_writer, listed))
         with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as stream:
             age = abs(time.time() - os.fstat(stream.fileno()).st_mtime)
@@ -98,6 +98,6 @@ def _has_writer(file: str) -> bool:
     except BlockingIOError:
         # The lease was refused, so there is a writer. One that has been idle for long is ignored.
         return age < WRITER_PAUSE_SECONDS_MAX
-    except OSError:  # Only root and the file's owner may take a lease.
+    except OSError:  # Only root and the file's owner may take a lease. Otherwise, assume a writer after a recent write.
         return age < SETTLE_SECONDS
     return False

@@ -20,7 +20,7 @@ from fastcore_services.gateway.config.acme import Acme
 
 def _log_in(settings: Acme, storage: Storage, key: JWK) -> client.ClientV2:
     """Return an ACME client for the account of `key`, which is registered if the CA does not know it yet."""
-    verify: Any = settings.ca_file or True
+    verify: Any = settings.ca_file or True  # True verifies the CA's certificate with the default trust store.
     network = client.ClientNetwork(key, alg=ES256, verify_ssl=verify, user_agent="fastcore")
     authority = client.ClientV2(client.ClientV2.get_directory(settings.directory_url, network), network)
     registration = messages.NewRegistration.from_data(email=settings.email, terms_of_service_agreed=True)
@@ -28,7 +28,7 @@ def _log_in(settings: Acme, storage: Storage, key: JWK) -> client.ClientV2:
     with storage.lock("_account", wait=True):
         try:
             authority.new_account(registration)
-        except errors.ConflictError as existing:
+        except errors.ConflictError as existing:  # The key already has an account, so only update its address.
             account = messages.RegistrationResource(uri=existing.location, body=messages.Registration())
             authority.update_registration(account, messages.Registration.from_data(email=settings.email))
     return authority

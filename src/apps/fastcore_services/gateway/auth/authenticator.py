@@ -340,9 +340,10 @@ class AuthService:
                 log.error("%s", problem)
             self.revocations.problem = problem
             return
+        # `restore` returns the revocations that are new. Drop the cached results of those credentials.
         for record in self.revocations.restore(lines):
             self.verified.invalidate_tag(bytes.fromhex(record.mark))
-        if self.has_revocation_file:
+        if self.has_revocation_file:  # Otherwise the list is complete only once it has been loaded from Redis.
             self.revocations.mark_loaded()
         self.revocations.problem = None
 
@@ -390,6 +391,7 @@ class AuthService:
             self.authenticator.complete(key, engine.pack_auth_result("unavailable"))
             return
         is_local = isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier)
+        # A provider with consumers looks keys up in the database, so it may have to wait.
         if is_local and not state.provider.has_consumers:
             self._resolve(state, key, client)  # These never wait.
         else:
@@ -410,7 +412,8 @@ class AuthService:
             presented = self.authenticator.credential(key)
             if presented is None:
                 return None
-            if state.key_set:  # The keys may have been fetched since the credential was queued.
+            # The cache key includes the version of the signing keys, which may have changed during the wait.
+            if state.key_set:
                 key = state.key_set.rekey(key, state.credential.fingerprint)
             return state.results.verify(key, presented, may_fetch=False)
         finally:
@@ -505,6 +508,7 @@ def with_bearer_keys(sources: list[Credential]) -> tuple[Credential, ...]:
     """
     ordered: list[Credential] = []
     for source in sources:
+        # A "bearer_key" is an API key in the Authorization header. It is not appended, but inserted below.
         if source.source != "bearer_key":
             ordered.append(source)
         if source.source in ("header", "query", "bearer_key"):
@@ -524,6 +528,7 @@ def credential(number: int, name: str, provider: Provider, demands: Demands) -> 
     inputs = {
         "format": FORMAT,
         "name": name,
+        # `forward` is left out, because the Credential has it as a field of its own.
         "settings": provider.model_dump(mode="json", exclude={"forward"}),
         "keys": [key.thumbprint for key in static_keys(provider.jwt)] if provider.jwt else [],
         "demands": demands.digest,

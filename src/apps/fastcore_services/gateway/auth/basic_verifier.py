@@ -32,7 +32,7 @@ class PasswordHasher:
         Raises:
             CredentialError: The helper process and its replacement both failed.
         """
-        for _ in range(2):
+        for _ in range(2):  # The second attempt starts a new helper process.
             try:
                 with gevent.Timeout(HASH_SECONDS, TimeoutError(f"it did not respond within {HASH_SECONDS:g} s")):
                     return self._call([password.hex(), hashed, decoys])

@@ -19,7 +19,7 @@ class CertificateVerifier:
         if now >= expires:  # The certificate expired after the handshake.
             raise CredentialError("expired")
         subject = claims[self._settings.subject]
-        if isinstance(subject, list) and subject:
+        if isinstance(subject, list) and subject:  # A certificate can have several names of one kind.
             subject = subject[0]
         if not isinstance(subject, str) or not subject:
             raise CredentialError("claim", self._settings.subject)

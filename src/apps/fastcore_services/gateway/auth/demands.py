@@ -42,5 +42,6 @@ class Demands:
         for rule in rules.items():
             bit, *_ = self.rules[repr(rule)]
             bits.add(bit)
+        # Each scope and each rule of the configuration has its own bit number.
         mask = sum(1 << bit for bit in bits)
         return mask.to_bytes((mask.bit_length() + 7) // 8, "little")

@@ -47,15 +47,16 @@ class Introspector:
         if not_before is not None and not_before > now:
             raise CredentialError("early")
         check_token_claims(document, settings.required_claims, settings.allow_bound_tokens)
-        check_kind(None, document, settings.required_claims)  # RFC 7662 also reports refresh tokens as active.
+        # RFC 7662 also reports refresh tokens as active, so refuse anything but an access token.
+        check_kind(typ=None, claims=document, required=settings.required_claims)
         subject = get_claim(document, settings.subject)
         jti = document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
-        until = now + settings.cache_ttl / 1000
+        cached_until = now + settings.cache_ttl / 1000
         if expires is not None:
-            until = min(expires, until)
-        return Identity(subject, document.get("scope"), document, until, jti, numeric_date(document, "iat"))
+            cached_until = min(expires, cached_until)
+        return Identity(subject, document.get("scope"), document, cached_until, jti, numeric_date(document, "iat"))
 
 
 def _basic_auth(client: str, secret: str) -> str:

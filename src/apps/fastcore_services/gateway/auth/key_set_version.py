@@ -35,6 +35,7 @@ class KeySetVersion:
         """Follow the result of a fetch. `keys` is None if no fetch has succeeded in this worker."""
         if keys is None:
             # While the issuer is down, a new worker accepts the tokens that were valid for the last known set.
+            # It adopts that set's version, which is part of the keys of their cached results.
             self.value[:] = self._shared.get(self._shared_key) or self.value
             return
         key_ids = sorted((key.thumbprint, key.kid or "") for key in keys.keys)

@@ -59,6 +59,8 @@ cdef class CachingVerifier:
         With `may_fetch`, return None if the signing key is missing and `remote` can fetch the keys now.
         """
         cdef double now = fc_wall_ns() / 1e9
+        # A change to the consumers clears the cache of refusals. Take its stamp before verifying, so that a result from
+        # before such a change is not cached.
         refusals = self.refused.stamp()
         try:
             return self.accept(key, presented, self.verifier.verify(presented, now), now, refusals)
@@ -121,6 +123,7 @@ cdef class CachingVerifier:
             for key, text in identity.claims.items():
                 claims[key] = text if key == "sub" else [item.strip() for item in text.split(",")]
         for bit, path, accepted in self.rules:
+            # A rule on the scope claim tests the individual scopes, and not the claim's raw text.
             if path == self.scope_claim:
                 value = list(scopes) or None
             else:

@@ -68,6 +68,8 @@ cdef class RevocationCheck:
     cdef bint is_revoked(self, bytes mark, issued) except -1:
         """Return whether the table or the file has a revocation of `mark` for a token `issued` at that time."""
         cdef double revoked_at
+        # The table stores the time of the revocation as a raw double. A token of unknown age counts as issued before
+        # it.
         value = self.table.fetch(slice_of(mark), fc_monotonic_ns())
         if value is not None:
             memcpy(&revoked_at, <const char *><bytes>value, sizeof(revoked_at))

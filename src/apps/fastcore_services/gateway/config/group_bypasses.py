@@ -98,6 +98,7 @@ def _is_exception(other: _Rule, own: _Rule) -> bool:
     for host in other.hosts:
         if not any(_includes(pattern, host) for pattern in own.hosts):
             return False
+    # The last of `prefixes` is the longest one: all literal segments at the start of the route's path.
     return other.paths.prefixes[-1] == own.paths.prefixes[-1]
 
 

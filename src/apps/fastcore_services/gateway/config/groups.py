@@ -41,10 +41,10 @@ class RouteTree(Layout):
         self._loaded = loaded
         self._routes: list[Any] = []
         self._places: list[tuple[Path, dict[Path, Path]]] = []  # Each flat route's written path and origins.
-        self._groups: dict[Path, str] = {("defaults",): "defaults"}
+        self._groups: dict[Path, str] = {("defaults",): "defaults"}  # The name of each group in messages, by path.
         self._findings: list[Finding] = []
         self._prefix_groups: list[Group] = []
-        self.remainders: set[int] = set()
+        self.remainders: set[int] = set()  # The indexes of the routes added for the rest of a group's prefix.
         self.protected: list[ProtectedPrefix] = []
         Includes(loaded).insert()
 
@@ -100,9 +100,11 @@ class RouteTree(Layout):
         for at, origins in self._places:
             descriptions: dict[Path, str] = {(): self._position(at)}
             for path, origin in origins.items():
-                if origin[: len(at)] == at:
+                is_written_in_route = origin[: len(at)] == at
+                if is_written_in_route:
                     level = "route"
                 else:
+                    # An inherited value's origin is the path of its group, followed by the value's own path.
                     group_at = origin[: -len(path)]
                     level = self._groups[group_at]
                 descriptions[path] = f"{level} ({self._position(origin)})"
@@ -208,6 +210,7 @@ class RouteTree(Layout):
         for key in CONDITIONS:
             value = entry.get(key)
             inherited = outer.values.get(key)
+            # An empty condition would match everything, so it does not replace that of the group.
             if value is None or (inherited and value in ([], {})):
                 continue
             if inherited and not _is_within(key, value, inherited):

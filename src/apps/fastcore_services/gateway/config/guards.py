@@ -54,12 +54,15 @@ def guards_of(route: Route) -> set[Hashable]:
 def protections_of(route: Route) -> set[Hashable]:
     """Return the guards, and everything else whose loss makes it an error if another route shadows this one."""
     protections = guards_of(route)
+    # Every route has the default body limit, so it counts only if the route has `limits` of its own.
     if route.limits.body_bytes and route.limits.model_fields_set:
         protections.add(("body_bytes", route.limits.body_bytes))
     if response := route.respond or route.redirect:
         protections.add(response.model_dump_json())
     for key in ("request_headers", "request_query", "response_headers"):
         if transforms := getattr(route, key):
+            # Setting a request value overrides what the client sent, and removing a response header hides it from the
+            # client.
             protective_kind = "remove" if key == "response_headers" else "set"
             protections.update((key, edit) for edit in transforms.edits() if edit.kind == protective_kind)
     return protections

@@ -97,10 +97,12 @@ class Policies:
     def _merge(self, outer: Any, inner: Any, path: Path, at: Path) -> Any:
         """Return the inherited value `outer` overridden by `inner`, which is written at `at`, and update `origins`."""
         if isinstance(outer, dict) and isinstance(inner, dict):
-            # Mappings are merged by member. Each member gets its own origin, and those that `outer` lacks lose theirs.
+            # Mappings are merged by member, so record an origin for each member of `outer`, instead of one for all.
+            # Forget the origins of members that `outer` no longer has.
             self._split_origin(path, outer)
             depth = len(path)
-            stale = [old for old in self.origins if old[:depth] == path and old[depth] not in outer]
+            below_path = [old for old in self.origins if old[:depth] == path]
+            stale = [old for old in below_path if old[depth] not in outer]
             for old in stale:
                 del self.origins[old]
             nearer = {}
@@ -110,7 +112,8 @@ class Policies:
                 if not keeps_inherited:
                     nearer[key] = self._merge(outer.get(key), value, (*path, key), at)
             return outer | nearer
-        # These lists extend the inherited ones. Any other value replaces the inherited one.
+        # The path of a policy's own setting is (policy, setting). The lists in ACCUMULATED extend the inherited ones.
+        # Any other value replaces the inherited one.
         if len(path) == 2 and path[1] in ACCUMULATED:
             inherited_items = listed(outer)
             own_items = listed(inner)
@@ -214,6 +217,7 @@ def _short_forms(key: str) -> list[Any]:
     """Return the functions that expand the short forms of the route policy `key` to its full form."""
 
     def annotations(kind: Any) -> Iterator[Any]:
+        """Yield the metadata of an `Annotated` type, also if it is inside `X | None`."""
         yield from getattr(kind, "__metadata__", ())
         if type(None) in get_args(kind):
             for option in get_args(kind):
@@ -222,5 +226,6 @@ def _short_forms(key: str) -> list[Any]:
     info = Route.model_fields.get(key)
     if not info or key in ACTIONS:
         return []
+    # A field's short forms are implemented as its pydantic BeforeValidators.
     metadata = [*info.metadata, *annotations(info.annotation)]
     return [validator.func for validator in metadata if isinstance(validator, BeforeValidator)]

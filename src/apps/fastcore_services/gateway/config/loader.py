@@ -120,6 +120,7 @@ def _findings(
         yield from check_addresses(listen, tuple(listener.address for listener in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
     revocations = settings.auth.revocations if settings else None
+    # `root_reader` is set while root acts as the workers' user, so `can_write` then tests that user's rights.
     if settings and revocations and root_reader.get():
         file = FilePath(revocations)
         if not (can_write(file) and can_write(file.parent)):

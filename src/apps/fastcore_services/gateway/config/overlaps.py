@@ -48,6 +48,7 @@ def find_overlaps(
         for backend in sorted(backends[index]):
             for prefix in own.prefixes:
                 candidates += open_at_prefix[backend, prefix]
+            # An open route below a protected `path` prefix lies within it, and so is a deliberate exception.
             if not own.route.path:
                 candidates += open_below_prefix[backend, own.prefixes[-1]]
         for other in dict.fromkeys(candidates):
@@ -59,7 +60,8 @@ def find_overlaps(
 def _common_hosts(first: Route, second: Route) -> list[str]:
     """Return the host patterns of either route that the other route also matches."""
     hosts = []
-    for one, other in product(first.host or ("*",), second.host or ("*",)):
+    any_host = ("*",)
+    for one, other in product(first.host or any_host, second.host or any_host):
         for host, pattern in ((one, other), (other, one)):
             if host == pattern or (pattern.startswith("*") and fnmatchcase(host, pattern)):
                 hosts.append(host)

@@ -269,5 +269,6 @@ def _with_scalars(value: Any, at: Path, rejected: list[Path]) -> Any:
         return {key: _with_scalars(item, (*at, key), rejected) for key, item in value.items()}
     if isinstance(value, list):
         return [_with_scalars(item, (*at, index), rejected) for index, item in enumerate(value)]
+    # Validation has rejected this value if an error is at its path or below it.
     is_rejected = any(path[: len(at)] == at for path in rejected)
     return _scalar(value) if is_rejected else value

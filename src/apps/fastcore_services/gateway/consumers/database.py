@@ -75,7 +75,8 @@ class Database:
             directory = os.open(path.parent, os.O_RDONLY)
             stack.callback(os.close, directory)
             fcntl.flock(directory, fcntl.LOCK_EX)  # SQLite does not wait for others when it changes the journal mode.
-            # Closing an existing file would release SQLite's locks. The file's mode is inherited by the journal.
+            # Create the file here, so that it gets a private mode, which the journal inherits. An existing file must
+            # not be opened, because closing it would release the locks that SQLite holds in this process.
             if not path.exists():
                 durable.create(path, b"")
             self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
@@ -93,6 +94,8 @@ class Database:
         """Run a transaction, which is on disk when the block ends."""
         with self._db:
             self._db.execute("BEGIN IMMEDIATE")
+            # Number the transaction, so that workers can ask which consumers have changed since the last one that they
+            # saw.
             self._db.execute("UPDATE state SET change = change + 1")
             yield
             if not commit:

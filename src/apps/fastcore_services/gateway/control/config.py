@@ -151,7 +151,8 @@ class ConfigViews:
         """Show the differences between two configurations. `from` is a keyword, so it arrives in `query`."""
         after = self._configuration.number if to is None else to
         earlier_numbers = [entry.number for entry in self._configuration.entries() if entry.number < after]
-        before = max(earlier_numbers, default=after) if query["from"] is None else query["from"]
+        preceding = max(earlier_numbers, default=after)
+        before = preceding if query["from"] is None else query["from"]
         resp.media = {
             "from": before,
             "to": after,

@@ -85,6 +85,7 @@ class StatisticsViews:
         """List the last failed or slow requests, with the paths masked that contain a secret."""
         masked_routes = set()  # The paths of these routes contain secrets.
         for index, route in enumerate(self._service.settings.routes):
+            # `masks` has the key paths of the route's settings that must not be shown.
             if any((key,) in route.masks for key in PATH_KEYS):
                 masked_routes.add(route_name(index, route))
         described = []

@@ -100,6 +100,8 @@ class HookRunner:
         # transforms must then be run without the hook, or the sensitive fields that they remove would leak.
         falls_back = hooks.on_failure == "pass" and bool(request_transforms or response_transforms)
         request_body = hooks.request_body
+        # Decide which bodies the engine buffers. A hook that reads the body needs all types, but a JSON transform
+        # alone may let the other types pass.
         request_types: Literal["all", "json"] = "all"
         if request_transforms:
             request_body = max(request_body, request_transforms.max_bytes)
@@ -140,6 +142,7 @@ class HookRunner:
             on_failure = None if fallback is None else Pipeline(timeout / 1000, fallback, None)
             _, first_function = steps[0]
             has_one_step = len(steps) == 1
+            # A JSON transform that is the only step is recorded, because it can run at once, without a greenlet.
             editor = first_function if has_one_step and isinstance(first_function, JsonEditor) else None
             self._pipelines.append(Pipeline(timeout / 1000, steps, on_failure, editor))
             self._numbers[key] = len(self._pipelines) - 1
@@ -241,6 +244,7 @@ def _transform(editor: JsonEditor, call: HookCall, message: Request | Response) 
     """Apply a JSON transform to `message`. Return the response that refuses a request, or None."""
     oversized_start = call.body_start
     if oversized_start is not None:
+        # A response that is too large to buffer cannot be edited. This raises unless it needs no transform.
         editor.response(Response(call.head, oversized_start), is_complete=False)
     elif call.body is not None:
         if isinstance(message, Request):

@@ -55,7 +55,7 @@ class JsonEditor:
         self, transforms: JsonTransforms, run: Callable[[Callable[[bytes], bytes], bytes], bytes] = operator.call
     ):
         self._run = run
-        self._projects = bool(transforms.project)
+        self._projects = bool(transforms.project)  # Whether only the listed members are kept.
         self._request_transform = _compile(transforms, refuse_other_case=True)
         self._response_transform = _compile(transforms, refuse_other_case=False)
         self._bytes_max = transforms.max_bytes

@@ -147,7 +147,8 @@ cdef class Tree:
         """Copy `text` into the arena, at 4 bytes per character, and parse it. Raises ValueError unless it is JSON."""
         cdef size_t length = len(text)
         cdef Node *root
-        self.start = <uint32_t *>PyUnicode_AsUCS4(text, self.allocate(length + 1, 4), length + 1, True)
+        cdef bint append_nul = True
+        self.start = <uint32_t *>PyUnicode_AsUCS4(text, self.allocate(length + 1, 4), length + 1, append_nul)
         self.at = self.start
         self.length += length
         with nogil:
@@ -243,14 +244,14 @@ cdef class Tree:
     cdef const Name *parse_name(self) except NULL nogil:
         """Parse a member name. It is kept as written for the output, and without quotes and escapes for comparison."""
         cdef Name *name = <Name *>self.allocate(1, sizeof(Name))
-        self.peek()
+        self.peek()  # This skips whitespace.
         name.quoted.start = self.at
         cdef bint has_escapes = self.skip_string()
         name.quoted.length = self.at - name.quoted.start
         name.decoded.start = name.quoted.start + 1
         name.decoded.length = name.quoted.length - 2
         if has_escapes:
-            name.decoded = unescape(name.decoded, <uint32_t *>self.allocate(name.decoded.length, 4))
+            name.decoded = unescape(name.decoded, <uint32_t *>self.allocate(name.decoded.length, sizeof(uint32_t)))
         return name
 
     cdef int skip_string(self) except -1 nogil:

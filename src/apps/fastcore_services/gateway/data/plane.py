@@ -163,8 +163,8 @@ class DataPlane:
             OSError, ValueError, RegionError: The settings cannot be applied. Nothing has changed.
         """
         before = self.settings
-        self._is_starting = False
-        self._publish()
+        self._is_starting = False  # The new settings' targets must not delay readiness, as those at start-up do.
+        self._publish()  # Record the final counts of the upstreams and limits that the new settings replace.
         self._apply_settings(settings, maybe_yield)
         self.settings = settings
         self._engine_metrics.prune()
@@ -459,5 +459,6 @@ class DataPlane:
             self._tls.publish()
         self._engine_metrics.publish()
         self._workers.publish(self._engine_metrics.worker())
-        # Under `fastcore up`, a developer watches the log. Elsewhere, that is the task of the access log.
+        # Under `fastcore up`, a developer watches the server log, so failed requests go there if no access log has
+        # them.
         self._recent.publish(log_failures=self._is_under_up and self.settings.access_log.path == "off")

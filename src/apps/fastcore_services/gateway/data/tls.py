@@ -32,9 +32,9 @@ class ListenerTls(TlsWatcher):
             "resumed": metrics.counter(f"{prefix}_tls_resumed", "TLS handshakes that resumed a session"),
             "failed": metrics.counter(f"{prefix}_tls_failures", "TLS handshakes with clients that failed"),
         }
-        self._seen = dict.fromkeys(self._counters, 0)
+        self._seen = dict.fromkeys(self._counters, 0)  # The totals that have already been added to the counters.
         self._failing = metrics.gauge(f"{prefix}_tls_reload_failing", "Workers whose last certificate reload failed")
-        self._expiries: dict[str, int] = {}
+        self._expiries: dict[str, int] = {}  # When each certificate expires, by file.
         super().__init__(settings, region, protocols=protocols)
 
     def _read(self, settings: Tls) -> dict[str, Any]:

@@ -180,6 +180,7 @@ def _other_routes(
 
     def holds(key: str, value: Any) -> bool:
         """Return whether the request matches a route that has only this one condition."""
+        # A route has exactly one kind of path. Unless that is the condition, use "/", which matches every path.
         fields: dict[str, Any] = {"path": None if key in PATH_KEYS else "/", key: value}
         return dry_run.matches(Route(respond=Respond()).model_copy(update=fields))
 
@@ -217,6 +218,7 @@ def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:
     if route.upstream:
         values["upstream"] = {route.upstream: settings.upstreams[route.upstream]}
     if route.upstream or route.split:
+        # These apply to every proxied request, so they are shown even with their default values.
         for key in ("limits", "timeouts", "buffering"):
             values[key] = masking.dump(getattr(route, key))
     for key in dict.fromkeys([*STAGES, *values]):

@@ -68,6 +68,7 @@ class RouteLimits:
         self.engine: Limits | None = None
         if not settings.rate_limits:
             return
+        # A reload that changes neither the limits nor the plans keeps the running engine.
         if previous is not None and (previous._settings.rate_limits, previous._settings.plans) == (
             settings.rate_limits,
             settings.plans,
@@ -79,7 +80,8 @@ class RouteLimits:
             plans = [settings.plans[name].rate_limits for name in sorted(settings.plans)]
             # Only the first worker loads the saved usage. Later ones find it in shared memory.
             is_restored = RESTORED in region.sections()
-            hash_key, usage, clock_shift = (None, b"", 0) if is_restored else in_thread(self._file.load)
+            nothing_to_restore = (None, b"", 0)
+            hash_key, usage, clock_shift = nothing_to_restore if is_restored else in_thread(self._file.load)
             self.engine = Limits(
                 region,
                 specs,
@@ -91,7 +93,7 @@ class RouteLimits:
             )
             if usage:
                 in_thread(self.engine.import_usage, usage, clock_shift)
-            # Creating the section marks the usage as restored.
+            # Creating the section marks the usage as restored. Its 8 bytes hold the time of the next snapshot.
             region.section(RESTORED, 8).release()
         if self.engine.capacity < settings.rate_limit_keys:
             log.warning(
@@ -129,7 +131,8 @@ class RouteLimits:
         """Write the usage to disk if there are quotas. A periodic snapshot is written by the first worker that asks."""
         if self.engine is None or not self.engine.has_quotas:
             return
-        # The section holds one double that all workers share: the monotonic time of the next snapshot.
+        # The existence of this section means that the saved usage has been restored. Its content is one double that
+        # all workers share: the monotonic time of the next snapshot.
         with self._region.section(RESTORED) as section, section.cast("d") as next_snapshot:
             started = time.monotonic()
             if started >= next_snapshot[0] or not periodic:
@@ -229,6 +232,7 @@ class RouteLimits:
         kind, _, name = source.partition(":")
         if kind != "header":
             return kind in ("user", "claim")
+        # A header comes from the identity if an auth provider sets it.
         folded = fold_header_name(name)
         for provider in self._settings.auth.providers.values():
             if folded in map(fold_header_name, provider.identity_headers):

@@ -70,7 +70,8 @@ class QuotaClient:
         `span` is the time in nanoseconds that a full quota takes to refill. Raises OSError if Redis is unreachable.
         """
         try:
-            return reset_key(self._client, b"%b%b:%b" % (self._prefix, name, redis_digest(key)), span, is_window)
+            redis_key = b"%b%b:%b" % (self._prefix, name, redis_digest(key))
+            return reset_key(self._client, redis_key, span, is_window)
         except RedisUnavailableError as error:
             raise OSError(f"cannot reset the rate limit in Redis: {error}") from None
 
@@ -127,6 +128,7 @@ class QuotaClient:
         """Probe Redis until this or another worker has marked it as reachable."""
         self._unreachable.set(1)
         while self.queue.unreachable:
+            # The epoch counts changes of reachability. If it advances during the probe, the result is ignored.
             epoch = self.queue.epoch
             gevent.sleep(self._settings.RETRY_SECONDS)
             if self._probe():

@@ -126,6 +126,10 @@ def reset_key(client: Client, key: bytes, span_ns: int, is_window: bool) -> bool
     this key for at least `span_ns`, the nanoseconds that a fully used quota takes to refill.
     """
     script = _RESET_WINDOW if is_window else _RESET
-    seconds = span_ns // NS + 2
-    (before,) = client.execute(("EVAL", script, 1, key, seconds))
-    return before is not None and any(before[:16])  # Both kinds of value begin with a time, which a reset clears.
+    expiry_seconds = span_ns // NS + 2  # The span is rounded up, with one second to spare.
+    (old_value,) = client.execute(("EVAL", script, 1, key, expiry_seconds))
+    if old_value is None:
+        return False
+    # Both kinds of value begin with a time in two doubles. It is all zeros if an earlier reset has cleared it.
+    stored_time = old_value[:16]
+    return any(stored_time)

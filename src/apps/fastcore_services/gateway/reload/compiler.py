@@ -147,6 +147,7 @@ class Compiler:
     def _exchange(self, request: object) -> Any:
         """Send one pickled request to the helper, and return its response. Raises OSError if the helper has died."""
         try:
+            # The helper cannot read the files that only root can, so each request carries the master's copies of them.
             pickle.dump((root_only_files, request), self._process.stdin, PROTOCOL)
             self._process.stdin.flush()
             # The data comes from this worker's child process, so it is safe to unpickle.

@@ -71,7 +71,7 @@ def restore_secrets(text: str, active_text: str, digest: str) -> str:
         return text  # Validation reports them.
     writer = YAML()
     output = io.StringIO()
-    writer.width = 4096
+    writer.width = 4096  # Keep long values on one line.
     writer.dump(_replace_leaves(document.data, restore), output)
     return output.getvalue()
 

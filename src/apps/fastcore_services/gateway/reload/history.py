@@ -16,6 +16,7 @@ I/O, so call them in a thread if the directory may be on a disk.
 import atexit
 import contextlib
 import errno
+import errno
 import fcntl
 import itertools
 import json
@@ -94,9 +95,13 @@ class History:
     def __init__(self, directory: Path):
         make_ignored_directory(directory)
         info = directory.stat()
-        if info.st_uid != os.geteuid() or stat.S_IMODE(info.st_mode) & 0o077:
+        # The history is unpickled, so no other user may write to it.
+        is_open_to_others = stat.S_IMODE(info.st_mode) & (stat.S_IRWXG | stat.S_IRWXO)
+        if info.st_uid != os.geteuid() or is_open_to_others:
             raise PermissionError(
-                1, "the directory must be owned by the user that runs the gateway and have mode 0700", str(directory)
+                errno.EPERM,
+                "the directory must be owned by the user that runs the gateway and have mode 0700",
+                str(directory),
             )
         self.directory = directory
         self._temp_ids = itertools.count()

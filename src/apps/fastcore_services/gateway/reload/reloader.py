@@ -93,7 +93,7 @@ class Reloader:
         self._compiler = Compiler(config_source.file, config_source.flags)
         self._audit = ExposureAudit(self._history, self._compiler)
         self.number = config_source.entry.number
-        self._last_attempted = self.number
+        self._last_attempted = self.number  # The newest configuration that this worker has applied or failed to apply.
         self._route_cache: dict[bytes, Route] = config_source.route_cache
         self._loaded: tuple[Entry, Compiled] | None = None
         self._greenlets: list[Any] = []
@@ -119,6 +119,7 @@ class Reloader:
             background.spawn(self._audit.run),
         ]
         source = self._config_source
+        # If the workers have dropped root, the master watches the file instead.
         if source.file is not None and self._plane.settings.reload.watch and not source.drops_root:
             self._greenlets.append(background.spawn(self._watch_file, Path(source.file)))
 
@@ -152,9 +153,11 @@ class Reloader:
             NeedsReloadError: The change needs new workers, which cannot be started.
             OSError: A write or the validation process failed.
         """
+        # PLACEHOLDER stands for a masked secret. Without a token, skip restoring them, because `_change` refuses the
+        # request.
         if PLACEHOLDER in text and self._plane.settings.control_token is not None:
             text = self._compiler.restore_secrets(text, self._active())
-        return self._change(text, {}, "put", by, save, expect)
+        return self._change(text, included={}, source="put", by=by, save=save, expect=expect)
 
     def roll_back(self, number: int, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
         """Apply the earlier configuration `number` in all workers. Raises KeyError if it is not in the history.
@@ -586,7 +589,7 @@ class Reloader:
         self._last_attempted = self.number
         self._changes.inc()
         self._audit.request()
-        if self._is_following:
+        if self._is_following:  # A worker that is stopping must not return to the list of running workers.
             self._history.record_running(entry.number)
         log.info("settings: configuration %d is active (%s)", entry.number, entry.source)
 

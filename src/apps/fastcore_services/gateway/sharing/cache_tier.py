@@ -199,6 +199,7 @@ class CacheTier:
         if self._clock_offset is None or self._outage.error or self._unsent_bytes > UNSENT_BYTES_MAX:
             self._counts["skipped"].inc()
             return
+        # Other gateways compute the entry's age from this time, so it is on Redis's clock.
         stored_at = time.monotonic() + self._clock_offset - age
         value = b""
         if tags:
@@ -213,6 +214,7 @@ class CacheTier:
         """Copy the entries with these keys to the local cache, if they are valid, fresh and not purged."""
         progress = self._purges.progress()
         deadline = self._settings.timeout / 1000
+        # Unlike GET, GETRANGE limits the size of the reply. It returns an empty string for a missing key.
         reads = [("GETRANGE", self._redis_key(key), 0, ENTRY_BYTES_MAX) for key in keys]
         values = self._client.execute(*reads, deadline=deadline, wrong_type=b"")
         entries = {}
@@ -228,7 +230,8 @@ class CacheTier:
         for key, entry in entries.items():
             age = max(0.0, redis_now - entry.stored)
             is_same_epoch = entry.epoch == log_end.epoch == progress.cursor.epoch
-            # Without purge positions from the entry's epoch, a purge may have been missed.
+            # An epoch is one lifetime of the purge log. Unless the log has the entry's epoch and reports the last
+            # purges, a purge of the entry may have been missed.
             if not last_purged_at or not is_same_epoch or age >= entry.ttl:
                 continue
             # Every purge that affects the entry must precede the log position at which it was fetched.

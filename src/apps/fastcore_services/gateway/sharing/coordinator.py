@@ -43,6 +43,7 @@ class Coordinator:
         settings = self._settings
         metrics = self._metrics
         peers = CachePeers(proxy)
+        # The saved progress is keyed by this digest, because a position in the purge log is valid only for one Redis.
         identity = [settings.prefix, settings.sentinel, *(url.get_secret_value() for url in settings.url)]
         identity_digest = hashlib.sha256(repr(identity).encode()).digest()
         changes = ChangeLog(self._client(), settings, "purges")
@@ -55,6 +56,7 @@ class Coordinator:
         self._spawn(purges.run)
         if entries:
             tier = CacheTier(settings, self._client(), peers, purges, self._outages["cache"], metrics, self._prefix)
+            # Wait briefly for the connection, unless the exchange of purges has just shown that Redis is unreachable.
             if not error:
                 gevent.spawn(tier.connect).join(FLUSH_SECONDS)
             self._spawn(tier.run_lookups, tier.run_stores)

@@ -31,6 +31,8 @@ RETRY_SECONDS = 0.25
 LEASE_SECONDS = 0.7  # How long a worker that dies during its turn delays the others.
 WRITER_SECONDS = 0.5  # An outbox record that stays incomplete for this long counts as lost.
 # The first byte of a purge record. A tag follows.
+SPIN_SECONDS = 0.002  # The pause before another look at shared memory that another worker is changing.
+EXCHANGES_PER_TURN_MAX = 8
 HARD = b"h"
 SOFT = b"s"
 EVERYTHING = b"*"
@@ -62,7 +64,7 @@ class PurgeExchange:
     def __init__(self, changes: ChangeLog, peers: CachePeers, name: bytes, outage: Outage, resets: Counter):
         self._changes = changes
         self._peers = peers
-        self._name = name
+        self._name = name  # The key under which the workers of this machine keep their progress in `_shared`.
         self._outage = outage
         self._resets = resets
         self._shared = SharedCache(peers.cache.region, section="gateway.purges", capacity=1 << 16, shards=1)
@@ -117,12 +119,13 @@ class PurgeExchange:
         if not self._shared.add(lease, b"", ttl=LEASE_SECONDS):
             return
         try:
-            # Repeat after receiving purges: more may follow, and the stamp must advance past them.
-            for _ in range(8):
+            # Repeat after receiving purges, because more may follow, and because only a later exchange advances the
+            # cache stamp in the shared progress past them.
+            for _ in range(EXCHANGES_PER_TURN_MAX):
                 if not self._exchange():
                     break
         finally:
-            with contextlib.suppress(TimeoutError):
+            with contextlib.suppress(TimeoutError):  # A lease that cannot be deleted expires by itself.
                 self._shared.delete(lease)
 
     def _exchange(self) -> bool:
@@ -174,7 +177,7 @@ class PurgeExchange:
                 return records
             if time.monotonic() > deadline:
                 return None
-            gevent.sleep(0.002)
+            gevent.sleep(SPIN_SECONDS)  # Another worker is still writing one of the records.
 
     def _save(self, before: Progress, after: Progress) -> None:
         """Publish `after`, unless it is a failure and another worker has succeeded since `before`."""

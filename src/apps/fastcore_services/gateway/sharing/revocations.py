@@ -63,17 +63,19 @@ class RevocationExchange:
 
     def flush(self) -> None:
         """Send this machine's revocations, and receive those of others. Raises RedisUnavailableError."""
-        was_waiting = self._lock.locked()
+        waits_for_other_flush = self._lock.locked()
         with self._lock:
             unsent = self._unsent
             self._unsent = []
             try:
-                if was_waiting and self._outage.error:  # Callers must not queue up for one timeout each.
+                # If that other flush has just failed, fail too, so that queued callers do not each wait for a timeout.
+                if waits_for_other_flush and self._outage.error:
                     raise RedisUnavailableError(self._outage.error)
                 self._exchange(unsent)
                 while self._must_compare:
                     self._must_compare = False
-                    # Redis may have lost records, so send those that it lacks. Time 0 merges without dropping any.
+                    # Redis may have lost records, so send those that it lacks. With `now=0`, `unexpired` only merges
+                    # the records of each item, and drops none.
                     enforced = self._auth.revocations.enforced()
                     missing = not_covered(enforced, unexpired(self._in_redis, now=0))
                     self._exchange(missing)

@@ -50,10 +50,11 @@ class RouteCounts:
         self._metrics = metrics
         self._prefix = prefix
         self._routes: dict[str, _RouteSeries] = {}
-        self._changes: int | None = None
+        self._changes: int | None = None  # The registry's change count when its series were last searched.
         self.names: Collection[str] = {UNROUTED, OTHER_ROUTES}
         bounds = [bound for bound, _ in self._latency(UNROUTED).value.buckets()]
-        self._bounds = [*bounds[:-1], bounds[-2]]  # The last bound is infinite, which JSON cannot express.
+        # The last bound is infinite, which JSON cannot express, so the largest finite one takes its place.
+        self._bounds = [*bounds[:-1], bounds[-2]]
         self.zero: Counts = [0] * (len(COUNTERS) + len(bounds))
 
     def follow(self, routes: Iterable[str]) -> None:

@@ -50,7 +50,11 @@ class SharedTimeSeries(TimeSeries):
         newest = int(self._clock() // self.step)
         for number in range(newest - self._length + 1, newest + 1):
             if (step := self._load(number)) is not None:
-                row = step.total if label is None else msgspec.msgpack.decode(step.routes).get(label, self._idle)
+                if label is None:
+                    row = step.total
+                else:
+                    rows_by_route = msgspec.msgpack.decode(step.routes)
+                    row = rows_by_route.get(label, self._idle)
                 series.append(step.at, array("f", row), {})
             checkpoint()
         return series.to_columns(names, digits)
@@ -111,6 +115,7 @@ class TrafficHistory(Recorder[Sample]):
         sample = {str(self.counts.id_of(route)): counts for route, counts in self.counts.read().items()}
         for name in self.spans:
             data = self._store.get(b"previous:" + name.encode())
+            # A stored sample that this worker did not write comes from an earlier leader, so continue from it.
             if data and data != self._encoded.get(name):
                 self._encoded[name] = data
                 self._previous[name] = msgspec.msgpack.decode(data)

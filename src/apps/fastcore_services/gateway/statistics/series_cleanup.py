@@ -33,6 +33,7 @@ class SeriesCleanup:
             self._remove(names, {member.engine.name: member.resolver.names for member in upstreams})
         before = self._percent
         self._percent = int(self._metrics.usage * 100)
+        # Gauges are summed over the workers, so only the leader reports the value.
         self._used.set(self._percent if is_leader else 0)
         has_become_full = before < FULL_PERCENT <= self._percent
         if has_become_full and is_leader:
@@ -56,7 +57,7 @@ class SeriesCleanup:
                 return any(value not in names[label] for label, value in labels.items() if label in names)
             if labels["upstream"] not in targets:
                 return True
-            endpoints = targets[labels["upstream"]]
+            endpoints = targets[labels["upstream"]]  # This is None until the upstream's host names are resolved.
             return endpoints is not None and "endpoint" in labels and labels["endpoint"] not in endpoints
 
         state = (self._metrics.changes, names, targets)

@@ -54,6 +54,7 @@ class SpoolMonitor:
         new_failures = stats["failures"] - self._published
         self._published = stats["failures"]
         self._failures.inc(new_failures)
+        # The lack of any directory has already been logged at start-up.
         if new_failures and self._directory and time.monotonic() >= self._next_log:
             self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
             code = stats["last_errno"]

@@ -46,12 +46,13 @@ class EventLog:
         """Note that this worker has opened the upstream's breaker since the last call, or that it has closed again."""
         name = upstream.name
         health = upstream.health()
-        if health["opened"] > self._breakers.get(name, 0):
+        times_opened_before = self._breakers.get(name, 0)
+        if health["opened"] > times_opened_before:
             self._open.add(name)
-            self._add(f"upstream {name}: breaker opened", 1)
+            self._add(f"upstream {name}: breaker opened", count=1)
         elif name in self._open and health["breaker"] == "closed":
             self._open.discard(name)
-            self._add(f"upstream {name}: breaker closed", 1)
+            self._add(f"upstream {name}: breaker closed", count=1)
         self._breakers[name] = health["opened"]
 
     def write(self, *, final: bool = False) -> None:

@@ -66,11 +66,11 @@ class HealthChecker:
         self._check = check
         self._count = count
         self._targets: dict[str, Endpoint] = {}
-        self._due: dict[str, float] = {}
+        self._due: dict[str, float] = {}  # The time of each target's next check.
         self._loop: gevent.Greenlet[[], None] | None = None
         self._probes: dict[str, gevent.Greenlet[..., None]] = {}
-        self._is_skipping = False
-        self._changed = gevent.event.Event()
+        self._is_skipping = False  # Whether the last check could not run for lack of descriptors or memory.
+        self._changed = gevent.event.Event()  # This wakes the loop when the targets change.
 
     def set_targets(self, endpoints: list[Endpoint]) -> None:
         self._targets = {endpoint.name(): endpoint for endpoint in endpoints}

@@ -26,6 +26,7 @@ def probe_target(
     """
     try:
         with gevent.Timeout(check.timeout / 1000, CheckFailedError("the health check timed out")):
+            # The address is the path of a Unix socket, or (IP address, port). `check.port` replaces that port.
             family = socket.AF_UNIX if isinstance(endpoint.address, str) else _family(endpoint.address[0])
             with socket.socket(family) as sock:
                 sock.connect((endpoint.address[0], check.port) if check.port else endpoint.address)

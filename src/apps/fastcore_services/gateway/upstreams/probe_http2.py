@@ -31,11 +31,12 @@ def probe_http2(sock: Any, endpoint: Endpoint, check: model.HealthCheck, *, secu
     if is_grpc:
         headers += [("te", "trailers"), ("content-type", "application/grpc")]
     connection = h2.connection.H2Connection(h2.config.H2Configuration(client_side=True, header_encoding="utf-8"))
+    stream_id = 1  # A client's first stream has this ID (RFC 9113, section 5.1.1).
     try:
         connection.initiate_connection()
-        connection.send_headers(1, headers, end_stream=not is_grpc)
+        connection.send_headers(stream_id, headers, end_stream=not is_grpc)
         if is_grpc:
-            connection.send_data(1, _grpc_request(check.service), end_stream=True)
+            connection.send_data(stream_id, _grpc_request(check.service), end_stream=True)
         response_headers, body = _read_response(sock, connection, headers_only=not is_grpc)
     except h2.exceptions.H2Error as error:
         raise CheckFailedError(f"HTTP/2 protocol error: {error}") from None

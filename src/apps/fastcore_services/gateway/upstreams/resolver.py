@@ -80,11 +80,13 @@ class Resolver:
         self._dns_addresses = [target.address for target in upstream.targets if not is_numeric(target.address)]
         self._apply = apply
         self._shared = shared
+        # A resolver that replaces another one publishes no endpoints until it has looked up every host name.
         self._replaces = known is not None
         self.known: dict[Address, list[tuple[str, int]]] = dict(known or {})
         self.names: frozenset[str] | None = None
         """The names of the endpoints, or None before the first lookups have finished."""
         self._current: list[Endpoint] | None = None
+        # Setting the event of an address requests a lookup before its TTL has ended.
         self._wanted = {address: gevent.event.Event() for address in self._dns_addresses}
         self._attempted: set[Address] = set()
         self._greenlets: list[gevent.Greenlet[..., None]] = []

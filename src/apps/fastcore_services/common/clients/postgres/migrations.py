@@ -69,6 +69,8 @@ def _apply(
                 f"schema {db.schema!r} has version {version}, but this release supports up to {len(known)}; "
                 "install a newer release or use another schema"
             )
+        # Limit the wait for table locks, because other queries queue behind it. `true` applies it to this transaction
+        # only.
         connection.execute("SELECT set_config('lock_timeout', %s, true)", (str(LOCK_WAIT_MS),))
         for number, statements in enumerate(known[version:], version + 1):
             connection.execute(db.in_schema(statements))

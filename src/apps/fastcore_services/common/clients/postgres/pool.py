@@ -157,9 +157,8 @@ class ConnectionPool:
                         self._idle.append(connection)
                         raise self.translate(error) from error
                     self.lost_results += 1
-                    if (
-                        is_reused
-                    ):  # The connection broke while idle, so the other idle connections are probably broken too.
+                    if is_reused:
+                        # The connection broke while idle, so the other idle connections are probably broken too.
                         self.close()
                         continue
                     raise self._failed(error) from error

@@ -180,6 +180,7 @@ def _serve(listener: socket.socket, master: int) -> None:
             _close(held.descriptors)
             previous = held
             held = replacement
+            # Lock a newly stored directory, so that another process does not remove it as a leftover.
             if held.directory not in ("", previous.directory):
                 hold_directory(Path(held.directory))
     _close(held.descriptors)

@@ -147,7 +147,7 @@ class StockWorker(FastcoreWorker):
         """Report that this worker has started. The first new worker of a reload also makes the new settings active."""
         if own_plan := self._state.pending_plan:
             with self._edit_state() as state:
-                if state.pending_plan == own_plan:
+                if state.pending_plan == own_plan:  # No other worker has completed this reload yet.
                     plan = state.load_plan()
                     plan.on_commit()
                     state.commit()
@@ -156,7 +156,7 @@ class StockWorker(FastcoreWorker):
                     # Stop this worker if another one has rolled back the reload, because it runs the abandoned
                     # settings.
                     self.alive = False
-            self._state.commit()
+            self._state.commit()  # `state` was the shared state, and this is the worker's own copy of it.
         if self.alive:
             super()._announce_start()
 
