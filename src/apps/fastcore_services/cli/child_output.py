@@ -98,7 +98,8 @@ class OutputRelay(logging.Handler):
         else:
             prefix = f"{name:{NAME_WIDTH}} | "
             if target.isatty() and not os.environ.get("NO_COLOR"):
-                prefix = f"\x1b[{COLORS.get(name, 1)}m{prefix}\x1b[0m"
+                style = COLORS.get(name, 1)  # These are ANSI codes, and 1 is bold.
+                prefix = f"\x1b[{style}m{prefix}\x1b[0m"
             labeled = [prefix.encode() + line for line in lines]
         with contextlib.suppress(OSError):
             target.buffer.write(b"".join(line + b"\n" for line in labeled))

@@ -65,12 +65,15 @@ class Run:
         environment = {name: value for name, value in variables.items() if value is not None}
 
         def prepare() -> None:
-            # This runs in the child. A negative owner is a process group, and SIGKILL replaces SIGIO.
+            # This runs in the child, between fork and exec. Have the kernel send SIGKILL, instead of SIGIO, to the
+            # child's process group (a negative owner) when the supervisor's end of the pipe closes.
             fcntl.fcntl(reader, fcntl.F_SETOWN, -os.getpid())
             fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-            if child.is_forked:  # This never returns. Popen takes the closing of the descriptors for a successful exec.
+            if child.is_forked:
+                # Run the command here instead of calling exec. This never returns. It closes Popen's error pipe, which
+                # Popen takes for a successful exec.
                 forked_command.run(child.command[1:], environment, [*child.pass_fds, reader])
 
         owns_terminal = child.is_main and terminal.is_controlling()

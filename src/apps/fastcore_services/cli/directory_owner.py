@@ -42,11 +42,13 @@ def find_other_owner(path: str | Path) -> tuple[int, int] | None:
                 status = next_status
         except OSError:  # The rest of the path does not exist, so `current` is its nearest parent.
             break
+    # Any other user could point their link at a directory of their choice, and so choose the user to switch to.
     for link, uid in links:
         if uid not in (0, status.st_uid):
             reason = f"the symbolic link {link} belongs to user {uid}, who does not own {current}"
             raise CommandError(f"{path}: {reason}; check the link, and name its target instead", NO_PERMISSION)
-    return (status.st_uid, status.st_gid) if status.st_uid else None
+    is_owned_by_root = status.st_uid == 0
+    return None if is_owned_by_root else (status.st_uid, status.st_gid)
 
 
 def become_owner(path: str | Path) -> None:

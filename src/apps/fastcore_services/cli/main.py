@@ -123,7 +123,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(f"fastcore: {PARTIAL_BUILD} ({error})", file=sys.stderr)
         return UNAVAILABLE
     except BrokenPipeError:  # The reader has exited, as in `fastcore check --schema | head`.
-        sys.stderr.close()
+        sys.stderr.close()  # Otherwise Python would report the broken pipe again when it flushes at exit.
         return FAILED
     except KeyboardInterrupt:
         return 128 + signal.SIGINT

@@ -40,6 +40,7 @@ def _connect(address: Address) -> Iterator[socket.socket]:
         family = socket.AF_INET6
     else:
         family = socket.AF_INET
+    # A wildcard address is reached through loopback.
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address.host, address.host)  # noqa: S104
     with socket.socket(family, socket.SOCK_STREAM) as client:
         client.settimeout(1)

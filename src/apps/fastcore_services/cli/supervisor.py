@@ -232,7 +232,7 @@ class Supervisor:
             raise _StopRequestedError
         run.kill()
         if child.is_user_command or self._is_serving:
-            if time.monotonic() - run.started_at >= RESTART_SECONDS_MAX:
+            if time.monotonic() - run.started_at >= RESTART_SECONDS_MAX:  # A long run resets the backoff.
                 self._restart_delays[child] = RESTART_SECONDS_MIN
             run.restart_at = time.monotonic() + self._restart_delays[child]
             self.record(child, "restarting")

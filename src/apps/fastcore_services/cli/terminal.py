@@ -36,8 +36,9 @@ class TerminalLoan:
                 os.killpg(0, signal.SIGTSTP)  # This returns after `fg` or `bg`.
             is_foreground = os.tcgetpgrp(STDIN) == os.getpgrp()
             if is_foreground:
-                self._modes = self._modes or termios.tcgetattr(STDIN)
+                self._modes = self._modes or termios.tcgetattr(STDIN)  # The first modes are restored at the end.
                 os.tcsetpgrp(STDIN, self.group)
+            # Resume the child after `fg`, or in the background after Ctrl-Z and `bg`.
             if is_foreground or (stop_report and stop_report.si_status == signal.SIGTSTP):
                 os.killpg(self.group, signal.SIGCONT)
 

@@ -14,7 +14,7 @@ def count_message(url: str, room: str, name: str) -> None:
     key = _key(room)
     with _connect(url) as store, store.pipeline() as commands:
         commands.zincrby(key, 1, name)
-        commands.zremrangebyrank(key, 0, -USERS_MAX - 1)
+        commands.zremrangebyrank(key, 0, -USERS_MAX - 1)  # Keep only the USERS_MAX highest counts.
         commands.expire(key, TTL_SECONDS)
         commands.execute()
 

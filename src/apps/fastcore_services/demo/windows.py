@@ -133,4 +133,5 @@ class Windows:
         for index in covered:
             if index in self._summaries:
                 sliding.merge(self._summaries[index])
-        return Window(end * self._step, self._summaries.get(end - 1) or Summary(), sliding)
+        last_pane = self._summaries.get(end - 1) or Summary()
+        return Window(end * self._step, last_pane, sliding)

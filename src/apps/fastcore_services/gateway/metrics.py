@@ -67,11 +67,12 @@ class EngineMetrics:
         self._upstreams = upstreams
         self._metrics = metrics
         self._prefix = prefix
+        # These three are keyed by (upstream, endpoint, metric). `_totals` has the engine's counts at the last call.
         self._totals: dict[tuple[Upstream | None, str, str], int] = {}
         self._counters: dict[tuple[str, str, str], Counter] = {}
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
         self._log_failed = False
-        self._failed_at: dict[tuple[str, str], float] = {}
+        self._failed_at: dict[tuple[str, str], float] = {}  # The last connect failure of each (upstream, endpoint).
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
         self._http2 = {

@@ -52,7 +52,8 @@ def plan(launch: Launch) -> Plan:
     """
     if launch.account is not None:
         return _plan_for_account(launch, launch.account)
-    return _plan(launch, drops_root=False)[0]
+    gateway_plan, _, _ = _plan(launch, drops_root=False)
+    return gateway_plan
 
 
 def _plan_for_account(launch: Launch, account: Account) -> Plan:
@@ -68,6 +69,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
 
     def propose(changed: set[str]) -> bool:
         """Pass an edit of the config file to the running workers, if it needs nothing else from root."""
+        # `versions` has the config file and the files that it includes.
         if launch.file is None or not changed <= versions.keys():
             return False
         proposed = None
@@ -127,7 +129,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
         entry = history.current() if launch.is_reload else None
         if entry is None:
             entry = history.activate(compiled, source="start")
-            history.record_audited(entry.number)
+            history.record_audited(entry.number)  # The audit of newly public routes applies only to reloads.
             # Clear the draining state that POST /drain may have saved in an earlier run, which would make /readyz fail.
             history.drain(False)
         elif not drops_root:

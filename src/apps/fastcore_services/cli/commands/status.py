@@ -45,7 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
         ready = "yes" if is_ready else "no"
         cells = row.name, row.state, ready, row.pid, row.address, uptime, row.restarts, row.last_exit, row.command
         table.append(["-" if cell is None else str(cell) for cell in cells])
-    print(*format_table(table, len(HEADINGS)), sep="\n")
+    print(*format_table(table, text_columns=len(HEADINGS)), sep="\n")
     return status
 
 

@@ -169,6 +169,8 @@ def _advise_kv_repair(directory: str) -> str:
     `fastcore store repair` is unsafe for such a store, which holds replicated CRDT keys: the other nodes would
     interpret every key that the repair drops as a deletion.
     """
+    # A node keeps this store in its subdirectory "available". The path may lead there through a symbolic link, or that
+    # subdirectory may be a link itself.
     for store in Path(directory).absolute(), Path(directory).resolve():
         if store.name == "available" and directories.identify(store.parent) is directories.Format.KV:
             repair = f"fastcore kv repair --data {shlex.quote(str(store.parent))}"

@@ -42,7 +42,7 @@ def run(arguments: argparse.Namespace) -> int:
         _check_majority_remains(cluster, node)
         # Only draining lowers the number of replicas. A node that has merely failed keeps its replica.
         control.request("POST", f"/cluster/nodes/{node.id}/drain")
-    if node.state in ("up", "down"):
+    if node.state in ("up", "down"):  # A node that is down cannot hand over its data, so it is declared failed.
         action = "drain" if node.state == "up" else "fail"
         control.request("POST", f"/cluster/nodes/{node.id}/{action}")
     try:
@@ -91,6 +91,7 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
             progressed_at = time.monotonic()
             end = "\033[K\r" if sys.stderr.isatty() else "\n"  # On a terminal, the next line overwrites this one.
             print(f"node {name}: {remainder} left", end=end, file=sys.stderr)
+        # If nothing is being moved and nothing has changed for a while, look for the reason.
         if not node.outgoing_replicas and time.monotonic() > progressed_at + STUCK_SECONDS:
             _check_can_drain(control, node)
         time.sleep(POLL_SECONDS)

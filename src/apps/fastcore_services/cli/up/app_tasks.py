@@ -29,6 +29,7 @@ def find_task_apps() -> dict[str, Any]:
         for name, value in list(getattr(module, "__dict__", {}).items()):
             # `isinstance` would read `__class__`, which evaluates lazy objects.
             if issubclass(type(value), App):
+                # Keyed by identity, a later name for the same App replaces an earlier one.
                 found[id(value)] = (f"{module_name}:{name}", value)
     return dict(found.values())
 

@@ -97,7 +97,7 @@ class Service:
         self.variables: dict[str, str] = {}
         self._default_keys: set[str] = set()
         self._user_keys = set(LOADERS[name](self.file, environ=os.environ).data)
-        self._awaits_token = awaits_token
+        self._awaits_token = awaits_token  # Whether the shared `control_token` has yet to be added.
 
     def is_set(self, key: str) -> bool:
         """Return whether the user has set the top-level setting `key` or an alternative to it."""
@@ -110,7 +110,7 @@ class Service:
             if not self.is_set(key):
                 text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value)
                 self.variables[self._prefix + key.upper()] = text
-        vars(self).pop("settings", None)  # Discard the cached property.
+        vars(self).pop("settings", None)  # `settings` is a cached property, which is now out of date.
 
     def validate(self) -> None:
         """Raise InvalidSettingsError or CommandError unless the settings are valid with the defaults added so far."""
@@ -121,7 +121,8 @@ class Service:
     def changes_needing_restart(self) -> list[str]:
         """Read the config file again, and return the changed settings that a reload of the service cannot apply."""
         new = Service(self.name, self.file)
-        # The defaults are variables of the running process, which override its file.
+        # The defaults are passed to the running process as variables, which override its file. So it needs a restart
+        # if the file has begun or ceased to set one of those keys.
         changed = [key for key in sorted(self._default_keys) if new.is_set(key) != self.is_set(key)]
         if changed:
             return changed
@@ -257,6 +258,7 @@ class Services:
         variables = {"FASTCORE_CONTROL_TOKEN": self._token.get_secret_value()}
         if self.kv:
             variables["REDISCLI_AUTH"] = self.kv.settings.password.get_secret_value()
+        # Add the services' own token variables, which the `fastcore tasks` and `fastcore kv` commands read.
         for service in filter(None, (self.tasks, self.kv)):
             variables |= {name: value for name, value in service.variables.items() if name.endswith("CONTROL_TOKEN")}
         return variables
@@ -273,7 +275,8 @@ class Services:
                 "set it for one service only, and `fastcore up` applies it to all",
                 CONFIG,
             )
-        token = next(iter(tokens), None) or self.generated_token
+        user_token = next(iter(tokens), None)
+        token = user_token or self.generated_token
         self._token = token
         for service in self.all:
             service.add_defaults(control_token=token.get_secret_value())

@@ -74,6 +74,7 @@ class Stack:
         self._arguments = arguments
         self._config = config
         self._files = files
+        # The demos run if the user has named nothing else to run.
         self._with_demo = not (config or arguments.app or arguments.command or procfile)
         self._other_commands = dict(procfile)
         web = self._other_commands.pop("web", None)
@@ -264,6 +265,7 @@ class Stack:
             for number, (name, command) in enumerate(rows.items(), 1)
         ]
         self._supervisor.start(*self._others)
+        # If a web process or a task worker seems to be missing, add a hint to the banner.
         if rows and not (self._web_command or self._arguments.app or self._config):
             return {"web": NO_WEB} | rows
         if self._web_command and self._services.tasks and not rows:
@@ -292,7 +294,7 @@ class Stack:
             self._supervisor.record(web, state)
         if gateway.environment[APP_VARIABLE] != (address or NOWHERE):
             gateway.environment = {**gateway.environment, APP_VARIABLE: address or NOWHERE}
-            if gateway.process is not None:
+            if gateway.process is not None:  # A running gateway must be restarted to see the new variable.
                 self._supervisor.start(gateway)
                 log.info(
                     "the gateway now forwards to %s", address or "nothing, because another program took web's port"
@@ -310,6 +312,7 @@ class Stack:
         for warning in info.warnings:
             log.warning("%s", warning)
         for prefix, uploads in info.media.items():
+            # A prefix without a directory goes to the application. Say so, unless the gateway serves a part of it.
             serves_a_part = any(other.startswith(prefix) and path for other, path in info.media.items())
             if uploads is None and not serves_a_part:
                 log.info("the application handles %s; if all uploads are public, pass --media %s=DIR", prefix, prefix)
@@ -321,7 +324,7 @@ class Stack:
         config = self._config or str(self._files.directory / "gateway.yaml")
         command = ["fastcore", "gateway", "-c", config]
         for (name,), (flag, value) in flags(self._arguments).items():
-            items = value if name == "listen" else [value]
+            items = value if name == "listen" else [value]  # Only --listen can be repeated.
             command += [f"{flag}={item}" for item in items]
         # The `fastcore up` process has no metrics endpoint. Setting HELPER_VARIABLE makes the gateway's metrics include
         # the number of log lines that this process has dropped.
@@ -378,7 +381,8 @@ class Stack:
         variables = self._gateway_variables
         # This first load only validates the file.
         self._load_gateway(variables)
-        # The supplied token hides a change in the file that contains the user's token.
+        # `variables` supplies a token, which would hide a change of the user's own. So load again with only the
+        # addresses.
         gateway, _ = self._load_gateway({name: variables[name] for name in (APP_VARIABLE, REALTIME_VARIABLE)})
         changed = [] if gateway.control_token == self._user_token else ["the gateway's control_token"]
         for service in self._services.all:

@@ -22,7 +22,10 @@ def application_variables(target: str, suffix: str = "") -> dict[str, str]:
     """
     if not is_enabled():
         return {}
-    _, name = service_name(os.environ) or ("", re.split(r"[.: ]", target)[0])
+    if configured := service_name(os.environ):
+        _, name = configured
+    else:
+        name = re.split(r"[.: ]", target)[0]
     defaults = {"OTEL_EXPORTER_OTLP_PROTOCOL": PROTOCOL, auto_instrumentation.VARIABLE: str(can_instrument()).lower()}
     variables = {key: os.environ.get(key) or value for key, value in defaults.items()}
     return variables | {"OTEL_SERVICE_NAME": name + suffix, trace_log.VARIABLE: "1"}

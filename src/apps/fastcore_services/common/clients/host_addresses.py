@@ -52,7 +52,7 @@ class HostAddresses:
         try:
             found = socket.getaddrinfo(self._address.host, self._address.port, type=socket.SOCK_STREAM)
         except OSError as error:
-            if is_unknown_name(error):
+            if is_unknown_name(error):  # After any other failure, the last known addresses remain.
                 self._known = set()
         else:
             self._known = {str(socket_address[0]) for *_, socket_address in found}

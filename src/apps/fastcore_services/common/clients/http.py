@@ -239,12 +239,14 @@ class ConnectionPool:
             ValueError: A header is invalid.
         """
         headers = [("Host", self._authority), *headers]
-        # A TimeoutError raised inside create_connection would only make it try the host's next address.
+        # With False, the timeout silently leaves the block, and the line after it raises. A TimeoutError raised inside
+        # create_connection would only make it try the host's next address.
         with gevent.Timeout(timeout, False):  # type: ignore[arg-type]
             if (connection := self._take_idle()) is not None:
                 try:
                     return self._exchange(connection, method, headers, body, bytes_max)
                 except (ConnectionError, ssl.SSLEOFError):
+                    # The server may have closed the idle connection. Retry on a new one, if repeating is safe.
                     if not self._is_idempotent:
                         raise
             connection = Connection(self._address, tls=self._tls)
@@ -260,6 +262,7 @@ class ConnectionPool:
         """Return the most recently used connection that is still usable, or None. Close the unusable ones."""
         if self._idle:
             self._current.refresh()
+        # A request that cannot be repeated uses only fresh connections, which the server is unlikely to have closed.
         idle_seconds = IDLE_SECONDS if self._is_idempotent else SAFE_IDLE_SECONDS
         cutoff = time.monotonic() - idle_seconds
         while self._idle:

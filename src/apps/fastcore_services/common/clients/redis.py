@@ -102,6 +102,7 @@ class Deployment:
         assert settings is not None
         login = {"username": settings.username, "password": settings.password and settings.password.get_secret_value()}
         addresses = [(seed["host"], seed["port"]) for seed in self.seeds]
+        # The URLs differ only in host and port, so the options of the first one apply to all.
         options = _client_options(self.seeds[0], SENTINEL_TIMEOUT_SECONDS) | login
         sentinels = None
         while True:
@@ -184,7 +185,8 @@ class Client:
     def _call(self, deadline: float | None, function: Callable[..., list[Any]], *arguments: object) -> list[Any]:
         """Call `function` with the connected redis-py client and `arguments`."""
         try:
-            # The timeout must not raise an exception of redis-py, whose cluster client would catch it and keep waiting.
+            # With False, the timeout silently leaves the block, and the line after it raises. An ordinary exception
+            # would be caught by redis-py's cluster client, which would keep waiting.
             with gevent.Timeout(deadline, False):  # type: ignore[arg-type]
                 return function(self._connect(), *arguments)
             raise TimeoutError(f"no reply within {deadline} s")
@@ -264,9 +266,10 @@ def _evaluate(client: Any, pipelines: Pipelines, data: bytes, count: int, script
     calls = RequestReader().feed(data)
     retries = []
     for index in errors:
+        # Each call is EVALSHA, the script's hash, the number of keys, which is 1, and then the key and the arguments.
         _, script_hash, _, *arguments = calls[index]
         retries.append(("EVAL", scripts[script_hash], 1, *arguments))
-    for index, reply in zip(errors, _execute(client, retries, None), strict=True):
+    for index, reply in zip(errors, _execute(client, retries, wrong_type=None), strict=True):
         replies[index] = reply
     return replies
 

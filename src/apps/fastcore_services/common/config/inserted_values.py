@@ -101,7 +101,8 @@ def mask_message(message: str, text: Expanded) -> str:
     """Replace the values that were inserted into `text` by their references in an error `message`."""
     for reference, value in text.inserted.items():
         # A setting may split its value at commas. Replacing very short items would garble the message.
-        items = [item for item in map(str.strip, [value, *value.split(",", 100)]) if len(item) > 3]
+        candidates = map(str.strip, [value, *value.split(",", maxsplit=100)])
+        items = [item for item in candidates if len(item) > 3]
         for item in items:
             # A message may also quote the value with repr(), which escapes some characters.
             message = message.replace(repr(item)[1:-1], reference).replace(item, reference)

@@ -166,7 +166,7 @@ def load(
     if not isinstance(data, dict):
         loaded.problems.append(loaded.problem((), "the file must be a mapping of settings, as in `listen: [...]`"))
         data = {}
-    if masking.MASK in text or loaded.included:
+    if masking.MASK in text or loaded.included:  # `text` does not contain the included files.
         # A user may have copied the output of /config into the file.
         message = "this is the mask that /config shows in place of a secret; write the real value"
         masked = (path for path, value in leaves(data) if isinstance(value, str) and masking.is_masked(value))
@@ -237,6 +237,7 @@ def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
             raise
     for path in rejected:
         value = yaml_source.plain_scalar(expanded[path])
+        # The identity test skips a string that a flag or variable has since replaced.
         if value is not None and _value_at(loaded.data, path) is expanded[path]:
             parent = _value_at(loaded.data, path[:-1])
             parent[path[-1]] = value

@@ -129,6 +129,8 @@ def dump(settings: MaskableModel, **options: Any) -> dict[str, Any]:
             container: Any = data
             for parent in parents:
                 container = container[parent]
+            # `shown` may reveal a part of the value, such as a URL's host. A value that its type has masked stays
+            # masked.
             if container[key] != MASK:
                 container[key] = shown
     return data

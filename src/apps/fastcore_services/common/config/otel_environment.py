@@ -104,7 +104,7 @@ def _endpoint(variables: Mapping[str, str], warn: Warn) -> tuple[str, str] | Non
     # The general variable holds a base URL, and the one for traces holds the complete URL.
     if "_TRACES_" not in name:
         return name, f"{url.rstrip('/')}/v1/traces"
-    has_path = url.count("/") > 2
+    has_path = url.count("/") > 2  # The first two are those of "://".
     return name, url if has_path else f"{url}/"
 
 

@@ -98,7 +98,7 @@ class Expander:
             escaped[reference] = value.replace("{", "{{").replace("}", "}}")
             if reference != "$${" and value != found["default"]:
                 inserted[reference] = value
-        escaped["$${"] = "${"
+        escaped["$${"] = "${"  # The user wrote this brace, so it is not doubled.
         expanded = Expanded(_REFERENCE.sub(lambda found: values[found.group()], text))
         expanded.written = text
         expanded.inserted = inserted
@@ -107,7 +107,7 @@ class Expander:
 
     def _resolve(self, reference: re.Match[str]) -> str:
         """Return the text for one `${...}` reference. Raises ValueError or OSError if it has no valid value."""
-        if reference[0] == "$${":
+        if reference[0] == "$${":  # This is the escape for a literal "${".
             return "${"
         if self._inserted_length > Bounds().file_bytes:
             raise ValueError(f"references must not insert more than {Bounds().file_bytes} characters in total")
@@ -124,6 +124,7 @@ class Expander:
             raise ValueError(
                 "a reference must be ${NAME}, ${NAME:-default} or ${file:PATH}; write $${ for a literal ${"
             )
+        # Bytes that are not UTF-8 have been decoded as surrogates.
         if re.search("[\0\ud800-\udfff]", value):
             raise ValueError(f"the value of {reference[0]} must be UTF-8 text without NUL bytes")
         self._inserted_length += len(value)

@@ -87,6 +87,7 @@ class ServiceSettings(Generic[Model]):
         self._model = model
         self._prefix = prefix
         self._findings = findings
+        # The names of the settings that hold secrets.
         self._secrets = "control_token", "control_token_alternate", "metrics_token", *secrets
 
     def load(

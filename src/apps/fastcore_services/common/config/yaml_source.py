@@ -114,7 +114,8 @@ def plain_scalar(text: str) -> Any:
         return text[0] in "tT"
     if len(text) <= _DIGITS_MAX:
         if _INT.fullmatch(text):
-            return int(text, {"0o": 8, "0x": 16}.get(text[:2], 10))
+            base = {"0o": 8, "0x": 16}.get(text[:2], 10)
+            return int(text, base)
         if _FLOAT.fullmatch(text):
             return float(text)
     return text
@@ -201,7 +202,7 @@ class _Reader:
             self.document.positions[path] = self.position(event)
             top.value.append(value)
         else:
-            if not top.skip and top.key is not None:
+            if not top.skip and top.key is not None:  # `skip` discards the value of a duplicate key.
                 top.value[top.key] = value
             top.key = None
             top.skip = False
@@ -348,7 +349,7 @@ def _parse_in_python(text: str, file: str, bounds: Bounds) -> Document:
     try:
         _Reader(document, bounds).read(YAML(typ="safe", pure=True).parse(text))
     except _FatalParseError:
-        pass
+        pass  # The reader has already added the problem to the document.
     except MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         position = Position(file, mark.line + 1, mark.column + 1) if mark else Position(file, 1, 1)

@@ -132,7 +132,7 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     except Exception as error:
         raise ValueError(f"invalid {kty} key ({error})") from None
     usable = [name for name in supported_algorithms(public) if name in allowed]
-    if alg is None:
+    if alg is None:  # An RSA key fits several algorithms, of which RS256 is the usual one.
         if "RS256" in usable:
             alg = "RS256"
         elif len(usable) == 1:

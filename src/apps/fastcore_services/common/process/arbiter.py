@@ -120,7 +120,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         if exit_status != self.WORKER_BOOT_ERROR:
             with unsaved_data.failing_exit_if_lost(log):
                 super().halt(reason, exit_status)
-        # Only a boot error gets here, because gunicorn's `halt` never returns.
+        # Only a boot error gets here, because gunicorn's `halt` never returns. Let it stop the workers, but replace
+        # its exit status.
         with contextlib.suppress(SystemExit, HaltServer):
             super().halt()
         sys.exit(UNAVAILABLE)
@@ -228,6 +229,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         try:
             super().reap_workers()
         except HaltServer:
+            # gunicorn halts after any boot error. Ignore that for draining workers and for the new ones of a reload.
             expendable = set(self._draining)
             if self._pending:
                 expendable |= self._pending.new_workers
@@ -290,6 +292,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.LISTENERS = [listener for listener in self.LISTENERS if listener not in removed]
 
         def prepare_worker(arbiter: Arbiter, worker: Any) -> None:
+            """Run in each new worker after the fork. It must not keep the listeners that the reload removes."""
             worker.can_refuse_reload = self._pending is not None
             for listener in removed:
                 listener.close()

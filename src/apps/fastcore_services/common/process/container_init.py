@@ -90,8 +90,8 @@ def _supervise(command: int) -> int:
                         group = os.getpgid(command)
                         if group:
                             _send(-group, signal.SIGCONT)
-                # The old master has exited, so init has inherited the successor that it announced.
                 elif _parent_of(successor) == 1:
+                    # The old master has exited, and this process, PID 1, has inherited its announced successor.
                     command = successor
                     successor = 0
                 elif child.si_code == os.CLD_EXITED:

@@ -60,7 +60,7 @@ class HelperProcess(subprocess.Popen):  # type: ignore[type-arg]
         with contextlib.suppress(BrokenPipeError):
             self.stdin.close()
         try:
-            self.wait(grace_seconds or None)
+            self.wait(grace_seconds or None)  # A helper that has been killed is awaited without a timeout.
         except subprocess.TimeoutExpired:
             self.kill()
 

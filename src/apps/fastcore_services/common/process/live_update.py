@@ -52,7 +52,7 @@ def request(plan: Plan | None) -> None:
     """Ask the worker to apply `plan.update`. None withdraws the request."""
     assert _shared is not None
     if plan is not None:
-        _shared.seek(1)
+        _shared.seek(1)  # The first byte is the state of the request.
         _shared.write(pickle.dumps((plan.update, plan.log_settings)))
     _shared[0] = Update.NONE if plan is None else Update.REQUESTED
     os.eventfd_write(_doorbell, 1)

@@ -118,8 +118,10 @@ def create_directory_for_user(path: Path) -> None:
     Nothing is created if the user could redirect the path, or could not reach the result.
     """
     parent = _nearest_existing(path)
-    if parent == path or os.access(parent, os.W_OK) or not os.access(parent, os.X_OK) or find_writable(parent):
-        return
+    if parent == path or os.access(parent, os.W_OK):
+        return  # The directory exists, or the user can create it.
+    if not os.access(parent, os.X_OK) or find_writable(parent):
+        return  # The user could not reach the directory, or could redirect its path.
     old_umask = os.umask(0o022)  # The user must be able to traverse the new parents, but not to modify them.
     try:
         with _effective_root():

@@ -46,7 +46,7 @@ def load_plan(
     if launch.account is None:
         return plan
     if tls_files := watched_tls_files(settings, files):
-        plan = replace(plan, update=None)  # Only a new worker loads them.
+        plan = replace(plan, update=None)  # Disable live updates, because only a new worker loads these files.
     return switch_account(plan, launch.account, files, MasterWatch(tls_files, files.versions))
 
 
@@ -88,6 +88,7 @@ def watched_tls_files(settings: Section, root_only: RootOnlyFiles) -> dict[str, 
     for tls in _tls_blocks(settings):
         if root_only.versions.keys() & tls.files():
             for file in tls.files():
+                # For a file that root has read, use the version that it had at that time.
                 versions[file] = root_only.versions.get(file) or file_version(file)
     return versions
 

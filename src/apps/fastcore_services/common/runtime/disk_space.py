@@ -25,7 +25,7 @@ def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: F
     was_full = False
     while True:
         full = is_store_full()
-        threshold = RECOVERED_FROM if was_full else FULL_BELOW
+        threshold = RECOVERED_FROM if was_full else FULL_BELOW  # Hysteresis keeps the log from flapping.
         with contextlib.suppress(OSError):
             full = full or shutil.disk_usage(directory).free < threshold
         if full and not was_full:

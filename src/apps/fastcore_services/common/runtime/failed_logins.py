@@ -30,7 +30,7 @@ class FailedLogins:
             self._counter.inc(count)
         logged = self._logged[credential]
         if address not in logged and len(logged) < ADDRESSES_MAX:
-            logged[address] = None
+            logged[address] = None  # Only the key matters.
             log.warning("failed login from %s: wrong %s", address or "unix", credential)
 
 

@@ -88,7 +88,7 @@ def _has_writer(file: str) -> bool:
     age = math.inf  # Seconds since the last write. A file that cannot be opened counts as old.
     try:
         listed = files_of(file)
-        if listed != [file]:  # The name stands for several files, or for none.
+        if listed != [file]:  # `file` is a listing, which stands for the files that match a pattern.
             return any(map(_has_writer, listed))
         with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as stream:
             age = abs(time.time() - os.fstat(stream.fileno()).st_mtime)

@@ -12,7 +12,7 @@ UNITS = ("B", "KB", "MB", "GB", "TB")
 def readable_bytes(n: float) -> str:
     """Format a size with three significant digits, in powers of 1024: 0B, 812KB, 1.27GB."""
     for unit in UNITS:
-        if n < 1000 or unit == UNITS[-1]:
+        if n < 1000 or unit == UNITS[-1]:  # The limit is not 1024, so that the number never has four digits.
             break
         n /= 1024
     if unit == "B" or n >= 100:

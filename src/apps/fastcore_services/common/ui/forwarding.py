@@ -91,8 +91,10 @@ class Forwarder:
         """Return the request target without the prefix. It stays encoded, because a key can contain a slash."""
         raw = str(req.env.get("RAW_URI", ""))
         target = raw.removeprefix(self._prefix)
-        is_plain = target != raw and target.isascii() and _is_header_safe(target) and " " not in target
-        segments = map(unquote, target.partition("?")[0].split("/"))
+        had_prefix = target != raw
+        is_plain = had_prefix and target.isascii() and _is_header_safe(target) and " " not in target
+        path, _, _ = target.partition("?")
+        segments = map(unquote, path.split("/"))
         if not is_plain or not _TARGET.fullmatch(target) or not {".", ".."}.isdisjoint(segments):
             raise falcon.HTTPBadRequest(
                 description="the path must be percent-encoded, and must not have empty, '.' or '..' segments"
@@ -108,7 +110,8 @@ class Forwarder:
         for name in (*REQUEST_HEADERS, *PROXY_HEADERS):
             if value := req.get_header(name):
                 headers[name] = value
-        # A console with a token may be exposed through a tunnel, which no header reveals.
+        # An instance may restrict proxied requests, so mark the request as proxied unless it is surely local. A
+        # console with a token may be exposed through a tunnel, which no header reveals.
         if self._has_token or host_name(req.get_header("Host", default="localhost")) not in LOCAL_NAMES:
             headers.setdefault("Forwarded", "for=unknown")
         if not all(map(_is_header_safe, headers.values())):
@@ -135,7 +138,7 @@ class Forwarder:
         for address in addresses[:-1]:
             try:
                 return Connection(address, seconds, self._tls, self._address.host)
-            except ssl.SSLError:
+            except ssl.SSLError:  # The instance was reached, so another address would not help.
                 raise
             except OSError:
                 continue

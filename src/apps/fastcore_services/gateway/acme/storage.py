@@ -44,11 +44,11 @@ class Certificate:
     @classmethod
     def parse(cls, pem: bytes) -> "Certificate":
         """Parse a key and its chain. Raises ValueError if a listener could not use them."""
-        ServerContext([(pem, pem)])
+        ServerContext([(pem, pem)])  # This only validates. The same text holds the chain and the key.
         leaf = x509.load_pem_x509_certificate(pem)
         start = leaf.not_valid_before_utc.timestamp()
         end = leaf.not_valid_after_utc.timestamp()
-        renew_at = end - (end - start) / 3
+        renew_at = end - (end - start) / 3  # Renew when a third of the lifetime is left.
         return cls(pem, end, renew_at)
 
 
@@ -69,9 +69,10 @@ class Storage:
         if not file.exists():
             make_ignored_directory(self._settings.storage)
             make_ignored_directory(self._directory)
-            durable.create(file, generate_key()[1])
+            _, key_pem = generate_key()
+            durable.create(file, key_pem)
         with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
-            key = serialization.load_pem_private_key(read(str(file)), None)
+            key = serialization.load_pem_private_key(read(str(file)), password=None)
             if isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(key.curve, ec.SECP256R1):
                 return JWKEC(key=key)
         raise ValueError(f"{file} must contain an unencrypted P-256 key; delete it to create a new account")

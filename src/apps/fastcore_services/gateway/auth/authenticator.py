@@ -315,7 +315,8 @@ class AuthService:
     def accept_revocations(self, records: list[RevocationRecord]) -> None:
         """Enforce and save the revocations of other gateways."""
         new = self.revocations.restore(records)
-        # This includes known records, because the worker that added one to the table may have died before this step.
+        # Drop the cached results for all records, not only the new ones. The worker that added one to the table may
+        # have died before this step.
         for record in records:
             self.verified.invalidate_tag(bytes.fromhex(record.mark))
         if new and self._file is not None:

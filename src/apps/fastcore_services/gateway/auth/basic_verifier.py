@@ -87,7 +87,7 @@ class BasicVerifier:
 def parse_basic(credential: bytes) -> tuple[str, bytes]:
     """Return the user name and password in a Basic credential. Both are empty if it is malformed."""
     try:
-        padded = credential + b"=" * (-len(credential) % 4)
+        padded = credential + b"=" * (-len(credential) % 4)  # Accept base64 without its padding.
         user, password = base64.b64decode(padded, validate=True).split(b":", 1)
         if len(password) <= PASSWORD_BYTES_MAX and b"\0" not in password:
             return user.decode(), password

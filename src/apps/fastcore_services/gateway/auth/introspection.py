@@ -48,7 +48,7 @@ class Introspector:
             raise CredentialError("early")
         check_token_claims(document, settings.required_claims, settings.allow_bound_tokens)
         # RFC 7662 also reports refresh tokens as active, so refuse anything but an access token.
-        check_kind(typ=None, claims=document, required=settings.required_claims)
+        check_kind(None, document, settings.required_claims)  # A response has no `typ` header.
         subject = get_claim(document, settings.subject)
         jti = document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):

@@ -52,7 +52,7 @@ cdef class JwtVerifier:
         check_kind(token.typ, claims, self.required, self.media_type is not None)
         subject = get_claim(claims, self.subject)
         jti = claims.get("jti")
-        if type(subject) is int:
+        if type(subject) is int:  # Some issuers use numeric user IDs. The exact type excludes booleans.
             subject = str(subject)
         cdef bint has_subject = isinstance(subject, str) and subject
         cdef bint is_jti_valid = jti is None or isinstance(jti, str)

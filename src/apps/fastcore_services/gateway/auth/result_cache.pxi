@@ -83,7 +83,7 @@ cdef class CachingVerifier:
         subject = subject_bytes(identity.subject)
         fields = header_lines(self.headers, identity.claims) + identity.request_lines
         claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
-        if self.revocations.problem:
+        if self.revocations.problem:  # Without the revocations, no credential can be trusted.
             raise CredentialError("unavailable")
         stamp = self.check_revocation(presented, identity)
         if identity.plan is not None and identity.plan not in self.plans:
@@ -93,9 +93,11 @@ cdef class CachingVerifier:
         cdef long long expires = <long long>max(0.0, min(identity.expires, <double>NEVER))
         grants = self.grants(identity) if self.scope_bits or self.rules else b""
         user_id = self.user_id(identity, claims + fields, presented) if self.needs_user_id and subject else b""
-        plan = 0 if identity.plan is None else self.plans.index(identity.plan) + 1
+        plan = 0 if identity.plan is None else self.plans.index(identity.plan) + 1  # Plans are numbered from 1.
         packed = pack_auth_result("ok", expires, subject, grants, claims, fields, user_id, plan)
         cdef double seconds = min(<double>expires - now, VERIFIED_SECONDS)
+        # Only consumers have a plan. If the consumers have changed since `refusals` was stamped, the identity may be
+        # out of date, so do not cache it.
         if seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
             self.store(self.verified, key, packed, seconds, stamp)
         self.counter.inc()

@@ -13,6 +13,7 @@ cpdef bytes tag(str kind, str provider, value):
     cdef bytes data = PyUnicode_AsEncodedString(value, "utf-8", "surrogatepass") if isinstance(value, str) else value
     cdef Py_ssize_t n
     cdef const char *name = PyUnicode_AsUTF8AndSize(provider, &n)
+    # The result is `kind`, followed by the 32 bytes of SHA-256(provider, NUL, value).
     mark = PyBytes_FromStringAndSize(NULL, len(kind) + 32)
     memcpy(PyBytes_AS_STRING(mark), PyUnicode_AsUTF8(kind), len(kind))
     sha256(fc_slice(name, n + 1), slice_of(data), PyBytes_AS_STRING(mark) + len(kind))  # A NUL ends the name.

@@ -83,7 +83,8 @@ class Revocations(RevocationCheck):
                 self._require_capacity()
                 is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
-                now = max(now, _ISSUED.unpack(earlier.value)[0])
+                (earlier_revoked_at,) = _ISSUED.unpack(earlier.value)
+                now = max(now, earlier_revoked_at)
                 seconds = max(seconds, earlier.ttl or 0.0)
                 # This revocation already exists, so update it. The table is a cache, whose `set` invalidates the old
                 # entry if the table is locked. That would lose the revocation, so call `touch` first, which fails

@@ -75,7 +75,8 @@ def _read_htpasswd(file: str) -> Iterator[tuple[str, str, str]]:
     try:
         if not stat.S_ISREG(path.stat().st_mode):  # Opening a FIFO would block all later reloads.
             raise ValueError(f"{file} must be a regular file")
-        # A copy from a root master would be refreshed only by a reload, which any unrelated error can prevent.
+        # Check that this user can read the file, because `read` would fall back to a root master's copy. That copy is
+        # refreshed only by a reload, which any unrelated error can prevent.
         path.open("rb").close()
     except PermissionError as error:
         raise ValueError(f"{describe_error(error)}; the workers must be able to read this file") from None

@@ -26,7 +26,7 @@ def _attributes(given: Any) -> dict[str, bool | str]:
     for name, value in given.items():
         if name not in ATTRIBUTES:
             raise ValueError(f"unknown cookie attribute {name!r}: must be one of {', '.join(ATTRIBUTES)}")
-        pattern = ATTRIBUTES[name]
+        pattern = ATTRIBUTES[name]  # This is None for a flag, such as Secure.
         text = str(value)
         lowercase = text.lower()
         if lowercase == "false":

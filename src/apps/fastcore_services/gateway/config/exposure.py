@@ -75,7 +75,7 @@ def _is_weaker(public: Route, previous: Route) -> bool:
 
 def _admits_more(before: IpFilter | None, after: IpFilter | None) -> bool:
     """Return whether the IP filter `after` may admit a client that `before` refuses."""
-    if before is None or not before.table:
+    if before is None or not before.table:  # Nobody was refused before.
         return False
     if after is None:
         return True

@@ -110,6 +110,7 @@ def _hides(rival: _Rule, other: _Rule, own: _Rule, host: str) -> bool:
     if rival.route.path is None or not own.paths.literal.startswith(rival.paths.literal):
         return False
     precedence = rival.precedence(host)
+    # None means that a route does not match every name of `host`. The empty tuple is lower than any precedence.
     if precedence is None or precedence <= (other.precedence(host) or ()):
         return False
     return covers(rival.route, own.route) or covers(rival.route, other.route)
@@ -143,7 +144,8 @@ def _exposes(other: _Rule, own: _Rule, protected: Sequence[Route], aliases: Mapp
     """Return whether `other` leads to the servers or the files of the `protected` routes."""
     route = other.route
     servers = _servers(protected, aliases)
-    # A client can choose a canary by its header, and that runs the same application on other servers.
+    # A route with header or query conditions is probably a variant of the protected ones, such as a canary. It runs
+    # the same application on other servers, and any client can select it.
     is_another_site = route.host and not own.route.host
     is_variant = (route.headers or route.query) and not is_another_site
     if servers and is_variant and upstreams_of(route):

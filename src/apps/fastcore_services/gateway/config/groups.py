@@ -62,7 +62,7 @@ class RouteTree(Layout):
             policies = policies.nested(defaults, ("defaults",))
             data["defaults"] = policies.values
         if isinstance(data.get("routes"), list):
-            self._add(data["routes"], ("routes",), Policies(), policies)
+            self._add(data["routes"], ("routes",), conditions=Policies(), policies=policies)
             self._add_remainders()
             data["routes"] = self._routes
         loaded.add_problems(loaded.written_problem(*finding) for finding in self._findings)
@@ -184,7 +184,8 @@ class RouteTree(Layout):
             Route.model_validate(Policies().nested({**group, "routes": None}, at).values)
         except ValidationError as error:
             for entry in error.errors(include_url=False):
-                # Members can complete a mapping, and references are converted to numbers only in the flat routes.
+                # Ignore a missing key, which the members can add. Also ignore an empty value, and the text of a
+                # reference, which is converted to a number only in the flat routes.
                 if entry["type"] != "missing" and not isinstance(entry["input"], Expanded | None):
                     inner, message = describe_invalid(Route, entry)
                     self._findings.append(((*at, *inner), message))
@@ -264,6 +265,7 @@ def _is_within(key: str, inner: Any, outer: Any) -> bool:
         patterns = [str(pattern).lower() for pattern in outer]
         hosts = [str(host).lower() for host in inner]
         return all(any(fnmatchcase(host, pattern) for pattern in patterns) for host in hosts)
+    # A route for GET also matches HEAD.
     return all(own in outer or (own == "HEAD" and "GET" in outer) for own in inner)
 
 

@@ -37,6 +37,7 @@ def check_header_policies(settings: Gateway) -> Iterator[Finding]:
             if problem:
                 message = f"{header} is set by the auth provider {min(providers)!r}, {problem}"
                 is_transform = len(key_path) > 1 and key_path[1] in ("set", "add", "default")
+                # An Inapplicable error is ignored if the route only inherits the transform.
                 yield at, Inapplicable(message) if is_transform else message
             elif folded == "authorization" and key_path[0] != "headers" and _replaces_authorization(route, settings):
                 yield at, "this route's auth provider replaces Authorization, so a policy must not read the client's"

@@ -119,6 +119,7 @@ class Includes:
             return []
         is_list = isinstance(document.data, list)
         for path, position in document.positions.items():
+            # A file with a single mapping counts as a list of one entry.
             path_in_list = path if is_list else (0, *path)
             if path_in_list:
                 index, *inner = path_in_list

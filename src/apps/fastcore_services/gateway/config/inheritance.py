@@ -74,8 +74,8 @@ class Policies:
         if not values.keys() & {"upstream", "split"}:
             unused |= set(UPSTREAM_ONLY_KEYS)
             if "static" in values:
-                # A request hook may control access, so a route with files has to switch it off explicitly.
                 unused.discard("compress")
+                # A request hook may control access, so a route with files has to switch it off explicitly.
                 if hooks.get("on_request"):
                     unused.discard("hooks")
             elif hooks.get("on_request"):
@@ -146,7 +146,7 @@ def _without_conflicts(key: str, outer: dict[str, Any], inner: dict[str, Any]) -
         if any("prefix" in name for name in inner):
             replaced += ("path",)
     elif model_at(Route, (key,)) is Transforms:
-        fold = str if key == "request_query" else str.lower
+        fold = str if key == "request_query" else str.lower  # Unlike header names, parameter names are case-sensitive.
         return _without_same_names(fold, outer, inner)
     return {name: value for name, value in outer.items() if name not in replaced}, inner
 

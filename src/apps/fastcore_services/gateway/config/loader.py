@@ -47,7 +47,9 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
         return
 
     def located(at: Path, text: str) -> str:
-        is_route_key = len(at) > 2 and at[0] == "routes"
+        """Return the message `text` with routes named as the user wrote them, and with a hint for inherited values."""
+        is_route_key = len(at) > 2 and at[0] == "routes"  # The path is then ("routes", index, key, ...).
+        # For an unknown key or name, the remedy is to correct it, so that error gets no hint.
         if is_route_key and tree.is_inherited(at) and not text.startswith("unknown"):
             _, index, key, *_ = at
             if index in tree.remainders:
@@ -77,7 +79,8 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
                 "checks; give the group a higher priority"
             )
             loaded.add_problems([loaded.written_problem(group.at, text)])
-    # Timeouts that are meant for all routes must not end quiet gRPC streams, to which only stated ones apply.
+    # Only the timeouts that are set explicitly apply to gRPC streams. Mark those from `defaults` as not set, because
+    # they are meant for all routes and must not end a quiet stream.
     for index, route in enumerate(loaded.settings.routes):
         for name in list(route.timeouts.model_fields_set):
             written_at = tree.written_path(("routes", index, "timeouts", name))

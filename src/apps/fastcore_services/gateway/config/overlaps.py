@@ -81,18 +81,16 @@ def _find_request(own: RoutePaths, other: RoutePaths, other_index: int, router: 
         return None
     # Where both routes have a condition, the request meets that of the protected one. The router checks the other.
     accepted = protected_route.methods or open_route.methods or ("GET",)
-    methods = [method for method in accepted if method != "OPTIONS"]
+    methods = [method for method in accepted if method != "OPTIONS"]  # CORS preflights are a deliberate exception.
     headers = sample_values(open_route.headers | protected_route.headers)
     query = urlencode(sample_values(open_route.query | protected_route.query))
     scheme = protected_route.scheme or open_route.scheme or "http"
     listeners = protected_route.listeners or open_route.listeners or (None,)
     for method, host, path, listener in product(methods, hosts, map(quote, own.common(other)), listeners):
         sample_host = host.replace("*", "www")
-        if (
-            router.match(method, sample_host, path, query, headers, scheme=scheme, listener=listener).index
-            == other_index
-        ):
-            # The values of conditions can be secrets.
+        selected = router.match(method, sample_host, path, query, headers, scheme=scheme, listener=listener)
+        if selected.index == other_index:
+            # Show only the names of the conditions, because their values can be secrets.
             conditions = ", ".join(open_route.headers | open_route.query)
             url = path if host == "*" else f"{scheme}://{sample_host}{path}"
             note = f" (depending on {conditions})" if conditions else ""

@@ -120,6 +120,7 @@ def check_route_auth(at: Path, settings: RouteAuth, known: set[str]) -> Iterator
 
 def check_claim_headers(providers: Mapping[str, Provider]) -> Iterator[Finding]:
     """Yield an error for each header that is configured both to carry API keys and to forward a token claim."""
+    # Applications often cannot tell "_" from "-" in a header name, so the two count as equal.
     key_headers = {
         provider.api_keys.header.lower().replace("_", "-")
         for provider in providers.values()

@@ -50,7 +50,7 @@ def find_shadows(routes: Mapping[int, Route], router: Router, settings: Gateway 
     for index, route in routes.items():
         winners = []
         arrivals = [arrival for arrival in all_arrivals if _accepts(route, *arrival)]
-        if not arrivals:
+        if not arrivals:  # The listeners are unknown, or none suits the route, so use the route's own conditions.
             schemes = (route.scheme,) if route.scheme else ("http", "https")
             arrivals = list(itertools.product(route.listeners or (None,), schemes))
         matches = (match_samples(route, router, listener, scheme) for listener, scheme in arrivals)
@@ -138,7 +138,8 @@ def sample_values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
     """Return (name, value) pairs that meet the header or query `conditions`, except perhaps those with a regex."""
     pairs = []
     for name, condition in conditions.items():
-        if condition.present is not False:
+        must_be_absent = condition.present is False
+        if not must_be_absent:
             value = _WORD if condition.equals is None else condition.equals
             pairs.append((name, value))
     return pairs

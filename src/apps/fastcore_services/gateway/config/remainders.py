@@ -187,6 +187,7 @@ def covers(outer: Route, inner: Route) -> bool:
     """Return whether a request that meets the conditions of `inner` meets those of `outer`, path and host aside."""
 
     def includes(wide: set[str], narrow: set[str]) -> bool:
+        # An empty set is no condition, so it stands for every value.
         return not wide or bool(narrow and narrow <= wide)
 
     return (

@@ -57,6 +57,7 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
         plans = plans_of(settings, route)
         if any(len({*route.rate_limits, *plan.rate_limits}) > LIMITS_MAX for plan in plans):
             yield at, f"this route and a plan must have at most {LIMITS_MAX} rate limits together"
+        # With several providers, the claim `plan` could also come from one whose plans are not listed here.
         if plans and len(route.auth.providers) == 1:
             for plan in route.auth.claims.get("plan", ()):
                 if plan not in settings.plans:

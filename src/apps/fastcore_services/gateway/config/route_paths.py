@@ -31,6 +31,7 @@ class RoutePaths:
         # Whether any further segments may follow, as after a prefix, a regex's literal part or `{rest*}`.
         self.has_rest = pattern.endswith("*}") or not (route.exact or route.template)
         parts = re.sub(r"/\{\w+\*\}", "", pattern).split("/")
+        # None stands for a parameter, such as `{id}`.
         self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
         literal_count = self.segments.index(None) if None in self.segments else len(self.segments)
         if self.regex:
@@ -76,6 +77,7 @@ class RoutePaths:
             return self.contains(other_prefix) or _may_start_with(self.route.regex, other_prefix + "/")
         if len(self.segments) < len(other_literals) and not self.has_rest:
             return False
+        # None stands for a parameter, which matches any segment.
         return all(own in (None, segment) for own, segment in zip(self.segments, other_literals, strict=False))
 
     def common(self, other: "RoutePaths") -> Iterator[str]:

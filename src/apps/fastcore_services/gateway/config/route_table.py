@@ -58,7 +58,8 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
     builder = RouterBuilder()
     backends = number_backends(settings, maybe_yield)
     for index, route in enumerate(settings.routes):
-        # 0 means that the route's servers may also be those of another upstream.
+        # A positive number identifies servers that no other upstream uses. 0 means that the route's requests may also
+        # reach those of another upstream.
         backend = 0 if route.mirror else backends.get(route.upstream, 0)
         add_rule(builder, index, route, guards_of(route), backend)
         maybe_yield()
@@ -85,7 +86,7 @@ def check_table(
         if sum(matcher is not None for matcher in matchers) != 1:
             continue  # Skip a route that does not have exactly one path matcher. check_route_shape reports that error.
         try:
-            add_rule(builder, index, route, set())
+            add_rule(builder, index, route, guards=set())
             valid_routes[index] = route
         except ValueError as error:
             yield ("routes", index), str(error)

@@ -91,7 +91,8 @@ def _parse_placeholder(name: str) -> Part:
         return Part(kind, rest)
     if name in VALUE_PARTS and name not in ("literal", *_NAMED):
         return Part(name)
-    known = [*(item for item in VALUE_PARTS if item not in ("literal", *_NAMED)), *(f"{item}.NAME" for item in _NAMED)]
+    known = [item for item in VALUE_PARTS if item not in ("literal", *_NAMED)]
+    known += [f"{item}.NAME" for item in _NAMED]
     # The text in braces could be part of a secret, so hide it in the error unless it looks like a mistyped placeholder.
     shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."
     raise ValueError(f"unknown placeholder {{{shown}}} in the template; it must be one of {', '.join(known)}")
@@ -277,6 +278,7 @@ def check_transforms(
                 if action == "rename":
                     _check_name(transforms.rename[name], is_query)
             except ValueError as error:
+                # `remove` is a list, and the other actions are mappings.
                 position = transforms.remove.index(name) if action == "remove" else name
                 yield (*at, action, position), str(error)
             folded_name = name if is_query else name.lower()

@@ -80,7 +80,7 @@ def save(database: Database, given: NewConsumer, plans: Collection[str], at: str
     `at` is the position of `given` in the request, for error messages.
     """
     old = database.get(given.name)
-    exists = old is not None and old.live
+    exists = old is not None and old.live  # A deleted consumer leaves a record that is not live.
     if exists and not merge:
         raise RefusedError(409, f"the consumer {given.name!r} already exists - at `{at}.name`")
     if not exists:
@@ -88,7 +88,7 @@ def save(database: Database, given: NewConsumer, plans: Collection[str], at: str
     current = old if old and exists else Record(given.name, given.name, created=int(time.time()))
     consumer = change(database, current, given, plans, at)
     keys = given.keys
-    if keys is UNSET:
+    if keys is UNSET:  # By default, a new consumer gets one generated key.
         keys = () if exists else (NewKey(),)
     added_keys = [
         add_key(database, given.name, key, f"{at}.keys[{index}]", merge=exists) for index, key in enumerate(keys)

@@ -54,7 +54,7 @@ class ConsumerStore:
         # Lookups have their own connection, so that they wait for neither writes nor searches.
         self._read = _Connection(path)
         self.execute = _Connection(path)
-        self.is_loading = is_replica
+        self.is_loading = is_replica  # A replica refuses API keys until it has loaded the consumers from Redis.
         self._error = ""
         self.refresh()
 
@@ -95,7 +95,8 @@ class ConsumerStore:
         last_transaction, changed_consumers = database.changes(applied_transaction)
         if last_transaction == applied_transaction:
             return
-        # A client may have tried a key before it existed. This must come first; see auth/result_cache.pxi.
+        # Forget the refusals, because a client may have tried a key before it existed. This must come first: it also
+        # keeps verifications in progress from caching an outdated result (see auth/result_cache.pxi).
         self._refused.clear()
         # Without a number, or with one that this database has not reached, the changes are unknown.
         if applied_transaction is None or last_transaction < applied_transaction:

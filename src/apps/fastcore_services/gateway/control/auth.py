@@ -116,7 +116,7 @@ class AuthViews:
                 "lock; try again"
             ) from None
         except NotSavedError as error:
-            save_error, until = error.args
+            save_error, until = error.args  # The revocation is enforced, although it is not on disk.
         if until is None:
             raise falcon.HTTPConflict(description="cannot revoke the credential: no auth provider is configured")
         resp.media = {"revoked": kind, "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}

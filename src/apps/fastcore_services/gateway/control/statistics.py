@@ -160,7 +160,8 @@ class StatisticsViews:
     def _unknown_columns(self, settings: Gateway, name: str, route: Route, counts: dict[str, Counts]) -> set[str]:
         """Return the columns in which the route may have been counted together with other routes."""
         source = self._service.history.counts
-        # A missing series means zero, unless the registry is full and its substitute has counted something.
+        # Once the registry is full, routes without their own series are counted as OTHER_ROUTES. So a missing series
+        # means zero only in the columns in which OTHER_ROUTES has counted nothing.
         overflowed_columns = {
             column for column, count in zip(COUNTERS, counts.get(OTHER_ROUTES, ()), strict=False) if count
         }

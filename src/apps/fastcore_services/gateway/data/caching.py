@@ -60,7 +60,8 @@ def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None
         if entry_bytes > cache.item_max:
             raise ValueError(f"raising cache.max_body above {cache.item_max - HEAD_BYTES} bytes needs a restart")
         return cache
-    # Use fewer cache shards if responses can be large, because an entry must fit into half of one shard.
+    # Use fewer cache shards if responses can be large, because an entry must fit into half of one shard. A third
+    # leaves a margin.
     shards = max(1, min(SHARDS, memory // (3 * entry_bytes)))
     # Allow larger entries than are needed now, so that a reload can raise `max_body`.
     item_max = max(entry_bytes, min(memory // (3 * shards), ITEM_MAX_BYTES))

@@ -145,6 +145,7 @@ class JsonEditor:
                 )
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
+            # `apply_inline` returns None for a body that is too large for the event loop.
             message.body = transform.apply_inline(body) or self._run(transform.apply, body)
         except ValueError:
             # Only a body that neither claims to be JSON nor seems to embed any is safe to forward unchanged.

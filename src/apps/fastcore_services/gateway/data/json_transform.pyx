@@ -262,10 +262,10 @@ cdef class Tree:
             if self.accept(c'\\'):
                 has_escapes = True
                 if self.at[0] == c'u' and read_hex(self.at + 1) >= 0:
-                    self.at += 4
+                    self.at += 4  # With the step at the end of the loop, this skips "u" and the four digits.
                 elif not short_escape(self.at[0]):
                     self.fail_syntax()
-            elif self.at[0] < 0x20:
+            elif self.at[0] < 0x20:  # Control characters must be escaped. This also catches the final NUL.
                 self.fail_syntax()
             self.at += 1
         return has_escapes
@@ -309,6 +309,8 @@ cdef class Tree:
         # the path to such a field. This applies to objects, arrays and null, but not to other scalars.
         if operation.action == PROJECT and node.kind != SCALAR:
             node.projected |= ON_PATH
+        # A member name that meets an array applies to each element. A scalar has no members, so it is skipped, except
+        # by `set`, which must report it.
         if node.kind == ARRAY and token.index == NOT_AN_INDEX:
             while element != NULL:
                 if element.kind != SCALAR or operation.action == SET:
@@ -335,7 +337,7 @@ cdef class Tree:
         elif operation.action == SET:
             self.grow(operation.value.text.length)
             self.copy_value(link[0], operation.value)
-        elif node.kind == OBJECT:
+        elif node.kind == OBJECT:  # The action is RENAME, and only the members of an object have names.
             self.rename(node, link, operation.new_name)
         return 0
 
@@ -347,6 +349,7 @@ cdef class Tree:
         """
         cdef Node *member = link[0]
         self.grow(name.quoted.length)
+        # Unlink the member. Then link it in place of the one called `name`, or else at the end.
         link[0] = member.next
         link = find_member(parent, name)
         member.name = name
@@ -424,7 +427,7 @@ cdef int read_hex(const uint32_t *digits) noexcept nogil:
     for i in range(4):
         if c'0' <= digits[i] <= c'9':
             value = value * 16 + <int>digits[i] - c'0'
-        elif c'a' <= (digits[i] | 0x20) <= c'f':
+        elif c'a' <= (digits[i] | 0x20) <= c'f':  # Setting this bit turns an ASCII letter into lowercase.
             value = value * 16 + <int>(digits[i] | 0x20) - c'a' + 10
         else:
             return -1
@@ -588,6 +591,7 @@ cdef class JsonTransform:
             elif action == SET:
                 operation.value = self._parse(argument)
             operation += 1
+        # A document may always grow by the size of the configured names and values themselves.
         self._growth_max = growth_max + self._settings.length
 
     cdef const Node *_parse(self, value) except NULL:

@@ -54,7 +54,8 @@ class ListenerTls(TlsWatcher):
         """Record each certificate's expiry time for the metrics. Called whenever the certificate files have been
         loaded.
         """
-        pairs = zip(settings.all_certificates(), arguments["certificates"], strict=False)  # ACME's come last.
+        # The certificates from ACME follow the configured ones in `arguments`, and `zip` leaves them out.
+        pairs = zip(settings.all_certificates(), arguments["certificates"], strict=False)
         expiries = {item.file: certificate_expiry(chain) for item, (chain, _) in pairs}
         for removed in self._expiries.keys() - expiries.keys():
             self._expiry_gauge(removed).set(0)

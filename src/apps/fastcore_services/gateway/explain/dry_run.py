@@ -62,9 +62,11 @@ class DryRun(contextlib.ExitStack):
         self._request = request
         directory = os.open(self.enter_context(tempfile.TemporaryDirectory()), os.O_PATH)
         self.callback(os.close, directory)
-        self._directory = Path(f"/proc/self/fd/{directory}")  # TMPDIR may exceed the 107 bytes of a socket address.
+        # Refer to the directory by its descriptor, because its real path may exceed the 107 bytes of a socket address.
+        self._directory = Path(f"/proc/self/fd/{directory}")
         self._reactor = Reactor()
-        self._proxy = create_proxy(self._reactor, settings.model_copy(update={"access_log": Gateway().access_log}))
+        without_access_log = settings.model_copy(update={"access_log": Gateway().access_log})
+        self._proxy = create_proxy(self._reactor, without_access_log)
         region = Region()
         responses, credentials = (SharedCache(region, section=name, capacity=1 << 20) for name in ("cache", "auth"))
         self._proxy.use_cache(responses, record_keys=True)
@@ -78,7 +80,7 @@ class DryRun(contextlib.ExitStack):
             self._listen("gateway"),
             name=request.listener,
             https=request.https,
-            proxy_protocol=request.client is not None,
+            proxy_protocol=request.client is not None,  # A PROXY header makes the request come from that address.
         )
         self.callback(self._proxy.stop)
 
@@ -153,10 +155,11 @@ class DryRun(contextlib.ExitStack):
         head = self._request.head
         if self._request.client is not None:
             address = ip_address(self._request.client.packed)  # The PROXY protocol has no IPv6 zones.
+            # The PROXY header sets the client's address. The destination and the two ports are dummies.
             head = f"PROXY TCP{address.version} {address} {address} 1 1\r\n".encode() + head
         with contextlib.ExitStack() as sockets:
-            source = sockets.enter_context(socket.socket(socket.AF_UNIX))
-            client = source
+            client = sockets.enter_context(socket.socket(socket.AF_UNIX))
+            source = client  # The message is read from this socket.
             client.connect(str(self._directory / "gateway"))
             client.sendall(head)
             message = b""

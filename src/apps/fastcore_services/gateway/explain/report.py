@@ -122,7 +122,7 @@ def _mask_inserted_values(settings: Gateway) -> Gateway:
                 route = _with_mask(route, path)
         routes.append(route)
     for path in settings.masks:
-        if path[0] != "routes":
+        if path[0] != "routes":  # The routes have been masked above.
             settings = _with_mask(settings, path)
     return settings.model_copy(update={"routes": tuple(routes)})
 
@@ -166,6 +166,7 @@ def _closest_routes(routes: tuple[Route, ...], request: Request) -> list[int]:
         """Return the length of the route's literal path prefix, or -1 if the request does not start with it."""
         matchers = (getattr(routes[index], key) for key in PATH_KEYS)
         path = next((matcher for matcher in matchers if matcher), "/")
+        # The literal part ends at a template's first parameter, or at a regex's first group, class or escape.
         literal, *_ = re.split(r"[{(\[\\]", path.lstrip("^"))
         return len(literal) if target.startswith(literal) else -1
 

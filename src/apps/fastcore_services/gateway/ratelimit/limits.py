@@ -207,6 +207,7 @@ class RouteLimits:
         for source, value in key.items():
             is_header = source.lower().startswith("header:")
             values[source.lower() if is_header else source] = value
+        # The operator gives the name that a route is shown with, but the limit counts by the route's key.
         for index, route in enumerate(self._settings.routes):
             if route_name(index, route) == key.get("route"):
                 values["route"] = route_limit_key(route)
@@ -217,7 +218,8 @@ class RouteLimits:
         if not identity_sources:
             return [values]
         names = list(providers) if provider is None else [provider]
-        # This is the format of identity_value in cext/proxy/limits/rate_limit.c. Consumers have no prefix.
+        # The engine puts the provider's name and the byte 3 before each identity value, except for consumers. See
+        # identity_value in cext/proxy/limits/rate_limit.c.
         prefixes = [f"{name}\3" for name in names]
         if not names or any(providers[name].has_consumers for name in names):
             prefixes.append("")

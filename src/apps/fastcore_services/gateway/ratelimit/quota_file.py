@@ -68,7 +68,7 @@ class QuotaFile:
             if not self._has_failed:
                 log.error("cannot write %s: %s; a restart will reset quotas", self._path, describe_error(error))
             self._has_failed = True
-        return max(1.0, len(records) / BYTES_PER_SECOND)
+        return max(1.0, len(records) / BYTES_PER_SECOND)  # Larger snapshots are rarer, to bound the disk traffic.
 
 
 def _clock_offset() -> int:

@@ -232,7 +232,7 @@ def main() -> None:
     # because user modules could shadow them.
     sys.path[:] = sys.argv[1:]
     requests = sys.stdin.buffer
-    responses = os.fdopen(os.dup(1), "wb")
+    responses = os.fdopen(os.dup(1), "wb")  # Keep the original stdout for the responses.
     os.dup2(2, 1)  # Redirect stdout to the log, so that printed text cannot corrupt the pickled responses.
     configure_helper_logging()
     # Either pipe ends if the worker is killed.

@@ -32,7 +32,7 @@ def hide_secrets(loaded: Loaded[Gateway], text: str, digest: str) -> Any:
     public = set[Any]()
     secret = set[Any]()
     for path, value in leaves(loaded.data):
-        written = getattr(value, "written", value)
+        written = getattr(value, "written", value)  # A string with references keeps its original text there.
         if _is_masked(shown, path):
             secret.add(written)
         else:
@@ -86,7 +86,8 @@ def _placeholder(digest: str, path: Path) -> str:
 
 def _is_masked(shown: Any, path: Path) -> bool:
     """Return whether /config masks any part of the value at `path`. `shown` is the masked dump of the settings."""
-    # A short form makes `path` end before the value does, and a masked mapping makes it longer.
+    # Follow `path` as far as it goes. The dump can differ from the file: a short form has become a section, and a
+    # masked mapping has become a string.
     for step in path:
         try:
             shown = shown if isinstance(shown, str) else shown[step]

@@ -16,7 +16,6 @@ I/O, so call them in a thread if the directory may be on a disk.
 import atexit
 import contextlib
 import errno
-import errno
 import fcntl
 import itertools
 import json

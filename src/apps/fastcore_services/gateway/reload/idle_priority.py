@@ -52,7 +52,8 @@ def _cpu_seconds(pid: int) -> float:
     """Return the CPU time of a process and its exited children, or 0 if that is unavailable."""
     try:
         # Fields 14 to 17 in proc(5) are the user and system times of the process, and those of its children.
-        ticks = sum(map(int, process_stat(pid)[11:15]))
+        # `process_stat` starts with field 3.
+        ticks = sum(map(int, process_stat(pid)[14 - 3 : 18 - 3]))
         return ticks / os.sysconf("SC_CLK_TCK")
     except OSError:
         return 0

@@ -346,12 +346,14 @@ class Reloader:
                 except (ValueError, RegionError) as error:
                     raise InvalidSettingsError(str(error)) from None
             try:
+                # Record the files' versions, so that the watcher does not take this change for another edit.
                 in_thread(self._record_current_versions, compiled.versions)
                 entry = in_thread(self._history.activate, compiled, source=source, by=by)
             except OSError:
                 if is_applied:
                     self._switch_to(previous)
                 raise
+            # Keep a copy of the accepted files for a restart after a crash. A root master does that itself.
             if self._config_source.file is not None and not self._config_source.drops_root:
                 in_thread(accepted_files.save, compiled.files(self._config_source.file))
             if is_applied:
@@ -493,10 +495,11 @@ class Reloader:
             if restart_keys := self._verify_change(compiled, has_file=True):
                 self._start_workers(restart_keys)
             else:
-                self._apply(compiled, "file", "")
+                self._apply(compiled, source="file", by="")
         except (InvalidSettingsError, FileError, NeedsReloadError) as error:
+            # An InvalidSettingsError lists the files that were read. Watch them, so that a correction causes a reload.
             file_versions = getattr(error, "versions", {})
-            for key, version in file_versions.items():  # Correcting these must cause a reload.
+            for key, version in file_versions.items():
                 versions.setdefault(key, version)
             self._rejected.inc()
             log.error(REFUSAL_MESSAGE, error)
@@ -512,7 +515,8 @@ class Reloader:
                 with self._applying:
                     if self._catch_up():
                         continue
-                # A root master validates edits of the config file itself, but only workers have metrics.
+                # A root master validates edits of the config file itself. It has no metrics, so it leaves a refusal
+                # for a worker to count. It leaves an accepted edit, a proposal, for a worker to apply.
                 if self._config_source.drops_root:
                     if self._history.take_refusal():
                         self._rejected.inc()
@@ -522,9 +526,9 @@ class Reloader:
                 log.error("cannot reload the settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
                 continue
+            # Gauges are summed over the workers, so only the leader reports the `config_number` metric.
             self._number.set(self.number if self._metrics.is_leader() else 0)
-            # Wait for a new configuration, but wake up periodically to update the `config_number` metric. Only one
-            # worker (the leader) reports it, and this worker may have become the leader.
+            # Wait for a new configuration, but wake up periodically, because this worker may have become the leader.
             with contextlib.suppress(TimeoutError):
                 wait_read(watch.fileno(), timeout=POLL_SECONDS - time.time() % POLL_SECONDS)
             # Stop watching if the config history directory has been deleted, which happens during shutdown.
@@ -537,7 +541,7 @@ class Reloader:
             if not self._history.has_proposal():  # It was handled or withdrawn during the wait for the lock.
                 return
             try:
-                self._apply(in_thread(self._history.load_proposal), "file", "")
+                self._apply(in_thread(self._history.load_proposal), source="file", by="")
             except InvalidSettingsError as error:
                 self._rejected.inc()
                 log.error(REFUSAL_MESSAGE, error)
@@ -597,7 +601,7 @@ class Reloader:
 def _verify_master_can_be_signalled(restart_keys: list[str]) -> None:
     """Raise NeedsReloadError if the master runs as another user, as it does under `gunicorn --user`."""
     try:
-        os.kill(os.getppid(), 0)
+        os.kill(os.getppid(), 0)  # Signal 0 only checks the permission.
     except PermissionError:
         raise NeedsReloadError(
             f"changing {', '.join(restart_keys)} needs new workers, but this worker cannot request them because the "

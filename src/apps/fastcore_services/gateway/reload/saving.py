@@ -13,6 +13,7 @@ def contents_to_save(file: Path, text: str, included: dict[str, bytes]) -> dict[
         if not name.startswith(LISTING):
             contents[Path(name).resolve()] = data
             continue
+        # This name is a listing, which stands for the pattern of an include.
         # A file that matches the pattern now, but is not in `included`, is renamed so that it is no longer included.
         for added in set(files_of(name)) - included.keys():
             contents[Path(f"{added}.removed")] = Path(added).read_bytes()

@@ -141,6 +141,7 @@ class ChangeLog:
         self._client = client
         self._detects_rollbacks = int(settings.detect_rollbacks)
         self._is_state = is_state
+        # The braces are a hash tag, which puts both keys on the same node of a Redis Cluster.
         self._meta, self._log = (f"{settings.prefix}:{{{name}}}:{part}" for part in ("meta", "log"))
 
     def exchange(

@@ -47,9 +47,10 @@ class ConsumerExchange:
 
     def flush(self) -> None:
         """Receive the changes of other gateways, and send this one's. Raises OSError."""
-        was_waiting = self._lock.locked()
+        waits_for_other_flush = self._lock.locked()
         with self._lock:
-            if was_waiting and self._outage.error:  # Callers must not queue up for one timeout each.
+            # If that other flush has just failed, fail too, so that queued callers do not each wait for a timeout.
+            if waits_for_other_flush and self._outage.error:
                 raise RedisUnavailableError(self._outage.error)
             try:
                 # Nothing is sent until the end of the log has been reached, because Redis may have the records already.
@@ -72,7 +73,7 @@ class ConsumerExchange:
         page = self._changes.exchange(cursor, [data.encode() for data in sent])
         new_position = msgspec.msgpack.encode(page.cursor)
         at_end = len(page.records) < PAGE
-        if new_position == old_position and self._was_loaded:
+        if new_position == old_position and self._was_loaded:  # The log has not changed, so there is nothing to merge.
             return _Next.SEND if unsent else _Next.STOP
         received = [data for data in map(_valid, page.records) if data]
         in_redis = received + sent
@@ -80,10 +81,11 @@ class ConsumerExchange:
             lambda db: db.merge(old_position, new_position, in_redis, missed=page.missed, at_end=at_end)
         )
         self._store.refresh()
-        if obsolete:
+        if obsolete:  # These records in Redis have been superseded by newer versions.
             self._changes.discard([data.encode() for data in obsolete])
         if obsolete is None or not at_end:  # None means that another worker has moved the position.
             return _Next.READ
+        # More may be unsent if Redis has lost records, if this call did not send, or if it sent a full page.
         has_more_to_send = page.missed or sent != unsent or len(sent) == PAGE
         return _Next.SEND if has_more_to_send else _Next.STOP
 

@@ -75,7 +75,8 @@ class PurgeExchange:
         if (packed := self._shared.get(self._name)) is not None:
             cursor, *rest = msgpack.unpackb(packed, use_list=False)
             self._progress = Progress(Cursor(*cursor), *rest)
-        if (applied := self._progress.cursor).epoch:
+        applied = self._progress.cursor
+        if applied.epoch:  # The epoch is empty until the first exchange has succeeded.
             self._peers.set_position(applied.epoch, applied.sequence)
         return self._progress
 
@@ -111,7 +112,7 @@ class PurgeExchange:
                     raise RedisUnavailableError(progress.error)
                 if progress.sent >= written:
                     return
-            gevent.sleep(0.002)
+            gevent.sleep(SPIN_SECONDS)
 
     def _take_turn(self) -> None:
         """Exchange purges with Redis, unless another worker of this machine holds the lease."""
@@ -189,4 +190,4 @@ class PurgeExchange:
                 return
         self._progress = after
         while not self._shared.set(self._name, msgpack.packb(after)):
-            gevent.sleep(0.002)
+            gevent.sleep(SPIN_SECONDS)  # Another worker holds the table's lock.

@@ -45,10 +45,10 @@ class RevocationExchange:
         self._cursor = Cursor()
         self._in_redis: set[RevocationRecord] = set()
         self._unsent: list[RevocationRecord] = []
-        self._must_compare = True
-        self._swept = 0.0
-        self._sweep_threshold = PAGE
-        self._epoch_age = 0.0
+        self._must_compare = True  # Whether Redis may lack revocations that this machine enforces.
+        self._swept = 0.0  # The time of the last sweep, on Redis's clock.
+        self._sweep_threshold = PAGE  # The size of `_in_redis` above which the next sweep comes early.
+        self._epoch_age = 0.0  # The seconds since the log in Redis last began again.
         self._lock = gevent.lock.Semaphore()
 
     def run(self) -> None:
@@ -96,7 +96,7 @@ class RevocationExchange:
             batch = unsent[:PAGE]
             unsent = unsent[PAGE:]
             page = self._changes.exchange(self._cursor, [_encode(record) for record in batch])
-            if page.missed:
+            if page.missed:  # Redis may have lost records, so what it holds is no longer known.
                 self._in_redis = set()
                 self._must_compare = True
             decoded = [_decode(packed) for packed in page.records]

@@ -143,7 +143,8 @@ class RouteCounts:
                     # A counter with a status code contributes to its own column and to that of its status class.
                     columns = filter(None, (column, _STATUS_COLUMNS.get(status_class)))
                     series.counters += [(COUNTERS.index(name), counter) for name in columns]
-                    # No histogram has this count, so the next `read` sums the route's counters again.
+                    # `read` sums a route's counters again only if its request count differs from `observed`. Force
+                    # that with an impossible count.
                     series.observed = -1
                 checkpoint()
         if self.names is names:  # Otherwise a reload has interrupted the search.

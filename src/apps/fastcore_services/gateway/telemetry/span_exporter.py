@@ -18,7 +18,7 @@ def encode_spans(span: Span) -> bytes:
     attributes: Attributes = {"fastcore.route": span.route, "fastcore.cached": span.cached or None, **grpc}
     error_type = span.error or (status if failed else "")
     server = server_span(span, error_type, attributes)
-    if not span.client:
+    if not span.client:  # There is no client span, because the request was not forwarded.
         return server
     address, _, port = span.endpoint.rpartition(":")
     # OpenTelemetry's HTTP conventions treat a 4xx status as an error in client spans, but not in server spans.

@@ -34,8 +34,8 @@ class SpoolMonitor:
         self._refusals = metrics.counter(
             f"{prefix}_over_share", "Connections and requests refused because their client had used up its share"
         )
-        self._published = 0
-        self._refused = 0
+        self._published = 0  # The engine's count of failures at the last `publish`.
+        self._refused = 0  # Its count of refusals at that time.
         self._next_log = 0.0
         self._next_refusal_log = 0.0
         if not directory:

@@ -153,13 +153,15 @@ class Resolver:
     def _look_up(self, address: Address, is_held: bool) -> bool:
         """Update the addresses of one target. Return False if there was no answer, so that the old ones remain.
 
-        While the old ones are held, an error reply does not count as an answer.
+        `is_held` means that the last answer is still within its TTL. An error reply from the DNS server, such as
+        SERVFAIL, then does not count as an answer.
         """
         name = str(address)
         is_answered = True
         try:
             self.known[address] = resolve(address)
         except OSError as error:
+            # If the server answers that the name is unknown, or refuses it, the target has no addresses any more.
             is_answered = is_unknown_name(error) or (not is_held and is_refused(address.host))
             if is_answered:
                 self.known[address] = []

@@ -147,6 +147,7 @@ class UpstreamSet:
             if old.model == model:
                 return old
             if _without_resolver_settings(old.model) == _without_resolver_settings(model):
+                # Keep the engine and its connections, and replace only the resolver, which `commit` starts.
                 apply = self._applier(old.engine, old.checker)
                 resolver = Resolver(name, model, apply, self._answers, old.resolver.known)
                 return replace(old, model=model, resolver=resolver)

@@ -31,7 +31,7 @@ def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Seque
     if connection not in _prepared:
         _prepared[connection] = {} if is_direct(connection) else None
     statement_names = _prepared[connection]
-    # A pooler may switch sessions, so nothing can be prepared behind one.
+    # None means that the connection goes through a pooler. That may switch sessions, so nothing can be prepared.
     if statement_names is None:
         libpq.send_query_params(query, values, None, formats, Format.BINARY)
     else:

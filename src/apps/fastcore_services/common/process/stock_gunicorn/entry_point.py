@@ -39,6 +39,7 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         if not application.cfg.preload_app:
             logstream.reserve_capacity()
         take_over_gevent_workers(EntryPoint, StockWorker)
+        # With --preload, this runs in the master, just before gunicorn checks its pid file.
         if application.cfg.preload_app and find_caller(Arbiter) is not None:
             remove_stale_pid_file(application.cfg.pidfile)
     return EntryPoint(service)

@@ -100,6 +100,7 @@ class SharedState:
 
         `reloads` is the number of reloads that the master had performed when it forked the calling worker.
         """
+        # With another count, the caller belongs to a different reload than the pending one.
         if self.pending_plan and reloads == self.reloads and not all(map(is_alive, self.workers)):
             self.roll_back(WORKER_FAILED)
         self.workers = [pid for pid in self.workers if is_alive(pid)]

@@ -76,7 +76,8 @@ class StockWorker(FastcoreWorker):
         try:
             self._run_plan()
         except BaseException:
-            if self.has_started or not self._state.pending_plan:
+            failed_to_start_in_reload = not self.has_started and self._state.pending_plan
+            if not failed_to_start_in_reload:
                 raise
             self._abandon_reload()
         finally:
@@ -167,7 +168,7 @@ class StockWorker(FastcoreWorker):
                 "a new worker cannot start with the new settings, so the reload is abandoned: %r", sys.exception()
             )
         with self._edit_state() as state:
-            if state.pending_plan == self._state.pending_plan:
+            if state.pending_plan == self._state.pending_plan:  # Otherwise this worker's reload has already ended.
                 state.roll_back(WORKER_FAILED)
 
     def _join(self, service: ServiceDescriptor[Any], reloads: int) -> bool:
@@ -231,7 +232,7 @@ class StockWorker(FastcoreWorker):
 
         A failed reload keeps the previous settings. A failed start exits with a boot error.
         """
-        if not state.directory:
+        if not state.directory:  # This is the first generation of this master.
             state.directory = str(create_process_directory("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
             _inherit_from_previous_master(state)
         bound = [bound_address(listener) for listener in self.sockets]
@@ -242,7 +243,7 @@ class StockWorker(FastcoreWorker):
         except Exception as error:
             if not isinstance(error, START_ERRORS):
                 log.exception("unexpected error while reading the settings")
-            if state.plan:
+            if state.plan:  # There are active settings, so this is a reload.
                 state.roll_back(f"{error}\n{CODE_IS_RELOADED}")
                 return
             log.critical("the %s service cannot start:\n%s", service.name, error)
