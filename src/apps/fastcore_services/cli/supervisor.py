@@ -121,6 +121,7 @@ class Supervisor:
             self.record(child, "starting")
         for child in children:
             self._wait_until_ready(child)
+            # The state of the main child is left to the caller, who knows whether it listens.
             if child.row.state == "starting" and not child.is_main:
                 self.record(child, "running")
 

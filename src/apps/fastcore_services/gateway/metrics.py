@@ -225,6 +225,7 @@ class EngineMetrics:
             labels = {"upstream": engine.name, "endpoint": endpoint["address"]}
             endpoint["up"] = not endpoint["ejected_for"]
             gauges = {key: int(endpoint[key]) for key in ENDPOINT_GAUGES}
+            # All workers share these states, and gauges are summed over the workers, so only the leader reports them.
             gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
             for key in (*ENDPOINT_COUNTERS, *HEALTH_COUNTERS):
                 increase = self._delta(engine, endpoint["address"], key, endpoint[key])

@@ -154,7 +154,7 @@ def _check_repeated_keys(consumers: dict[int, Any]) -> None:
     """Raise CommandError if two lines have the same key. A dry run finds this only within one batch."""
     first_line_by_digest: dict[str, int] = {}
     for number, consumer in consumers.items():
-        for key in filter(None, consumer.get("keys", ())):
+        for key in filter(None, consumer.get("keys", ())):  # An empty object stands for a key yet to be generated.
             digest = key.get("sha256", "").lower()
             if not digest:
                 digest = hashlib.sha256(key["key"].encode()).hexdigest()

@@ -66,7 +66,9 @@ def _plan(service: ServiceDescriptor[Any], launch: Launch, umask: int) -> Plan:
     """Return the service's plan, and arrange for the files that it is based on to be saved when it becomes active."""
     with accepted_files.recording() as files:
         plan = service.plan(launch)
-    if service.watches_files:  # Copies of the other files would become stale, and could bring back revoked credentials.
+    if service.watches_files:
+        # Save only the config files. The service rereads the others by itself, so their copies would become stale, and
+        # could bring back revoked credentials.
         files = {file: data for file, data in files.items() if file == launch.file or file in plan.included}
     if not launch.is_reload:
         accepted_files.save(files)

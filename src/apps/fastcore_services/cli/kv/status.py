@@ -143,7 +143,7 @@ def _describe_moves(cluster: ClusterView) -> Iterator[str]:
     if not moving:
         return
     yield f"{cluster.pending_moves} replica moves are pending:"
-    ordered = sorted(moving, key=lambda group: not group.learners)
+    ordered = sorted(moving, key=lambda group: not group.learners)  # A move in progress has a learner.
     for group in ordered[:LINES_MAX]:
         yield f"  group {group.number:<4} {describe_move(group)}"
     if len(moving) > LINES_MAX:

@@ -163,7 +163,8 @@ def _describe(error: BaseException) -> str:
 
 def main() -> None:
     """Write the report and exit, without waiting for threads that the application has started."""
-    with os.fdopen(int(sys.argv.pop(1)), "w") as report:
+    report_fd = int(sys.argv.pop(1))  # It is removed, because gunicorn parses the remaining arguments.
+    with os.fdopen(report_fd, "w") as report:
         try:
             info = probe()
         except (Exception, SystemExit) as error:

@@ -72,9 +72,10 @@ class Application:
         if info.has_otel_sdk:
             environment[auto_instrumentation.VARIABLE] = "false"
         elif environment.get(auto_instrumentation.VARIABLE, "").lower() == "true":
-            # Django's instrumentation reads the settings before the application's module has chosen them.
+            # Pass on the variables that importing the application sets. Django's instrumentation needs
+            # DJANGO_SETTINGS_MODULE before that import.
             environment = {**info.environment, **environment}
-        # A probe request would run the application's views, and fill its error log.
+        # Wait for a worker instead of sending a request, which would run the application's views and fill its log.
         is_ready = functools.partial(has_worker, address)
         row = Row(role="application", command=f"gunicorn {self.arguments.app}", address=str(address))
         seconds = info.graceful_seconds + EXIT_SECONDS

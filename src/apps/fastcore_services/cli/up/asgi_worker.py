@@ -24,7 +24,8 @@ class AsgiWorker(UvicornWorker):  # type: ignore[misc]
         self.config.root_path = self.cfg.root_path
         # Busy keep-alive connections end with `Connection: close`, instead of closing while a request is in transit.
         self.config.timeout_lame_duck = 1
-        # With `max_requests`, the next process starts only after this one, so a stream must not keep it for long.
+        # With `max_requests`, the replacement starts only after this process has exited, so an open stream must not
+        # delay that exit for long.
         blocks_successor = bool(self.cfg.max_requests)
         self.config.timeout_graceful_shutdown = self.cfg.graceful_timeout if blocks_successor else OLD_WORKER_SECONDS
 

@@ -69,7 +69,8 @@ def web_routes(realtime: Address | None, *, with_web: bool) -> str:
     routes = APP_REALTIME_ROUTES if realtime else ""
     if not with_web:
         return _settings(upstreams, routes)
-    # The console lists requests with their trace IDs. The application follows the gateway's sampling decision.
+    # Unless the user has configured tracing, sample every request, so that the console lists each with a trace ID. The
+    # application follows the gateway's sampling decision.
     traced = "" if tracing.is_enabled() else "tracing: {sample: 1}\n"
     return WEB_SETTINGS + traced + _settings(upstreams + WEB_UPSTREAM, routes + WEB_ROUTE)
 

@@ -55,7 +55,7 @@ class WebAddress:
             self.found = best
             self._link = link_by_socket[own_listeners[best]]
             self._target = own_listeners[best]
-            # Never switch to a port that has once lost against a better one.
+            # The other ports stay open while the server reloads, and must not be chosen then.
             self._passed_over |= {address.port for address in own_listeners} - {best.port}
             if best.port in (self._offered.port, *USUAL_PORTS):
                 self._settled_at = 0  # An expected port settles the choice at once.

@@ -127,8 +127,10 @@ class Connection(io.RawIOBase):
     def is_reusable(self) -> bool:
         """Return whether the last exchange is complete, and the server has neither closed nor sent surplus bytes."""
         parser = self._parser
-        # `trailing_data` is the pair of the surplus bytes and whether the server has closed.
-        if self._socket is None or {parser.our_state, parser.their_state} != {h11.DONE} or any(parser.trailing_data):
+        if self._socket is None or {parser.our_state, parser.their_state} != {h11.DONE}:
+            return False
+        surplus_bytes, has_closed = parser.trailing_data
+        if surplus_bytes or has_closed:
             return False
         # An idle socket is readable only if the server has closed it or sent something unexpected.
         poller = _native_poll()

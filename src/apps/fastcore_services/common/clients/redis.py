@@ -76,7 +76,7 @@ class Deployment:
 
     def __init__(self, settings: RedisConnection, on_failover: Callable[[], object] = bool):
         self.settings = settings
-        self._on_failover = on_failover
+        self._on_failover = on_failover  # The default, `bool`, is a call without effect.
         self.seeds = [_parse(url.get_secret_value(), settings) for url in settings.url]
         self._primary = None if settings.sentinel else self.seeds[0]
         self._has_polled = gevent.event.Event()

@@ -41,7 +41,7 @@ class Section(MaskableModel):
         schema = handler(core_schema)
         properties = handler.resolve_ref_schema(schema).get("properties", {})
         sections = cls.__mro__[: cls.__mro__.index(Section)]
-        for base in reversed(sections):
+        for base in reversed(sections):  # A subclass comes later, so that its docstrings win.
             for name, text in _attribute_docstrings(base):
                 if name not in cls.model_fields:
                     continue
@@ -127,7 +127,8 @@ def check_url_syntax(url: str) -> None:
     # The check below treats a misplaced "@" as a sign of an unencoded password. Strip the query values first, because
     # "@" is legal there.
     after_scheme = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])
-    if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", after_scheme):
+    has_space_or_bad_escape = re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url)
+    if has_space_or_bad_escape or re.search(r"[/?#@].*@", after_scheme):
         raise ValueError("the URL must percent-encode all spaces, and any of % @ / ? # in its user name or password")
 
 

@@ -200,6 +200,7 @@ def _create_settings(loaded: Loaded[Model], *, has_references: bool) -> None:
     inserted = {path: text for path, text in expanded_texts.items() if text.inserted}
     for path, expanded in inserted.items():
         if not _is_public(model, path):
+            # An error at this path, or at any section around it, could quote the inserted value.
             for ancestor in _prefixes(path):
                 loaded.secret_texts.setdefault(ancestor, []).append(expanded)
     try:
@@ -282,7 +283,7 @@ def _report_unknown_variable(loaded: Loaded[Any], prefix: str, name: str, names:
     # An unknown environment variable is not an error, because Kubernetes sets variables such as
     # FASTCORE_GATEWAY_PORT for a service named fastcore-gateway.
     known = {other.removeprefix(prefix): other for other in names}
-    close = difflib.get_close_matches(name.removeprefix(prefix), known, 1)
+    close = difflib.get_close_matches(name.removeprefix(prefix), known, n=1)
     hint = f"; did you mean {known[close[0]]}?" if close else ""
     loaded.warnings.append(f"environment {name} is not a known setting{hint}")
 
@@ -313,6 +314,7 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
 
 
 def _apply_otel_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> None:
+    """Complete the `tracing` section from the OTEL_ variables, unless the file gives it another type than a mapping."""
     model = model_at(loaded.model, ("tracing",))
     section = loaded.data.get("tracing")
     if model is None or ("tracing" in loaded.data and not isinstance(section, dict)):
@@ -421,6 +423,7 @@ def _format_error(kind: str, message: str, value: Any, context: Mapping[str, Any
         case "too_long":
             return f"the number of items must be at most {context['max_length']}"
         case "literal_error":
+            # pydantic lists the choices as text: "'a', 'b' or 'c'".
             choices = [word.strip("' ") for word in str(context["expected"]).replace(" or ", ",").split(",")]
             return f"{value!r} is not one of {', '.join(choices)}{did_you_mean(str(value), choices)}"
     return message
@@ -436,7 +439,7 @@ def describe_settings(loaded: Loaded[Any]) -> dict[str, Any]:
 
 def _setting_paths(plain: Any, path: Path = ()) -> Iterator[Path]:
     """Yield the path of every scalar and every list of scalars."""
-    if isinstance(plain, dict) and (plain or not path):
+    if isinstance(plain, dict) and (plain or not path):  # Below the root, an empty mapping counts as a value.
         for key, value in plain.items():
             yield from _setting_paths(value, (*path, key))
     elif isinstance(plain, list) and any(isinstance(item, dict) for item in plain):

@@ -159,7 +159,7 @@ class ServiceSettings(Generic[Model]):
             for key in sections:
                 section = section[key] if isinstance(section.get(key), Mapping) else {}
             secret = section.get(name)
-            primary = name.removesuffix("_alternate")
+            primary = name.removesuffix("_alternate")  # Any other secret is its own primary.
             if secret is None:
                 if name in section:
                     yield (*sections, name), NULL_SECRET
@@ -198,6 +198,7 @@ def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
     except ValueError as error:
         yield ("user",), str(error)
     else:
+        # `root_reader` is set only while root acts as the workers' user.
         if loaded.settings and account and root_reader.get():
             yield from check_created_files(account, loaded.settings)
 

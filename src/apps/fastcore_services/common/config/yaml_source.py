@@ -231,7 +231,7 @@ class _Reader:
         top = self.stack[-1]
         assert isinstance(top.value, dict)
         top.key = event.value
-        top.merges |= event.value == "<<" and not event.style
+        top.merges |= event.value == "<<" and not event.style  # Only an unquoted << is a merge key.
         path = (*top.path, event.value)
         self.reject_tag(event, path)
         if event.value in top.value:

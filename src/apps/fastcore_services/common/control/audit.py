@@ -132,7 +132,8 @@ def _append(path: Path, line: bytes) -> None:
     # Not durable: the path is a pipe or a device, which cannot be fsynced.
     fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
-        if os.write(fd, line + b"\n") <= len(line):
+        written = os.write(fd, line + b"\n")
+        if written < len(line) + 1:
             raise OSError("incomplete write to the audit log: the device accepted only a part of the entry")
     finally:
         os.close(fd)

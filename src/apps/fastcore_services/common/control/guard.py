@@ -104,6 +104,7 @@ class Guard:
         """Admit only local clients, and ask them for the data plane's password where that is required."""
         if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
             raise falcon.HTTPForbidden(description="the control port needs a control_token to serve remote clients")
+        # A console names its own client in this header. "?" keeps an empty value from counting as a Unix socket.
         console_client = req.get_header(CLIENT_HEADER)
         if console_client not in (None, "unix") and not is_local_peer(console_client or "?"):
             raise falcon.HTTPForbidden(
@@ -178,5 +179,6 @@ def is_local_peer(peer: str) -> bool:
         address = ipaddress.ip_address(peer)
     except ValueError:
         return False
+    # A dual-stack socket reports an IPv4 peer as an IPv6 address, such as ::ffff:127.0.0.1.
     mapped = getattr(address, "ipv4_mapped", None)
     return (mapped or address).is_loopback

@@ -83,8 +83,10 @@ def _responder(endpoint: Endpoint) -> Handler:
     def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
         if endpoint.method != "GET":
             _check_body(endpoint, req)
+        # Browsers resolve the path segments "." and "..", so clients send those names in an escaped form.
         decoded: dict[str, Any] = {name: _ESCAPED_NAMES.get(value) or unquote(value) for name, value in params.items()}
-        # Probes and scrapers may add parameters to a plain GET, and the real-time server's API key can be one.
+        # `read_query` rejects unknown parameters. Without declared ones, skip it for GET, to which probes and scrapers
+        # may add their own, and for an ANY_TYPE endpoint, which may get the real-time server's API key as one.
         if endpoint.query or (endpoint.method != "GET" and ANY_TYPE not in endpoint.body_types):
             decoded |= read_query(req, endpoint.query)
         # The first documented status applies unless the handler sets another.
@@ -165,7 +167,8 @@ def _resolve_schemas(endpoints: Sequence[Endpoint]) -> tuple[list[Endpoint], dic
     for endpoint in endpoints:
         types += [kind for kind in (endpoint.schema, endpoint.body) if not _is_schema(kind)]
     generated, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
-    # The generated schemas are in the order of `types`, in which `schema` is called below too.
+    # The generated schemas are in the order of `types`. The last line visits the types in that same order, so each call
+    # of `schema` takes the next one.
     schemas = iter(generated)
 
     def schema(kind: Any) -> Any:

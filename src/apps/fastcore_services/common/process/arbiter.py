@@ -99,7 +99,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         try:
             super().start()
         except (OSError, RuntimeError) as error:
-            if not self.cfg.pidfile or self.LISTENERS:  # gunicorn writes the PID file before it binds.
+            # gunicorn writes the PID file before it binds, so an error before there are listeners concerns that file.
+            if not self.cfg.pidfile or self.LISTENERS:
                 raise
             raise CommandError(f"pid_file: cannot create the PID file: {error}", UNAVAILABLE) from None
         self._take_over_pid_file()
@@ -215,7 +216,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         live_update.request(None)
         pending.awaits_update = False
         if state is live_update.Update.APPLIED:
-            # The old options have the running worker's hooks.
+            # The old worker keeps running. So return to gunicorn's old options, which hold that worker's hooks, and
+            # leave no worker for the commit to retire.
             self.app.cfg = pending.cfg
             pending.old_workers = set()
             self.setup(self.app)
@@ -357,8 +359,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         for listener in listeners:
             if listener not in self.LISTENERS:
                 # During a USR2 upgrade, the other master still uses the socket's file, so it must stay.
+                is_only_master = self.reexec_pid == self.master_pid == 0
                 with contextlib.suppress(OSError):  # The file of a Unix socket may have been deleted.
-                    close_sockets([listener], unlink=self.reexec_pid == self.master_pid == 0)
+                    close_sockets([listener], unlink=is_only_master)
         if pidfile is not None and pidfile is not self.pidfile:
             pidfile.unlink()
         self._pending = None

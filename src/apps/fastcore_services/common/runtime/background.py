@@ -66,7 +66,7 @@ def run_restarting(loop: Callable[..., object], *args: Any) -> None:
             consecutive_failures = 0
         consecutive_failures += 1
         if consecutive_failures >= CRASH_LOOP_FAILURES:
-            _crash_loops[loop.__qualname__] = None
+            _crash_loops[loop.__qualname__] = None  # Only the key matters. It expires once the loop is stable again.
         gevent.sleep(RESTART_DELAY)
 
 

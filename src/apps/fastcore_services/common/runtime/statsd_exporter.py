@@ -38,7 +38,7 @@ class StatsdExporter:
     def __init__(self, service: str, settings: Statsd | None, worker: "FastcoreWorker", refresh: Callable[[], None]):
         self._greenlet: gevent.Greenlet[..., None] | None = None
         if settings is None:
-            if STATE_SECTION in worker.region.sections():
+            if STATE_SECTION in worker.region.sections():  # A reload has disabled statsd.
                 worker.region.section(STATE_SECTION)[ENABLED] = False
             return
         from fastcore.metrics.statsd import Flusher
@@ -51,7 +51,7 @@ class StatsdExporter:
         if not prefix or prefix[-1] != service:
             prefix.append(service)
         try:
-            self._state = worker.region.section(STATE_SECTION, 2)
+            self._state = worker.region.section(STATE_SECTION, 2)  # It has one byte each for ENABLED and FAILING.
             self._flusher = Flusher(
                 worker.metrics,
                 region=worker.region,

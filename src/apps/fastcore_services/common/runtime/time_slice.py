@@ -58,7 +58,8 @@ def checkpoint() -> None:
     Does nothing in a callback of the event loop, which cannot yield: callers must bound the work that they do there.
     """
     global _slice_end
-    if not next(_steps) % STEPS_PER_CLOCK_READ and time.monotonic() >= _slice_end:
+    is_clock_read_due = next(_steps) % STEPS_PER_CLOCK_READ == 0
+    if is_clock_read_due and time.monotonic() >= _slice_end:
         if gevent.getcurrent() is not gevent.get_hub():
             yield_to_loop()
         _slice_end = time.monotonic() + SLICE_SECONDS

@@ -106,7 +106,7 @@ class Storage:
             file = self._directory / f"{domain}.attempts"
             count, attempted_at, digest = json.loads(read(str(file)))
             if digest == self._settings_digest:
-                factor = 4 ** min(count - 1, 10)
+                factor = 4 ** min(count - 1, 10)  # This is exponential backoff.
                 delay = min(self._settings.RETRY_SECONDS * factor, RETRY_MAX_SECONDS)
                 # The absolute value bounds the wait after the clock was set back.
                 return count, max(0, delay - abs(time.time() - attempted_at))

@@ -138,7 +138,7 @@ class AuthService:
             self._file = RevocationFile(path)
         elif settings.redis is None or default.exists():
             self._file = default
-        self.on_revoke: Callable[[RevocationRecord], object] = bool
+        self.on_revoke: Callable[[RevocationRecord], object] = bool  # By default, the call has no effect.
         """Called with each revocation that is requested from this worker."""
         self._load_revocations()
         self._numbers = itertools.count()
@@ -224,6 +224,7 @@ class AuthService:
             if remote and self._started:
                 remote.start()
             total = INTROSPECTION_PERMITS if provider.introspection else PERMITS
+            # All Basic providers use one password hasher, so they share its permits.
             permits = self._hasher.permits if provider.basic else Permits(total)
         counter = self._metrics.counter(
             f"{self._prefix}_auth_verified", "Credentials verified successfully", provider=name
@@ -551,6 +552,7 @@ def _locate_credential(number: int, fingerprint: bytes, name: str, provider: Pro
             number,
             fingerprint,
             "request",
+            # The client's Authorization header is kept, unless the auth service supplies a replacement.
             forward="Authorization" not in service.response_headers,
             service=service,
             upstream=service_upstream_name(name),

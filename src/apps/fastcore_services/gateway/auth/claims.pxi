@@ -63,6 +63,7 @@ cpdef check_token_claims(dict claims, dict required, bint allow_bound):
     Without `allow_bound`, also refuse a token that requires a proof of possession (RFC 7800, 8705 and 9449).
     """
     if not allow_bound:
+        # A bound token has the confirmation claim `cnf`, or the token type DPoP.
         kind = claims.get("token_type")
         if claims.get("cnf") or (isinstance(kind, str) and kind.lower() == "dpop"):
             raise CredentialError("claim", "cnf")

@@ -109,6 +109,7 @@ cdef class CachingVerifier:
         if identity.jti is not None:
             marks += (tag("jti", self.name, identity.jti), tag("jti", ALL_PROVIDERS, identity.jti))
         cdef list subjects = [tag("sub", self.name, identity.subject), tag("sub", ALL_PROVIDERS, identity.subject)]
+        # Take the stamp before the check. A revocation that the check misses then still invalidates the cache entry.
         stamp = self.verified.stamp(marks + subjects)
         if self.revocations.covers(marks, subjects, identity.issued):
             raise CredentialError("revoked")

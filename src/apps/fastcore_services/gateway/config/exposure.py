@@ -36,7 +36,7 @@ def find_exposures(before: Gateway, after: Gateway) -> list[str]:
     # A public route also grows without changing, if it inherits the requests of a stricter one that is gone.
     gone = [index for index, route in enumerate(before.routes) if _identity(route) not in new_routes]
     gone = [index for index in gone if access_guards_of(before.routes[index])]
-    router = router_of(after, lambda: None).build() if gone else None
+    router = router_of(after, maybe_yield=lambda: None).build() if gone else None
     inherited: dict[int, list[str]] = {}
     for index in gone:
         assert router is not None

@@ -129,11 +129,14 @@ def _may_share_conditions(first: Route, second: Route) -> bool:
 
 
 def _contradict(first: Mapping[str, Condition], second: Mapping[str, Condition]) -> bool:
-    """Return whether no request meets both sets of conditions. The router rejects one that repeats a name for that."""
+    """Return whether no request meets both sets of conditions.
+
+    A request could repeat a name with two values in order to meet both, but the router rejects such a request.
+    """
     for name in first.keys() & second.keys():
         one = first[name]
         another = second[name]
-        if (one.present is False) != (another.present is False):
+        if (one.present is False) != (another.present is False):  # Exactly one of them requires the name to be absent.
             return True
         if one.equals is not None and another.equals is not None and one.equals != another.equals:
             return True

@@ -273,9 +273,10 @@ def _misplaced_defaults(data: dict[str, Any]) -> Iterator[Finding]:
     """Remove the route policies from the top level of the settings, and yield an error for each."""
     advice = "this is a route policy; to apply it to all routes, write `defaults: {%s}`"
     for key in list(data):
-        policy = key.removeprefix("default_")
+        policy = key.removeprefix("default_")  # A key such as `default_auth` gets the same advice.
         is_policy = policy in Route.model_fields and policy not in (*NOT_POLICIES, *ROUTE_ONLY, "upstream")
         is_only_policy = is_policy and key not in Gateway.model_fields
+        # `buffering` also exists at the top level, but only a route's can be a boolean.
         if is_only_policy or (key == "buffering" and isinstance(data[key], bool)):
             yield (key,), advice % f"{policy}: ..."
             del data[key]

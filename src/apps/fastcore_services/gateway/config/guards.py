@@ -74,7 +74,7 @@ def overwritten_names(route: Route, key: str, actions: tuple[str, ...] = ("remov
     names: set[str] = set()
     for action in actions:
         names.update(getattr(transforms, action, ()))
-    if key == "request_headers":
+    if key == "request_headers":  # The gateway itself overwrites the forwarding headers on every route.
         return {name for name in map(fold_header_name, names) if not FORWARDING.fullmatch(name)}
     return names
 

@@ -88,7 +88,7 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
             [sys.executable, "-P", "-c", f"from {__name__} import main; main()"],
             stdin=subprocess.PIPE,
             stdout=output,
-            stderr=subprocess.DEVNULL if sys.__stderr__ is None else None,
+            stderr=subprocess.DEVNULL if sys.__stderr__ is None else None,  # Inherit stderr, if there is one.
             env=helper_environment(),
             start_new_session=True,
         )

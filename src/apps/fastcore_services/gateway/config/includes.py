@@ -52,6 +52,7 @@ class Includes:
 
     def _entry(self, entry: Any, at: Path, include_chain: tuple[str, ...]) -> Any:
         """Return `entry` with its includes resolved. `include_chain` lists the files that lead to it."""
+        # Only a group can include files. One that is nested too deeply is left for the check of groups to report.
         if not isinstance(entry, dict) or not entry.keys() & {"routes", "include"} or len(at) > 2 * DEPTH_MAX:
             return entry
         members = self._entries(entry.get("routes", []), (*at, "routes"), include_chain)

@@ -97,6 +97,7 @@ class RateLimit(Section):
             dry_run=self.dry_run,
             send_headers=self.send_headers == "always",
             cost=self.cost,
+            # A rate limit can evict a little-used key to count a new one. A concurrency limit cannot, so it refuses.
             on_table_full=self.on_table_full or ("refuse" if self.concurrent else "admit"),
             shared=self.shared,
             on_redis_error=self.on_redis_error,
@@ -129,7 +130,7 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
                 yield (*at, key), f"{key} has no effect with concurrent"
         return
     assert limit.rate is not None
-    if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:
+    if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:  # `period` is in milliseconds.
         yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
     capacity = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
     if limit.cost > capacity:

@@ -65,7 +65,7 @@ def respell_path(path: str) -> str | None:
     """Return our matcher for a path with the wildcards or parameters of other routers, or None if it has none."""
     if "*" not in _BRACES.sub("", path) and not _FOREIGN_PARAMETER.search(path):
         return None
-    path = _FOREIGN_PARAMETER.sub(r"{\1\2}", path)
+    path = _FOREIGN_PARAMETER.sub(r"{\1\2}", path)  # Both :name and <name> become {name}.
     stem = re.sub(r"/\.?\*+$", "", path)  # This is the path without a final wildcard.
     segments = [f"{{segment{at}}}" if part == "*" else part for at, part in enumerate(stem.split("/"))]
     template = "/".join(segments)
@@ -86,7 +86,7 @@ def respell_regex(pattern: str) -> str:
 
     The evidence is an alternative that has only one of its two anchors, or that cannot start with a slash.
     """
-    body = re.sub(r"^\(\?[a-z]+\)", "", pattern)
+    body = re.sub(r"^\(\?[a-z]+\)", "", pattern)  # This is the pattern without leading flags, such as (?i).
     # Each alternative is a list of characters, classes and whole groups.
     # Each list starts with an empty item, which is dropped below unless the alternative has no other.
     branches = [[""]]

@@ -101,6 +101,7 @@ def match_samples(route: Route, router: Router, listener: str | None, scheme: st
     """Match sample requests that are meant for `route`, and yield for each the index of its route, or None."""
     headers = sample_values(route.headers)
     query = urlencode(sample_values(route.query))
+    # Where the route accepts any host or method, use an unusual one, which no more specific route takes.
     for host in route.host or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
             for path in _paths(route):
@@ -114,6 +115,7 @@ def _hides(winner: Route, route: Route) -> bool:
     """
     if winner is route:
         return False
+    # A winner with conditions that `route` lacks takes only some of its requests.
     has_no_other_conditions = (
         winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
     )
@@ -126,6 +128,7 @@ def _hides(winner: Route, route: Route) -> bool:
     # not prove that `winner` shadows `route`, so compare their precedence directly.
     if winner.priority != route.priority:
         return winner.priority > route.priority
+    # A lower kind of path matcher is tried first.
     return set(route.host) <= set(winner.host) and _kind(winner) < _kind(route)
 
 

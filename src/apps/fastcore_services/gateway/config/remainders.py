@@ -103,7 +103,8 @@ class Remainders:
         lowest_priority = min(priorities, default=_priority(remainder.values))
         if lowest_priority < _priority(remainder.values):
             remainder.values["priority"] = lowest_priority
-        # Members can complete a mapping, such as `auth`. The group alone cannot apply it, so it admits nobody.
+        # A group may state only a part of a policy, such as `auth`, and leave the rest to its members. The remainder
+        # cannot apply such a policy, so it admits nobody.
         incomplete = _find_incomplete(remainder.values)
         remainder.drop(*incomplete)
         group_route = _validate(remainder.values)
@@ -121,7 +122,7 @@ class Remainders:
         # Without an action, the remainder only runs the checks and then responds with 404 or 405.
         if incomplete or _Need.REJECT in needs.values():
             remainder.drop(*ACTIONS)
-        remainder.drop_inapplicable({})
+        remainder.drop_inapplicable(own={})
         self._register(len(self._routes), remainder.values)
         return remainder
 
@@ -136,7 +137,8 @@ class Remainders:
         for index, route in self._routes_at(unquote(own.path), host, own.priority):
             # A route with the same conditions already takes every request that the remainder would get.
             if covers(route, own) and covers(own, route):
-                if index in group.members or index >= self._written or _enforces(route, own):
+                is_remainder = index >= self._written
+                if index in group.members or is_remainder or _enforces(route, own):
                     return _Need.NOTHING
                 raise OpenPrefixError(index)
         displaced = self._find_displaced(group, own, host)

@@ -157,6 +157,7 @@ class Database:
             update = "UPDATE state SET cursor = ?, loaded = loaded OR ? WHERE cursor = ?"
             if not self._db.execute(update, (new, at_end, old)).rowcount:
                 return None
+            # The column `shared` has the version that Redis is known to have. A newer version sorts after an older one.
             if missed:
                 self._db.execute("UPDATE records SET shared = ''")
             for data in found:

@@ -125,7 +125,8 @@ class StatisticsViews:
             route = settings.routes[index]
             name = route_name(index, route)
             route_id = history.counts.id_of(name)
-            unknown_as_null = dict.fromkeys(self._unknown_columns(settings, name, route, counts))
+            # A column in which the route may have been counted together with others is shown as null.
+            unknown_as_null = dict.fromkeys(self._unknown_columns(settings, name, route, counts), None)
             per_second = latest.get(route_id or "", history.counts.zero)
             rates = dict(zip(COUNTERS, map(_number, per_second), strict=False))
             return {

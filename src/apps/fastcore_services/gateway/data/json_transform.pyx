@@ -591,7 +591,7 @@ cdef class JsonTransform:
             elif action == SET:
                 operation.value = self._parse(argument)
             operation += 1
-        # A document may always grow by the size of the configured names and values themselves.
+        # `growth_max` comes on top of applying each operation once, so add the size of the names and values.
         self._growth_max = growth_max + self._settings.length
 
     cdef const Node *_parse(self, value) except NULL:
@@ -610,6 +610,8 @@ cdef class JsonTransform:
             token.index = NOT_AN_INDEX
         token.spellings = NULL
         if spellings is not None:
+            # The names are stored as the members of a JSON object. Only those of the same length can differ just in
+            # case.
             token.spellings = self._parse({name: 0 for name in spellings if len(name) == len(text)})
         return token
 
@@ -633,7 +635,7 @@ cdef class JsonTransform:
     cdef bytes _apply(self, bytes document, size_t length_max):
         """Parse `document`, apply all operations, and return the result. It must not exceed `length_max` characters."""
         cdef Tree tree = Tree.__new__(Tree)
-        cdef Node *root = tree.parse(document.removeprefix(b"\xef\xbb\xbf").decode())
+        cdef Node *root = tree.parse(document.removeprefix(b"\xef\xbb\xbf").decode())  # Skip a byte order mark.
         cdef uint32_t *output
         cdef Text result
         cdef size_t i
@@ -648,7 +650,7 @@ cdef class JsonTransform:
                 # The projections come first and only mark nodes. After the last one, drop what is unmarked.
                 if i + 1 == self._projections:
                     prune(root)
-            output = <uint32_t *>tree.allocate(tree.length, 4)
+            output = <uint32_t *>tree.allocate(tree.length, sizeof(uint32_t))
             result.start = output
             result.length = write_value(output, root) - output
         text = to_str(result)

@@ -277,9 +277,9 @@ class DataPlane:
         for provider_key in keys:
             had_usage |= self._limits.reset(name, provider_key)
         for provider_key in keys:
-            redis_key = self._limits.shared_key(name, provider_key)
-            if redis_key is not None and self._quotas is not None:
-                had_usage |= self._quotas.reset(*redis_key)
+            reset_arguments = self._limits.shared_key(name, provider_key)
+            if reset_arguments is not None and self._quotas is not None:
+                had_usage |= self._quotas.reset(*reset_arguments)
         return had_usage
 
     def cache_statistics(self) -> dict[str, Any] | None:
@@ -438,7 +438,7 @@ class DataPlane:
             self._limits.reclaim()
             self._upstreams.touch()
             self._upstreams.report()
-            self._pending_first_checks()
+            self._pending_first_checks()  # This ends the start-up phase even if nothing polls /readyz.
             self.proxy.sweep()
             self._publish()
             self._engine_metrics.report(self.settings)

@@ -95,7 +95,8 @@ class DryRun(contextlib.ExitStack):
         entry = json.loads(log.read_bytes())
         # A status line means that the gateway responded itself. The log has "UPSTREAM/TARGET" otherwise.
         upstream = None if message.startswith(b"HTTP/") else entry["upstream"].partition("/")[0]
-        return Outcome(entry.get("route"), upstream, message, self._proxy.last_cache_key[ROUTE_ID_BYTES:])
+        cache_key_without_route_id = self._proxy.last_cache_key[ROUTE_ID_BYTES:]
+        return Outcome(entry.get("route"), upstream, message, cache_key_without_route_id)
 
     def matches(self, route: Route) -> bool:
         """Return whether the request would match `route` if that were the only one."""

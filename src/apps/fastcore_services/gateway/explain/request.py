@@ -87,6 +87,7 @@ def _listener(settings: Gateway, url: SplitResult, name: str | None) -> Listener
     default_port = 443 if https else 80
 
     def fit(listener: Listener) -> tuple[bool, ...]:
+        """Return the criteria that the listener meets, the most important first."""
         return (
             listener.address.port == (url.port or default_port),
             https == _serves_https(settings, listener),

@@ -195,7 +195,10 @@ class RouteLimits:
         if self.engine is None:
             raise KeyError(name)
         found = self.engine.shared_key(name, key)
-        return None if found is None else (*found, not self._settings.rate_limits[name].burst)
+        if found is None:
+            return None
+        is_window = not self._settings.rate_limits[name].burst  # `burst` selects a token bucket instead.
+        return (*found, is_window)
 
     def expand_key(self, key: Mapping[str, str], provider: str | None) -> list[dict[str, str]]:
         """Return the keys for `reset` and `shared_key` that an operator means by `key`.

@@ -104,7 +104,8 @@ class QuotaClient:
 
     def _request_units(self, batch: Batch, epoch: int) -> None:
         """Ask Redis for the quota that `batch` needs, and record the grants. `epoch` was read before the batch."""
-        commands = batch.commands(self._prefix, BUCKET_HASH, WINDOW_HASH, self._settings.timeout * 1_000_000)
+        timeout_ns = self._settings.timeout * 1_000_000
+        commands = batch.commands(self._prefix, BUCKET_HASH, WINDOW_HASH, timeout_ns)
         self._requested.inc(batch.count)
         try:
             replies = self._client.evaluate(commands, batch.count, SCRIPTS)

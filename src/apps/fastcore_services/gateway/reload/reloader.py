@@ -580,6 +580,7 @@ class Reloader:
         before = self._plane.settings
         if changes_needing_new_workers(before, settings):
             return False
+        # The htpasswd files may have changed since this configuration was compiled.
         self._plane.reconfigure(in_thread(refresh_users, settings), maybe_yield)
         self._route_cache = route_cache
         _freeze_gc()

@@ -127,10 +127,11 @@ class CacheTier:
         try:
             self._client.probe()
             # Reading the log also measures Redis's clock, without which the tier is unusable.
-            self._read_log([], None)
+            self._read_log(records=[], deadline=None)
         except RedisUnavailableError as error:
             self._outage.report(str(error))
         else:
+            # The outage ends only if purges are being exchanged too. An empty error means that they are.
             self._outage.report(self._purges.progress().error)
             self._follow_purges()
 

@@ -81,7 +81,8 @@ class Coordinator:
     def share_consumers(self, store: ConsumerStore) -> None:
         """Load the consumers and keep replicating them, unless that has begun already."""
         if "consumers" not in self._exchanges:
-            changes = ChangeLog(self._client(), self._settings, "consumers", is_state=True, records_max=1 << 40)
+            unlimited = 1 << 40  # The log holds the consumers themselves, so no record may be displaced.
+            changes = ChangeLog(self._client(), self._settings, "consumers", is_state=True, records_max=unlimited)
             exchange = ConsumerExchange(changes, store, self._outages["consumers"])
             self._exchanges["consumers"] = exchange
             self.flush("consumers")

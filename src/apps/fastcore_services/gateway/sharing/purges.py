@@ -157,12 +157,13 @@ class PurgeExchange:
             log.warning("purges: this gateway started without Redis and may have lost purges; all caches are cleared")
         if page.missed:
             self._peers.cache.clear()
-            if before.cursor.epoch:
+            if before.cursor.epoch:  # The first exchange has no position yet, and does not count as a reset.
                 self._resets.inc()
                 log.info("purges: cleared the cache, because all of it was purged or purges may have been missed")
         for record in page.records:
             # No local entry has a withdrawal's tag, so invalidating it would only hit other tags in its hash slot.
             if not record.startswith(WITHDRAWN):
+                # A record is one byte, HARD or SOFT, followed by the tag.
                 self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
         # The stamp advances only once Redis has the whole outbox.
         new_stamp = stamp if sent_up_to == outbox_end else before.stamp

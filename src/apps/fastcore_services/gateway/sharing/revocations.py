@@ -117,7 +117,8 @@ class RevocationExchange:
         """Remove obsolete records, which would otherwise displace needed ones from the bounded log."""
         self._swept = now
         self._auth.revocations.drop_expired()
-        # A record is needed if it outlasts all later revocations of the same item.
+        # A record is needed if it is unexpired and outlasts all later revocations of the same item. So visit the
+        # newest first, and track until when each item is already revoked.
         covered_until: dict[str, float] = {}
         obsolete = set()
         for record in sorted(self._in_redis, key=attrgetter("at", "until"), reverse=True):
@@ -128,7 +129,7 @@ class RevocationExchange:
         if obsolete:
             self._changes.discard([_encode(record) for record in obsolete])
             self._in_redis -= obsolete
-        self._sweep_threshold = 2 * len(self._in_redis) + PAGE
+        self._sweep_threshold = 2 * len(self._in_redis) + PAGE  # Sweep again early if the log doubles in size.
 
 
 def _encode(record: RevocationRecord) -> bytes:

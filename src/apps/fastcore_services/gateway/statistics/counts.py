@@ -73,7 +73,8 @@ class RouteCounts:
                 counts = [0] * len(COUNTERS)
                 for column, counter in series.counters:
                     counts[column] += counter.value
-                # In a full registry, the counter of a new status may belong to OTHER_ROUTES.
+                # Take the number of requests from the histogram. The route's counters may miss some, because a full
+                # registry counts a new status under OTHER_ROUTES.
                 counts[COUNTERS.index("requests")] = latency.count
                 counts += [count for _, count in latency.buckets()]
                 series.observed = latency.count

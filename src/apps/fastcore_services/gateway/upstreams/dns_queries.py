@@ -28,6 +28,7 @@ class TtlReader:
         try:
             answer = dns.resolver.Resolver().resolve(self._host, kind, search=True, lifetime=TIMEOUT_SECONDS)
         except (dns.exception.DNSException, OSError, ValueError):
+            # The name may come from /etc/hosts, so leave the DNS server alone for a while.
             self._paused_until = time.monotonic() + PAUSE_SECONDS
             return 0
         # If the answer has changed since the addresses were looked up, its TTL says nothing about them.

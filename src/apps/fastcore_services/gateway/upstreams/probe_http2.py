@@ -92,5 +92,6 @@ def _grpc_request(service: str) -> bytes:
     high_bits, low_bits = divmod(len(name), 128)
     length = bytes((low_bits | 0x80, high_bits) if high_bits else (low_bits,))
     field_tag = b"\x0a"  # Field 1, length-delimited.
-    message = field_tag + length + name if name else b""
-    return b"\0" + len(message).to_bytes(4, "big") + message
+    message = field_tag + length + name if name else b""  # Protobuf omits an empty field.
+    not_compressed = b"\0"
+    return not_compressed + len(message).to_bytes(4, "big") + message

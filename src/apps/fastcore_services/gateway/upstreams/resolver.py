@@ -143,7 +143,8 @@ class Resolver:
             if valid_seconds > MIN_TTL_SECONDS:
                 ttl = ttl_reader.read([ip for ip, _ in self.known[address]])
                 valid_seconds = min(valid_seconds, max(ttl, MIN_TTL_SECONDS))
-                # Docker gives the names of containers a long TTL, and they end with an error reply.
+                # Do not hold the answer for a name without a dot, which is probably a container. Docker gives those a
+                # long TTL, and an error reply is the only sign that the container has stopped.
                 if "." in address.host:
                     held_until = started + min(ttl, HOLD_SECONDS_MAX)
             # Jitter keeps workers and upstreams from querying the DNS server simultaneously.

@@ -83,7 +83,7 @@ def _apply(
 
 def _check_server(connection: psycopg.Connection[Row]) -> None:
     """Raise StoreUnavailableError if the server is too old, or its isolation level is not read committed."""
-    version = connection.info.server_version
+    version = connection.info.server_version  # This is the major version times 10,000, plus the minor one.
     if version < SERVER_MIN:
         raise StoreUnavailableError(
             f"the database server has version {version // 10_000}; {SERVER_MIN // 10_000} or later is required"

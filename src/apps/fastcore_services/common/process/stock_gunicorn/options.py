@@ -31,6 +31,7 @@ def load_settings(
         FileError: The config file cannot be read.
     """
     _reject_unsupported(service, cfg, bound)
+    # `listen` gets a function of the unvalidated settings, so that the listeners' options in the file are kept.
     addresses = functools.partial(_with_listener_options, tuple(bound))
     bind = addresses if service.http_setting == "listen" else str(bound[0])
     flags: dict[Any, tuple[str, Any]] = {(service.http_setting,): ("--bind", bind)}

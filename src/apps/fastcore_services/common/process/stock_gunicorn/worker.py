@@ -108,6 +108,7 @@ class StockWorker(FastcoreWorker):
         log_format = logformat.resolve_format(settings.format)
         logformat.set_format(log_format)
         use_formatter(self.log)
+        # Only the first worker gives this advice, so that it appears once.
         if self.age == 1 and not (isinstance(self.log, Logger) and log_format == logformat.resolve_format()):
             log.info(
                 "gunicorn's master logs in a different format; to change that, set FASTCORE_LOG_FORMAT=%s and pass "
@@ -177,7 +178,8 @@ class StockWorker(FastcoreWorker):
         The first worker after a start or a reload also loads the settings for the others.
         """
         announced = ""
-        # Only the very first workers expect an empty store. Later ones wait for it to be restored.
+        # Only the very first workers expect an empty store. Later ones wait for it to be restored. gunicorn numbers
+        # its workers from 1 in `age`.
         is_initial = reloads == 0 and self.age <= self.cfg.workers
         restore_deadline = 0 if is_initial else time.monotonic() + RESTORE_SECONDS
         while self.alive:
@@ -221,6 +223,7 @@ class StockWorker(FastcoreWorker):
         except CommandError:
             return "the reload that changed --bind was refused, and the previous address is not free yet"
         self._map_region(state)
+        # The first worker after a start or reload begins a new generation, and the others join it.
         self.generation = self.handoff.current() if state.workers else self.handoff.begin()
         state.workers.append(os.getpid())
         return ""
@@ -290,7 +293,7 @@ class StockWorker(FastcoreWorker):
                 self._store_pid = lock.store_pid
                 state = SharedState.from_contents(lock.contents)
                 state.close()
-                if state.plan:
+                if state.plan:  # Only a new, empty store has no plan.
                     return state
                 lock.replace(self._state.to_contents())
                 log.warning("the fd store process died; process %d replaces it", self._store_pid)
