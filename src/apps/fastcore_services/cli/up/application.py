@@ -69,7 +69,7 @@ class Application:
             options.append(f"--worker-class={worker_class}")
         command = helper_command("fastcore_services.cli.up.app_server", info.interface, *options, self.arguments.app)
         environment = self._environment()
-        if info.has_otel_sdk:
+        if info.has_otel_sdk:  # The application sets up OpenTelemetry itself.
             environment[auto_instrumentation.VARIABLE] = "false"
         elif environment.get(auto_instrumentation.VARIABLE, "").lower() == "true":
             # Pass on the variables that importing the application sets. Django's instrumentation needs

@@ -22,7 +22,7 @@ def in_thread_of(pool: ThreadPool, function: Callable[P, T], *args: P.args, **kw
     """
 
     def outcome() -> tuple[list[T], Exception | None]:
-        """Return ([result], None) or ([], exception). The list gives the absent result a type."""
+        """Return ([result], None) on success, and ([], exception) on failure."""
         try:
             return [function(*args, **kwargs)], None
         except Exception as error:

@@ -61,6 +61,6 @@ class SeriesCleanup:
             return endpoints is not None and "endpoint" in labels and labels["endpoint"] not in endpoints
 
         state = (self._metrics.changes, names, targets)
-        # Searching is slow. Once a search has removed nothing, skip further ones until the state changes.
+        # Once a search has removed nothing, skip further ones until the state changes.
         if state != self._cleaned and not self._metrics.remove(is_obsolete):
             self._cleaned = state
