@@ -412,7 +412,7 @@ class App:
             is_new = yield from self.broker.push_op(job)
             return [is_new or _check_duplicate(job)]
         except IdInUseError:
-            if _has_random_id(job):
+            if _has_random_id(job):  # The broker has this very job, from an attempt whose reply was lost.
                 return [True]
             raise
 

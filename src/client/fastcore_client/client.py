@@ -90,7 +90,8 @@ class Client(Commands):
         self._async_connections = AsyncConnections()
         """The connections of each event loop. The loops own them; see `async_connection.py`."""
         self._watchers = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, Watcher]()
-        weakref.finalize(self, _shut_down, self._async_connections).atexit = False
+        finalizer = weakref.finalize(self, _shut_down, self._async_connections)
+        finalizer.atexit = False  # Other exit handlers may still enqueue jobs.
         _clients.add(self)
 
     def __reduce__(self) -> NoReturn:
@@ -123,7 +124,7 @@ class Client(Commands):
             pause = retries.after(connection, reply)
             if deadline is not None:
                 remaining = deadline - time.monotonic()
-                if remaining <= pause:
+                if remaining <= pause:  # There is no time for another attempt. Time out at the deadline, not earlier.
                     time.sleep(max(remaining, 0))
                     raise TimeoutError(str(reply))
             if pause:

@@ -67,6 +67,13 @@ def _explain(error: Exception) -> str:
     return str(error) if isinstance(error, UnsupportedValueError) else type_name(type(error))
 
 
+def _is_django_lazy_string(value: Any) -> bool:
+    """Return whether `value` is a Django Promise, such as a lazy translation, without importing Django."""
+    django_functional = sys.modules.get("django.utils.functional")
+    promise_class = getattr(django_functional, "Promise", None)
+    return promise_class is not None and isinstance(value, promise_class)
+
+
 class Encoder:
     """Prepares one job's arguments, or one result, for sending to the broker.
 
@@ -146,10 +153,10 @@ class Encoder:
                 return self._encode(_AS_JSON_TYPE[base](value), depth)
             if (converter := BUILTIN_BY_CLASS.get(base)) is not None:
                 return self._encode_object(converter, value, depth)
-        # A Promise is one of Django's lazy strings, such as a translation.
-        if isinstance(value, getattr(sys.modules.get("django.utils.functional"), "Promise", ())):
+        if _is_django_lazy_string(value):
             return self._encode(str(value), depth)
         if hasattr(cls, "__json__"):  # Celery's serializer calls this method.
+            # Unlike the conversions above, it can return another such object. Counting a level ends an endless chain.
             return self._encode(value.__json__(), depth + 1)
         raise ValuePathError(
             f"the type {type_name(cls)} is not supported in task arguments or results; register it with "

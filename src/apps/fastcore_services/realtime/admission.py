@@ -21,6 +21,7 @@ LIMIT_MIN = 4  # One client can take all permits of a lower limit.
 QUEUED_CALLS = 2
 UNLOADED_MAX = 8  # The latency of a call that starts beside fewer others than this is a sample of the base latency.
 QUEUE_SECONDS = 0.1  # The tolerated latency is twice the base latency plus this.
+TOLERATED_TIMEOUT_SHARE = 0.6  # The tolerated latency is at most this fraction of a call's timeout.
 SMOOTHING = 1 / 8
 
 Result = TypeVar("Result")
@@ -119,12 +120,12 @@ class Admission:
         """
         self._latency += SMOOTHING * (latency - self._latency)
         timeout = self._timeout
-        if timeout is None:
+        if timeout is None:  # Without a timeout, the limit is fixed.
             return
         if is_unloaded and latency < timeout:
             weight = SMOOTHING if self._base_latency else 1  # The first sample is taken as it is.
             self._base_latency += weight * (latency - self._base_latency)
-        tolerated = min(2 * self._base_latency + QUEUE_SECONDS, 0.6 * timeout)
+        tolerated = min(2 * self._base_latency + QUEUE_SECONDS, TOLERATED_TIMEOUT_SHARE * timeout)
         # A round has `limit` calls, so each call contributes that fraction of the round's change, at most 1.
         change = min(1, tolerated / latency - 1 + QUEUED_CALLS / self._limit)
         running = self._permits.running

@@ -114,7 +114,7 @@ class DataPlaneApp:
         query = parse_qs(environ["QUERY_STRING"]) if environ["QUERY_STRING"] else {}
         wire = _websocket_format(query, environ.get("HTTP_SEC_WEBSOCKET_PROTOCOL", ""))
         uses_ping_frames = query.get("cf_ws_frame_ping_pong") == ["true"]
-        ping_seconds = 0 if uses_ping_frames else node.ping
+        ping_seconds = 0 if uses_ping_frames else node.ping  # WebSocket ping frames replace the protocol's own pings.
         session = Session(node, headers, ping_seconds, address, wire)
         options = node.encodings.connection_options(wire, uses_ping_frames)
         self._upgrade_handler.accept(environ, session, options, protocols=(f"centrifuge-{wire.protocol}",))

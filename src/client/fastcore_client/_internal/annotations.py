@@ -79,7 +79,7 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
         if id(annotation) in seen:
             continue
         seen[id(annotation)] = annotation
-        if get_origin(annotation) is Literal:
+        if get_origin(annotation) is Literal:  # Its arguments are values, such as the members of an enum.
             pending += map(type, get_args(annotation))
         elif get_origin(annotation) is not None:
             pending += [get_origin(annotation), *get_args(annotation)]
@@ -87,8 +87,9 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
             yield annotation
             if _is_typed_dict(annotation) or derive_converter(annotation) is not None:
                 pending += _field_annotations(annotation).values()
-                pending += [field.annotation for field in getattr(annotation, "__pydantic_fields__", {}).values()]
-                pending += getattr(annotation, "__orig_bases__", ())
+                pydantic_fields = getattr(annotation, "__pydantic_fields__", {})
+                pending += [field.annotation for field in pydantic_fields.values()]
+                pending += getattr(annotation, "__orig_bases__", ())  # A generic base, such as `Page[Item]`.
 
 
 def is_json_type(annotation: Any, depth: int = 0) -> bool:
@@ -134,6 +135,7 @@ def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None
     if key not in known:
         # Register a forwarding function first, so that compiling an annotation that refers to itself does not recurse
         # forever.
+        # Each entry also holds the annotation, which prevents the reuse of its id.
         known[key] = annotation, forward
         known[key] = annotation, _compile(_unwrap(annotation), lambda inner: compile_check(inner, known))
     _, check = known[key]

@@ -229,7 +229,8 @@ class Connection(BaseConnection):
         """Raise TimeoutError unless data arrives within `seconds`."""
         assert self._sock is not None
         # On POSIX systems, `select` cannot watch a descriptor above 1023. Windows has no `poll`.
-        with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
+        selector_class = getattr(selectors, "PollSelector", selectors.SelectSelector)
+        with selector_class() as selector:
             selector.register(self._sock, selectors.EVENT_READ)
             if not selector.select(seconds):
                 raise TimeoutError
@@ -242,11 +243,13 @@ class Connection(BaseConnection):
         """
         assert self._sock is not None
         try:
-            if -self._timeout < wait < 0:  # Less than a whole timeout is left.
+            # A negative `wait` means that the blocking time is over, and that part of the timeout has passed too.
+            if -self._timeout < wait < 0:
                 self._poll(self._timeout + wait)
                 wait = 0.0
             data = self._sock.recv(CHUNK)
         except TimeoutError:
+            # The broker is not overdue while `call` may still block, or while a large request is making progress.
             if wait <= 0 and time.monotonic() - self._uploaded_at >= self._timeout:
                 self.close(f"no response within {self._timeout:g} s")
             return wait - self._timeout
@@ -271,7 +274,7 @@ class Connection(BaseConnection):
                 self._fail(ConnectionLostError(f"cannot parse the broker's reply: {error!r}"))
                 if not isinstance(error, ProtocolError | ssl.SSLError):
                     raise
-            if call.reply is not PENDING:
+            if call.reply is not PENDING:  # This caller is done, so another one must take over reading.
                 self._promote_leader()
         return wait
 

@@ -36,6 +36,7 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
     Args:
         context: The context variables of the coroutine. Defaults to a copy of the caller's.
     """
+    # The in-process test brokers can replace this function or its loop.
     replacement = delegate.get()
     if replacement is not None:
         return cast(R, replacement(coroutine, context))
@@ -55,8 +56,9 @@ def run(coroutine: Coroutine[Any, Any, R], context: contextvars.Context | None =
         tasks[0].add_done_callback(lambda _: ended.release())
 
     def wait() -> None:
+        # Wake up regularly, because a thread that waits for a lock cannot receive SoftTimeLimitError.
         while not ended.acquire(timeout=WAKE_SECONDS):
-            if tasks and tasks[0].done():
+            if tasks and tasks[0].done():  # An interrupted earlier wait may have taken the lock already.
                 return
 
     loop.call_soon_threadsafe(start)

@@ -138,7 +138,8 @@ def _outcome_of_attempt(app: "App", job: ReceivedJob, error: BaseException) -> O
     if isinstance(outcome, Failed) and not isinstance(error, Retry):
         if isinstance(error, UnknownTaskError) and not app.retries_unknown_tasks:
             return msgspec.structs.replace(outcome, final=True)
-        with suppress(KeyError):  # A worker of another release may know the task.
+        # If this app lacks the task, the failure is not final, because a worker of another release may know it.
+        with suppress(KeyError):
             if not isinstance(error, app.tasks[job.jobtype].retry_for):
                 return msgspec.structs.replace(outcome, final=True)
     return outcome
@@ -173,12 +174,13 @@ def run(task: Task[..., Any], context: Context) -> Any:
         try:
             result = task.function(*args, **kwargs)
         finally:
-            if context.is_fork:
+            if context.is_fork:  # A process that the task has forked must not go on as a worker.
                 exit_process(sys.exception())
+        # The test for common types is only a shortcut.
         if type(result) not in _COMMON_RESULTS and (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
             # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
             awaitable = result
-            result = None
+            result = None  # The awaitable must not be returned if middleware suppresses its exception.
             two_form_middleware = [layer for layer in middleware if layer.has_two_forms]
             result = eventloop.run(_call_async(lambda: awaitable, two_form_middleware, context))
     return result

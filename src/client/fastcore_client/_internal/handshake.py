@@ -102,17 +102,21 @@ class BaseConnection:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if sys.platform == "linux":
+            # Keep little unsent data in the kernel, so that a slow upload is not mistaken for a silent broker.
             sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_MAX)
-        # Drop the connection if sent data is unacknowledged for half the request timeout (the option is in
-        # milliseconds). This leaves the other half for reconnecting.
-        for name, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": int(self._timeout * 500)}.items():
-            if hasattr(socket, name):
+        # Drop the connection if sent data is unacknowledged for half the request timeout. This leaves the other half
+        # for reconnecting.
+        half_timeout_ms = int(self._timeout * 1000 / 2)
+        options = {**KEEPALIVE, "TCP_USER_TIMEOUT": half_timeout_ms}
+        for name, value in options.items():
+            if hasattr(socket, name):  # Not every platform has every option.
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     def _handshake_op(self, sock: socket.socket) -> Operation[None]:
         """Authenticate on a connected socket and adopt it, or close it if that fails."""
         try:
-            if not self.address.path:
+            is_unix_socket = bool(self.address.path)
+            if not is_unix_socket:
                 self._set_tcp_options(sock)
             if self.address.tls is not None:
                 yield from self._start_tls_op(sock, TlsSession(self.address.tls, self.address.host))
@@ -122,7 +126,8 @@ class BaseConnection:
             raise
         self._sock = sock
         # In a reference cycle, the socket could be finalized before `__del__` runs, and emit a ResourceWarning.
-        weakref.finalize(self, sock.close).atexit = False  # Other exit handlers may still enqueue jobs.
+        finalizer = weakref.finalize(self, sock.close)
+        finalizer.atexit = False  # Other exit handlers may still enqueue jobs.
 
     def _start_tls_op(self, sock: socket.socket, tls: TlsSession) -> Operation[None]:
         """Run the TLS handshake on `sock`, and then use `tls` for all further data."""

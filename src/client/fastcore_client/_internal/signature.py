@@ -223,7 +223,8 @@ class Signature:
             name: self._slot(name, param.annotation, is_optional=param.default is None)
             for name, param in parameters.items()
         }
-        by_kind = {param.kind: slots[name] for name, param in parameters.items()}  # It finds *args and **kwargs.
+        # Only *args and **kwargs are looked up here. A function has at most one of each.
+        by_kind = {param.kind: slots[name] for name, param in parameters.items()}
         unannotated = self._slot("args", Any)
         positional = [slots[param.name] for param in self._positional]
         variadic = by_kind.get(Parameter.VAR_POSITIONAL, unannotated)
@@ -233,7 +234,10 @@ class Signature:
             # The job's result is the awaited value, whose type is the last argument of both.
             type_arguments = typing.get_args(result.annotation)
             result = self._slot("return", type_arguments[-1] if type_arguments else Any)
-        types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
+        # The other tasks' types are needed too, because a workflow step may receive another task's result.
+        types = TypeRegistry(
+            parent=self._app.types, others=lambda: [task.signature.types for task in self._app.tasks.values()]
+        )
         types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
         self._takes_json = all(slot.is_json for slot in slots.values())
         return _Annotations(

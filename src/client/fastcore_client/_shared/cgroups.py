@@ -35,7 +35,7 @@ def available_cpus(root: Path = Path("/")) -> Cpus:
     for directory in _directories(root, "cpu"):
         # Version 2 of cgroups has both numbers in one file, and version 1 has a file for each. Any may be missing.
         numbers = _read_numbers(directory, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
-        quota, period, *_ = [*numbers, 0, 0]
+        quota, period, *_ = [*numbers, 0, 0]  # The padding turns a missing number into 0.
         if quota:
             period = period or DEFAULT_PERIOD_MICROSECONDS
             cpus_rounded_up = (quota + period - 1) // period
@@ -66,13 +66,14 @@ def _locate(root: Path, controller: str) -> Iterator[tuple[str, PurePosixPath]]:
     mounts = MOUNT.findall(_read(root / "proc/self/mountinfo"))
     # Each line is "ID:CONTROLLERS:PATH". The list of controllers is empty for cgroup v2.
     for controllers, own_path in re.findall(r"^\d+:([^:\n]*):(/.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
-        if controllers and controller not in controllers.split(","):
+        is_version_1 = bool(controllers)
+        if is_version_1 and controller not in controllers.split(","):
             continue
         path = PurePosixPath(own_path)
-        usual_mount = f"{DEFAULT_MOUNT}/{controller}" if controllers else DEFAULT_MOUNT
+        usual_mount = f"{DEFAULT_MOUNT}/{controller}" if is_version_1 else DEFAULT_MOUNT
         yield usual_mount, path.relative_to("/")
         for mounted_cgroup, mount_point, file_system, options in mounts:
-            is_own_hierarchy = controller in options.split(",") if controllers else file_system == "cgroup2"
+            is_own_hierarchy = (controller in options.split(",")) if is_version_1 else (file_system == "cgroup2")
             # A container without a cgroup namespace sees its path on the host, although only its own cgroup is mounted.
             if is_own_hierarchy and path.is_relative_to(_unescape(mounted_cgroup)):
                 yield _unescape(mount_point), path.relative_to(_unescape(mounted_cgroup))

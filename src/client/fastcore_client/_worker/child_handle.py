@@ -108,7 +108,7 @@ class ChildHandle(ProcessHandle):
         self.retire_reason = "it has run its isolated job" if isolation else ""
         """Why the child is to be stopped or replaced, such as "scaling down". Empty if it should keep running."""
         self.is_over_memory = False
-        self.stop_requested = isolation is not None
+        self.stop_requested = isolation is not None  # An isolated child exits by itself after its only job.
         self.heartbeat: Heartbeat | None = None
         self._timeout = settings.heartbeat_timeout
         table_fd = JobTable.create()
@@ -185,7 +185,7 @@ class ChildHandle(ProcessHandle):
         """
         if self.killed is not None or self.heartbeat is None:
             return
-        # The child does not start while its predecessor still uses all of its slots.
+        # `lent[0]` counts the slots that the child's predecessor still uses. The child starts once one is free.
         if not self.is_active and self.is_ready and self.table.lent[0] < self.group.slots:
             self.is_active = True
             self.table.times[FETCHED] = now
@@ -194,7 +194,7 @@ class ChildHandle(ProcessHandle):
             overdue = self._pipe.reclaim()
             if overdue:
                 self.release(overdue)
-        # Isolated jobs and lent slots may occupy all slots, so that the child does not fetch.
+        # Isolated jobs and lent slots can keep the child from fetching. Like running jobs, they do not count as idle.
         if self.table.count(ISOLATED) or self.table.lent[0] or self.table.count(RUNNING):
             self._busy_at = now
         for step, job, error in self._escalation.poll(now, self.heartbeat.cancelled):

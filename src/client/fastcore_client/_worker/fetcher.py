@@ -142,9 +142,9 @@ class Fetcher:
             # periodically: the supervisor process may return those jobs to the broker without waking this thread.
             self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
-        prefetch_count = (
-            0 if self._inflight.lent else self._prefetch.count()
-        )  # The empty slots would start these at once.
+        # Lent slots must stay empty, because the process that this one replaces still uses them. They would start
+        # prefetched jobs at once, so nothing is prefetched meanwhile.
+        prefetch_count = 0 if self._inflight.lent else self._prefetch.count()
         capacity = min(self._inflight.slots - busy + prefetch_count, free_entries, FETCHED_MAX)
         return capacity if self._remaining is None else min(capacity, self._remaining)
 

@@ -63,9 +63,10 @@ class GreenletPool(Pool):
     def after_fork() -> None:
         """Give the forked process a new hub. The inherited one would resume the fetcher and all running jobs."""
         hub = gevent.get_hub()
-        _inherited_hubs.append(hub)
+        _inherited_hubs.append(hub)  # Collecting the parent's greenlets would run their `finally` blocks.
         hub.loop.destroy()
         _reset_hub()
+        # Remove the parent's hook for greenlet switches, and the asyncio loop that the hook may have set.
         settrace(None)
         asyncio._set_running_loop(None)
 

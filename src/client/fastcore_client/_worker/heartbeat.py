@@ -131,7 +131,8 @@ class Heartbeat(threading.Thread):
                 time.sleep(RETRY_DELAY)
             else:
                 if isinstance(message, Report):
-                    self._sent += message.has_jobs
+                    if message.has_jobs:  # `must_flush` counts only such reports.
+                        self._sent += 1
                     if message.last:
                         return
                 message = None

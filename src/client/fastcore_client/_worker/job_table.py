@@ -57,6 +57,7 @@ class JobTable:
     """The table in the shared memory `fd`. If that is -1, only this process uses the table."""
 
     def __init__(self, fd: int = -1):
+        # The default of -1 maps anonymous memory. The header has six values of 8 bytes: `times`, `counts` and `lent`.
         memory = mmap.mmap(fd, SIZE)
         self._entries = memoryview(memory)[_ENTRIES:]
         self.times = memoryview(memory)[:16].cast("d")

@@ -119,6 +119,7 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
         now = time.monotonic()
         if now >= shutdown.kill_at:
             break
+        # Fetching begins after the first successful heartbeat.
         if not is_fetching and heartbeat.last_reply_at is not None:
             is_fetching = True
             runner.fetcher.start()
@@ -131,6 +132,7 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
             shutdown.request(now, settings.grace, reason)
             Context.stopping = True
             runner.stop()
+        # Fetched jobs that have waited too long to start go back to the broker.
         if table.times[OVERDUE] < now:
             runner.release_queued()
         for step, job, _ in escalation.poll(now, heartbeat.cancelled):

@@ -62,7 +62,7 @@ class ProcessHandle:
     def receive(self) -> tuple[messages.FromChild | None, list[int]]:
         """Read one message and its file descriptors. It is None at end of file. Raises BlockingIOError."""
         try:
-            packet, fds, _, _ = socket.recv_fds(self.control, messages.PACKET_MAX, 1)
+            packet, fds, _, _ = socket.recv_fds(self.control, messages.PACKET_MAX, maxfds=1)
         except ConnectionResetError:
             return None, []
         message = messages.from_child(packet) if packet else None

@@ -148,7 +148,7 @@ def _check_name(line: int, path: str) -> Iterator[tuple[int, str]]:
         try:
             if root == "celery":
                 found = pkgutil.resolve_name(".".join([PACKAGE, *parts[1:prefix_length]]))
-            elif not hasattr(type(found), attribute):
+            elif not hasattr(type(found), attribute):  # Unlike `getattr(found, ...)`, this runs no property.
                 found = vars(found)[attribute]
         except (ImportError, AttributeError, KeyError):
             break
@@ -158,6 +158,7 @@ def _check_name(line: int, path: str) -> Iterator[tuple[int, str]]:
             break
     else:
         return  # The adapter has every part of the name.
+    # For an application or a signal, the finding names the path only up to the missing part.
     if root == "app" or parts[1] == "signals":
         parts = parts[:prefix_length]
     yield line, _describe(".".join(parts))

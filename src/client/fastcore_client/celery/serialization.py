@@ -59,7 +59,7 @@ def _reduce(value: Any) -> Any:
     if hasattr(value, "__json__"):
         return value.__json__()
     django_functional = sys.modules.get("django.utils.functional")
-    if django_functional and isinstance(value, django_functional.Promise):
+    if django_functional and isinstance(value, django_functional.Promise):  # A lazy string, such as a translation.
         return str(value)
     for cls, (marker, encoder) in _encoders.items():
         if isinstance(value, cls):
@@ -136,7 +136,8 @@ def restore_exception(failure: Mapping[str, Any], task_id: str) -> BaseException
         args, chord_member = decode(json.loads(note))
     name = failure.get("errtype", "")
     cls = _WORKER_ERRORS.get(name) or _find_class(name)
-    if cls is None and "." not in name:  # The other names without a module are the causes of crashes.
+    # An unknown name without a module is no exception class. It names the cause of a crash, such as "MemoryLimit".
+    if cls is None and "." not in name:
         cls = exceptions.WorkerLostError
     _, _, short_name = name.rpartition(".")
     try:

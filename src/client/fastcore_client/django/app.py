@@ -87,7 +87,8 @@ class DjangoApp(App):
             if self._settings is not None:
                 return self._settings
             settings = read_settings()
-            self.name = settings.name or os.environ.get("DJANGO_SETTINGS_MODULE", "django").partition(".")[0]
+            project_package, _, _ = os.environ.get("DJANGO_SETTINGS_MODULE", "django").partition(".")
+            self.name = settings.name or project_package
             self.timeout = settings.timeout
             self._schema = configured_schema(settings.schema)
             self._codecs = {"msgpack": MSGPACK, **settings.codecs}
@@ -192,10 +193,12 @@ class DjangoApp(App):
         broker_database_transactions = [connection for connection in transactions if connection.alias == database]
         if inserts and broker_database_transactions and isinstance(self.broker, Client):
             created = run(self._push_with_op(broker_database_transactions[0], jobs))
+            # The jobs are in the transaction, so there is no delivery to run after the commit.
             uncommitted = Uncommitted(jobs, None, broker_database_transactions, caller)
         else:
             for job in jobs:
                 if isinstance(self.broker, Client):
+                    # Raise now, while the caller can still handle the error.
                     self.broker.check_size(job)
                 # The caller may modify its arguments before the commit.
                 job.args, job.custom = copy.deepcopy((job.args, job.custom))

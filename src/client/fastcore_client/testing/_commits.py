@@ -99,7 +99,7 @@ def _sqlalchemy_after_commit(target: Any, delivery: Delivery) -> None:
         _run_in_sqlalchemy(delivery())
         return
     if not connection.in_transaction():
-        connection.begin()  # As the statement that inserts the job would.
+        connection.begin()  # With a real broker, the statement that inserts the job would begin a transaction.
     if target not in _observed:
         _observed[target] = _observe_connection(target) if target is connection else _observe_session(target)
     _observed[target].add(delivery)

@@ -241,12 +241,13 @@ class EagerMode(LocalBroker):
         workflow = self._workflow(id)
         if workflow is None or workflow.whole.is_cancelled:
             raise RejectedError(f"workflow {id} is unknown or was cancelled")
+        # A step with a `cause` has not failed itself. It is only blocked by the failure of that other step.
         failed = [step for step in workflow.jobs if step.status.state in ("dead", "cancelled") and not step.cause]
         for step in failed:
             step.is_cancelled = False
             step.job.failure = None
             step.job.custom.pop("expires_at", None)
-            if step.is_started:
+            if step.is_started:  # `_advance` starts the others.
                 self._enqueue(step, 0.0)
         self._advance(workflow)
         return len(failed)
@@ -413,6 +414,7 @@ class EagerMode(LocalBroker):
             resumes = is_retried and is_timeout and ended.has_progressed
             failures = job.failures if resumes else job.failures + 1
             job.failure = Failure(
+                # The count is 0 after the first failure, so `uncounted` tells that apart from no counted failure.
                 retry_count=max(failures - 1, 0),
                 errtype=outcome.errtype,
                 message=outcome.message,

@@ -50,11 +50,13 @@ class ServerApi:
         name = self._names.get(environ["PATH_INFO"])
         length = int(environ.get("CONTENT_LENGTH") or 0)
         is_usual = name and environ["REQUEST_METHOD"] == "POST" and "HTTP_TRACEPARENT" not in environ
-        if not (is_usual and 0 < length <= BODY_BYTES and self._guard.accepts(environ.get("HTTP_X_API_KEY", ""))):
+        has_valid_length = 0 < length <= BODY_BYTES
+        is_direct = is_usual and has_valid_length and self._guard.accepts(environ.get("HTTP_X_API_KEY", ""))
+        if not is_direct:
             return self._falcon(environ, start_response)
         status = "200 OK"
         body = self._methods.handle(name or "", environ["wsgi.input"].read(length), environ)
-        if environ.get(ERROR_MODE) == "transport":
+        if environ.get(ERROR_MODE) == "transport":  # The caller wants errors as HTTP statuses.
             status, body = _transport_error(body)
         start_response(status, [("Content-Type", falcon.MEDIA_JSON), ("Content-Length", str(len(body)))])
         return [body]

@@ -127,13 +127,16 @@ class Methods:
 
     def _execute(self, command: Command) -> bytes | ErrorCode:
         """Decode and execute one command. Return its encoded result, or the error with which it was refused."""
-        name = command[0]
+        name, _ = command
         request = None
         try:
             request = self._decode(*command)
             return self.table[name].handler(request)
         except FAILURES as error:
-            return self._refuse(name, error, getattr(request, "channel", ""), getattr(request, "user", "") or "")
+            # The refusal is logged with the channel and user, if the request was decoded and has them.
+            channel = getattr(request, "channel", "")
+            user = getattr(request, "user", "") or ""
+            return self._refuse(name, error, channel, user)
 
     def _execute_in_greenlet(self, environ: dict[str, Any], command: Command) -> bytes | ErrorCode:
         _environ.set(environ)
@@ -269,7 +272,7 @@ class Methods:
             published = []
             start = len(results)
             for channel, outcome in zip(chunk, outcomes[start : start + CHUNK], strict=True):
-                if isinstance(outcome, tuple):
+                if isinstance(outcome, tuple):  # A success is (offset, epoch). Without history, the epoch is 0.
                     _, epoch = outcome
                     results.append(RESPONSE % outcome if epoch else b'{"result":{}}')
                     published.append(channel)

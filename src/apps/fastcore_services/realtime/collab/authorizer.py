@@ -96,6 +96,7 @@ class Authorizer:
         try:
             return self._node.webhooks.authorize_editor(str(uuid.uuid4()), room, user, headers, address)
         except CommandError as rejection:
+            # BUSY is for temporary errors. Of the others, only an expired token counts as UNAUTHORIZED.
             final_code = UNAUTHORIZED if rejection.error.code == TOKEN_EXPIRED.code else FORBIDDEN
             code = BUSY if rejection.error.temporary else final_code
             raise AccessDeniedError(code, rejection.error.message, rejection.detail, user) from None

@@ -139,6 +139,7 @@ class DocumentCache:
             UnreadableDocumentError: The stored document is invalid.
         """
         if self._settings.retention and not self.store.failure:
+            # A download counts as a use, which postpones the document's expiry.
             self.store.touch([room], int(time.time()))
         with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector), is_download=True):
             return entry.document.state_vector(), entry.document.diff(state_vector)
@@ -182,7 +183,7 @@ class DocumentCache:
             StoreUnavailableError: The database cannot be used. The write may have succeeded, and can be repeated.
         """
         error = self._submit(room, updates, is_allowed)
-        if _is_full(error):
+        if _is_full(error):  # The updates may still fit once the document is compacted.
             with self._compaction:
                 for data in updates:
                     error = self._write_to_full_document(room, data, is_allowed)
@@ -269,9 +270,12 @@ class DocumentCache:
         if rows:
             self._on_read(entry.name, version.position)
             integrated = [data for data, is_integrated in rows if is_integrated]
-            self._on_stored(entry.name, Changes(version.last - len(rows), version.position, integrated))
-            # Only one worker stores each multiple of `compact_after`, so workers do not repeat each other's work.
-            has_long_log = (version.bytes - entry.snapshot_bytes) * SNAPSHOT_TO_LOG_RATIO >= entry.snapshot_bytes
+            previous_last = version.last - len(rows)
+            self._on_stored(entry.name, Changes(previous_last, version.position, integrated))
+            log_bytes = version.bytes - entry.snapshot_bytes
+            has_long_log = log_bytes * SNAPSHOT_TO_LOG_RATIO >= entry.snapshot_bytes
+            # Compact only if the number of one of the new updates is a multiple of `compact_after`. Only one worker
+            # stores that update, so workers do not repeat each other's work.
             has_passed_multiple = version.last % self._settings.compact_after < len(rows)
             if has_long_log and has_passed_multiple:
                 self._rebuild_later(entry.name, compacts=True)
@@ -326,7 +330,9 @@ class DocumentCache:
         # An update starts with its number of clients that have added structs, so a 0 means that it only deletes.
         only_deletes = change.integrated.startswith(b"\0") and not change.pending
         limit: float = self._settings.limits.document
-        if size <= stored_max or only_deletes:
+        fits_after_compaction = size <= stored_max
+        # Deleted content takes up space until the next compaction, so the stored size may exceed the limit meanwhile.
+        if fits_after_compaction or only_deletes:
             limit *= DELETION_HEADROOM
         if size + added > limit:
             return "document", "the update is not saved, because it would exceed collab.limits.document"

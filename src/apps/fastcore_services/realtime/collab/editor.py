@@ -146,7 +146,9 @@ class Editor:
         """Add `size`, which may be negative, to the queued bytes. Read on only if another large message would fit."""
         queued.add(size)
         inbox_max = self._rooms.inbox_max
-        if queued.size >= inbox_max or (queued.size and not self.client.has_room(2 * inbox_max)):
+        is_full = queued.size >= inbox_max
+        # With an empty inbox, reading always goes on, because no later call would resume it.
+        if is_full or (queued.size and not self.client.has_room(2 * inbox_max)):
             self.client.pause()
         else:
             self.client.resume()

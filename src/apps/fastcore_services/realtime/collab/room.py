@@ -151,9 +151,9 @@ class Room:
                 if not changes:
                     continue
                 if sum(map(len, changes.updates)) > UPDATE_BYTES_MAX:
-                    [update] = changes.updates
+                    [update] = changes.updates  # `changes_since` has merged them into one.
                     message = sync_message(UPDATE, update)
-                    if _waiting_updates.full():
+                    if _waiting_updates.full():  # Each waiting update occupies memory, so this one must not wait.
                         self._send_directly(message, seconds=0)
                     else:
                         _waiting_updates.spawn(self._send_directly, message, WAIT_SECONDS)
@@ -220,7 +220,8 @@ class Room:
 
         The ring buffer is not used, because it cannot skip messages and would disconnect an editor that falls behind.
         """
-        # An editor leaves its own entry out of an echo, so only the echoes of single entries are sure to be recognized.
+        # Yjs editors send back what they receive, and `echoes` recognizes that without parsing. An editor omits its own
+        # entry when it does so. Each entry therefore gets its own message, which comes back unchanged or not at all.
         messages = [awareness.message([entry]) for entry in entries]
         self.echoes.update(dict.fromkeys(messages))
         while len(self.echoes) > ECHOES_MAX:

@@ -251,7 +251,7 @@ class RoomManager:
             for room in list(self._rooms.values()):
                 room.send_keepalives()
             for editor in editors:
-                if 0 < editor.permit.expires <= now:
+                if 0 < editor.permit.expires <= now:  # 0 means never.
                     editor.reject(UNAUTHORIZED, EXPIRED_REASON)
 
     def _expire_documents(self) -> None:

@@ -35,7 +35,9 @@ class Rules:
     def __init__(self, settings: Realtime):
         self._options: dict[str | None, ChannelOptions] = {}
         self._patterns: dict[str | None, Regex] = {}
-        for namespace, options in ({None: settings.channels} | settings.namespaces).items():
+        # The key None stands for the channels without a namespace.
+        options_by_namespace = {None: settings.channels} | settings.namespaces
+        for namespace, options in options_by_namespace.items():
             # Pushing join and leave events to all subscribers implies that the channel has these events.
             if options.force_push_join_leave:
                 options = options.model_copy(update={"join_leave": True})
@@ -43,7 +45,7 @@ class Rules:
             if options.channel_regex:
                 self._patterns[namespace] = Regex(options.channel_regex)
         self._max_name_length = settings.limits.channel_bytes
-        self._personal = None if settings.user_channels is None else settings.user_channels + USER_SEPARATOR
+        self._personal = None if settings.user_channels is None else settings.user_channels + XX
 
     def options(self, channel: str) -> ChannelOptions:
         """Return a channel's options. Raises CommandError if the name is invalid or its namespace is unknown."""

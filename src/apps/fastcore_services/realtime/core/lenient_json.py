@@ -44,6 +44,7 @@ def decode(decoder: msgspec.json.Decoder[T], data: bytes | Raw, budget: Iterator
     try:
         return decoder.decode(data)
     except msgspec.DecodeError:
+        # Strict decoding is the fast path. Rewrite what this module tolerates into the strict form, and try again.
         text = Raw(replace_lone_surrogates(bytes(data)).strip())
         normalized = _normalize(text, _type_info(decoder.type), budget)
         return decoder.decode(msgspec.json.encode(normalized))

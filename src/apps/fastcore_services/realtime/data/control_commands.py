@@ -121,7 +121,7 @@ class ControlCommands:
         else:
             # An empty user ID selects the anonymous clients.
             sessions = [session for session in self._node.sessions.values() if not session.user]
-        sent_at = details.get("sent_at", math.inf)
+        sent_at = details.get("sent_at", math.inf)  # Only a replayed request has this time.
         return [session for session in sessions if session.connected_at <= sent_at]
 
     def _channels(self, details: Details) -> dict[str, int]:

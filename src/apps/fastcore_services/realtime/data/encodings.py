@@ -30,7 +30,9 @@ class Encodings:
         self._delta_encodings: dict[WireFormat, Encoding] = {}
         # The fan-out shares a converted message only among the clients that are up to date. This cache extends that to
         # the clients that are catching up. An entry's size includes its key.
-        self._recent: LRUCache[tuple[Converter, bytes], tuple[bytes, int]] = LRUCache(CACHE_BYTES, lambda kept: kept[1])
+        self._recent: LRUCache[tuple[Converter, bytes], tuple[bytes, int]] = LRUCache(
+            CACHE_BYTES, getsizeof=lambda message_and_size: message_and_size[1]
+        )
 
     def connection_options(self, wire: WireFormat, uses_ping_frames: bool = False) -> ConnectionOptions:
         """Return the options for a new client. `uses_ping_frames` selects WebSocket Ping frames for the keepalive."""

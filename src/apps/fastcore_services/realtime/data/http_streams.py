@@ -200,7 +200,9 @@ def _check_read_only(data: bytes) -> None:
     """Reject the commands of a GET request unless they change nothing, because any site can cause such a request."""
     try:
         commands = read_commands(data)
-    except ValueError as error:  # The session might accept them, because the limit on nesting depends on the stack.
+    except ValueError as error:
+        # Do not leave this error to the session. Its limit on nesting depends on the depth of the stack, so it might
+        # parse and run commands that have not been checked here.
         raise DisconnectError(BAD_COMMAND, f"invalid command: {error}") from None
     if any(command.connect is None and command.subscribe is None for command in commands):
         raise UpgradeRejectedError("400 Bad Request", "`cf_connect` may contain only connect and subscribe commands")

@@ -178,6 +178,7 @@ class Messenger:
         expects_reply = "answer_to" in decoded
         if not expects_reply:
             return
+        # A handler that needs more time returns a future, and the reply is sent when that has finished.
         if isinstance(result, gevent.Greenlet | gevent.event.AsyncResult):
             result.rawlink(lambda finished: self._reply(decoded, finished.value))
         else:

@@ -153,7 +153,8 @@ class Node:
         """
         if self.admission is None:
             return subscribe()
-        # A command that is late only because of the client's own earlier ones is no reason for a refusal.
+        # Without congestion, a command can only have waited for the client's own earlier ones. That is no reason to
+        # refuse it, so its time starts now.
         if not since or not self.admission.is_congested:
             since = time.monotonic()
         return self.admission.run(subscribe, session.account, since, REPLY_SECONDS, is_urgent=True)

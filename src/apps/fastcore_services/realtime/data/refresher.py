@@ -48,7 +48,8 @@ class Refresher:
     def check(self, session: "Session", subscription: Subscription | None, overdue: float) -> bool:
         """Queue a target that expired `overdue` seconds ago, and return True, unless its grace period is over."""
         # The client ID is random, so it spreads the deadlines without any state per session.
-        shortening = int(session.id[:4], 16) / 0x20000  # From 0 to 0.5.
+        random_fraction = int(session.id[:4], 16) / 0x10000  # From 0 to 1.
+        shortening = random_fraction / 2
         if overdue >= GRACE_SECONDS * (1 - shortening):
             return False
         target = (session, subscription)
@@ -71,7 +72,10 @@ class Refresher:
     def _refresh(self, session: "Session", subscription: Subscription | None, *, is_retry: bool) -> None:
         """Ask the webhook to extend an expired subscription, or the connection if `subscription` is None."""
         expires = (subscription or session).expires
-        if not _is_current(session, subscription, expires) or not 0 < expires <= time.time():
+        if not _is_current(session, subscription, expires):
+            return
+        has_expired = 0 < expires <= time.time()  # 0 means never.
+        if not has_expired:
             return
         channel = subscription.channel if subscription else ""
         try:
@@ -82,7 +86,8 @@ class Refresher:
         except CommandError as rejection:
             if not rejection.error.temporary:
                 session.log_refusal(self._name, rejection.error.code, rejection.detail, channel)
-                _apply(session, subscription, expires, extension=None)  # A client could delay a queued operation.
+                # End the access directly. With `submit`, the client could delay that by keeping its queue busy.
+                _apply(session, subscription, expires, extension=None)
             elif is_retry:
                 gevent.sleep(FAILURE_PAUSE_SECONDS)  # This limits the rate of calls to a backend that is down.
         else:

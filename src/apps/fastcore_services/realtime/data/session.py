@@ -303,7 +303,7 @@ class Session:
             # The session ends now. Only the close code waits until the connection has reached its minimum lifetime.
             for subscription in self.subscriptions:
                 subscription_handlers.stop_delivery(self, subscription)
-            self.may_retry = True
+            self.may_retry = True  # No final close code may follow, because the client is meant to reconnect.
             self.leave(close_reason)
             gevent.spawn_later(delay, self.disconnect, close_reason)
 

@@ -80,14 +80,18 @@ class Task:
             if getattr(self, attribute) is None:
                 setattr(self, attribute, app.conf[setting])
         for annotations_by_task in as_list(app.conf.task_annotations):
-            vars(self).update({**annotations_by_task.get(self.name, {}), **annotations_by_task.get("*", {})})
+            for_this_task = annotations_by_task.get(self.name, {})
+            for_all_tasks = annotations_by_task.get("*", {})
+            vars(self).update({**for_this_task, **for_all_tasks})
         # A decorator may supply some of the arguments, so only its own parameters restrict a call.
         self._parameters = signature_of(self.run, follow_wrapped=False)
         parameters = signature_of(self.run).parameters.values()
         # The kinds that sort before VAR_POSITIONAL are those of the positional parameters.
         self.parameter_names = [each.name for each in parameters if each.kind < each.VAR_POSITIONAL]
         if self.autoretry_for:
-            vars(self)["run"] = functools.wraps(self.run)(functools.partial(self._run_with_autoretry, self.run))
+            # The instance attribute hides the class's `run` method.
+            run_with_autoretry = functools.partial(self._run_with_autoretry, self.run)
+            vars(self)["run"] = functools.wraps(self.run)(run_with_autoretry)
 
     # --- running ---
 
@@ -167,8 +171,10 @@ class Task:
         next_request = Context(vars(request) | changes, retries=request.retries + 1)
         next_call = trace.describe_call(self, next_request)
         if "retry" in request.attempt:  # This attempt has already asked for a retry.
-            if (request.chain or request.chord) and next_call != request.attempt["next_call"]:
-                request.attempt["is_split"] = True  # An exception raised here could be swallowed by the task.
+            has_later_steps = request.chain or request.chord
+            if has_later_steps and next_call != request.attempt["next_call"]:
+                # This flag makes the step fail later. An exception raised here could be swallowed by the task.
+                request.attempt["is_split"] = True
             else:
                 self._send_earlier_retry(request)
         request.attempt.update(retry=retry, next_call=next_call)

@@ -255,7 +255,7 @@ def _call(task: "Task", request: Any) -> Any:
     started = time.monotonic()
     try:
         task.before_start(request.id, request.args, request.kwargs)
-        request.attempt["is_starting"] = True
+        request.attempt["is_starting"] = True  # It makes `Task.__call__` use this request instead of a new one.
         value = task(*request.args, **request.kwargs)
     except exceptions.SoftTimeLimitExceeded as error:
         if hard_limit and not soft_limit:  # The job's timeout was the hard limit.
@@ -265,9 +265,8 @@ def _call(task: "Task", request: Any) -> Any:
         if request.attempt.get("is_misfit"):  # `run_job` has found that the arguments do not fit the parameters.
             deploys.postpone(task.app.sdk, fastcore_client.current().job, error)
         raise
-    if (
-        hard_limit and not soft_limit and time.monotonic() - started >= hard_limit
-    ):  # The task has caught what Celery makes a kill.
+    # Celery kills a task at its hard limit. Here the task gets an exception, so it must fail even if it caught that.
+    if hard_limit and not soft_limit and time.monotonic() - started >= hard_limit:
         raise exceptions.TimeLimitExceeded(hard_limit)
     if not request.is_eager:
         request.attempt["result"] = _encode_result(task, value)

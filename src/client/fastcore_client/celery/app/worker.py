@@ -60,9 +60,10 @@ def load(app: "Celery") -> App:
     sdk = app.sdk
     if sdk.hooks.loaded:  # It has been loaded before.
         return sdk
-    if app.tasks:  # The worker warns about an App without tasks.
+    if app.tasks:  # Otherwise this internal task would suppress the worker's warning about an App without tasks.
         register = sdk.task(name=canvas.CHORD_ERROR, retry_for=())
         register(functools.partial(_report_chord_error, app))
+    # `retry_for=()` turns off the SDK's automatic retries, because a Celery task is retried only on request.
     for name, task in app.tasks.items():
         register = sdk.task(name=name, retry_for=(), queue=_default_queue(task))
         register(functools.partial(trace.run_job, task))

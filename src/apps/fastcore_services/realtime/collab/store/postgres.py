@@ -269,7 +269,7 @@ class _Writer:
             "updates": list(updates),
             "now": int(time.time()),
             "notifies": self._notifies,
-            "change": secrets.randbits(63),
+            "change": secrets.randbits(63),  # It identifies this change in the room's notification.
             "debounce": self._settings.change_debounce / 1000,
             "max_delay": self._settings.change_max_delay / 1000,
         }

@@ -69,14 +69,15 @@ class EmbeddedBroker:
             )
             return [error] * len(channels)
         if history_size and len(channels) > 1:
-            # Rooms of each order of magnitude count as a publisher, so that a large one evicts only its own messages.
+            # The history is shared out among publishers. All broadcasts whose numbers of channels have the same order
+            # of magnitude count as one publisher, so that large broadcasts evict only each other's messages.
             magnitude = len(str(len(channels)))
             publisher = f"\x00{magnitude}"
             # The histories of all the channels refer to one stored copy of the message.
             shared_body = self._channels.share(before_offset, after_offset, unstored_tail, ttl, publisher)
 
         def append(chunk: list[str]) -> list[Outcome]:
-            if len(channels) > 1:
+            if len(channels) > 1:  # A broadcast could overrun the workers that read the ring buffer.
                 self._await_readers()
             outcomes = self._channels.append(
                 chunk,
@@ -100,7 +101,8 @@ class EmbeddedBroker:
 
         if len(channels) == 1 and not publication.key:
             return append(channels)
-        chunk_size = min(CHUNK_CHANNELS, self._chunk_bytes // len(before_offset) + 1)
+        channels_within_byte_limit = self._chunk_bytes // len(before_offset) + 1
+        chunk_size = min(CHUNK_CHANNELS, channels_within_byte_limit)
         chunks = in_chunks(channels, chunk_size)
         if publication.key:
             return self._keys.publish_once(publication.key, chunks, append)

@@ -117,10 +117,12 @@ class IdempotencyKeys:
     def _remember(self, name: bytes, published: dict[str, Outcome], records: list[tuple[bytes, bytes]]) -> None:
         """Store the successful outcomes under the key `name`, in the layout that the class's docstring describes."""
         succeeded = {channel: outcome for channel, outcome in published.items() if isinstance(outcome, tuple)}
-        if len(succeeded) == 1:
+        if len(succeeded) == 1:  # A single channel has an entry of its own.
             [(channel, outcome)] = succeeded.items()
             self._set(outcome, name + b":" + channel.encode())
         elif succeeded:
+            # Without a name, `_set` stores a list under its digest. Broadcasts to the same channels thus share the
+            # large list of members.
             offsets, epochs = zip(*succeeded.values(), strict=True)
             members_name = self._set((list(succeeded), epochs))
             offsets_name = self._set(offsets)

@@ -18,6 +18,7 @@ from fastcore_services.realtime.engine.presence_table import TABLES_MAX, Presenc
 
 NAME = b"n"
 ORDER = b"o"
+AFTER_ALL_SCORES = b"\xff"  # It sorts after every packed score.
 # A score is MILLISECOND times the due time, plus the flag TOUCHED, plus the state.
 STATE_MASK = 3
 TOUCHED = 4
@@ -45,19 +46,21 @@ class EmbeddedSchedule:
         """Mark each entry as touched, and make it due within its delay in milliseconds. Raises EngineError if full."""
         size = self._presence.size
         workers = max(1, self._presence.count_workers())
+        # The schedule may use twice as much memory as the workers' presence tables, but at most 90% of its own table.
         bytes_max = min(2 * size * workers, 0.9 * schedule_bytes(size))
         if self._table.nbytes > bytes_max:
             raise EngineError("too many events are waiting; check the backend, or raise memory.presence")
         with self._writing() as now:
             for name, delay in delays.items():
-                score = self._score(name)
+                score = self._score(name)  # A score packs the due time, the flag TOUCHED and the state.
                 if score & TOUCHED:  # An earlier touch has not been claimed yet, and covers this one.
                     continue
                 due = now + delay
                 previous_due = score // MILLISECOND
                 if previous_due:  # A new entry has the score 0. A touch never postpones an existing one.
                     due = min(due, previous_due)
-                self._store(name, due * MILLISECOND + TOUCHED + (score & STATE_MASK))
+                state = score & STATE_MASK
+                self._store(name, _make_score(due, state) + TOUCHED)
 
     def lag(self) -> int:
         with self._writing() as now:
@@ -73,12 +76,16 @@ class EmbeddedSchedule:
                 self._lease.become_writer()
             except TimeoutError:  # Another worker has the lease.
                 return now, []
-            # When the schedule is ending, all entries are due.
-            last_due_key = ORDER + (b"\xff" if self.is_ending else _pack((now + 1) * MILLISECOND))
-            for key, name in list(islice(self._table.range(ORDER, last_due_key), limit)):
-                score = self._score(name)
+            # The ORDER keys sort the entries by due time. When the schedule is ending, all entries are due.
+            end_of_due = AFTER_ALL_SCORES if self.is_ending else _pack(_make_score(due=now + 1, state=0))
+            due_items = self._table.range(ORDER, ORDER + end_of_due)
+            for key, name in list(islice(due_items, limit)):
+                score = self._score(name)  # A score packs the due time, the flag TOUCHED and the state.
                 if score == _score_in(key):
-                    entries.append((name, score & STATE_MASK, bool(score & TOUCHED)))
+                    state = score & STATE_MASK
+                    is_touched = bool(score & TOUCHED)
+                    entries.append((name, state, is_touched))
+                    # Clearing the flag lets `update` see whether the entry is touched again after this claim.
                     self._store(name, score & ~TOUCHED)
                 else:  # A worker died while it was changing the entry, and left this outdated key.
                     self._table.pop(key, None)
@@ -89,13 +96,13 @@ class EmbeddedSchedule:
     def update(self, changes: Iterable[ScheduleChange], *, release: bool) -> None:
         with self._writing() as now:
             for name, state, delay in changes:
-                score = self._score(name)
+                score = self._score(name)  # A score packs the due time, the flag TOUCHED and the state.
                 if score & TOUCHED:  # The entry was touched again after the claim, so it keeps its due time.
                     self._store(name, (score & ~STATE_MASK) + state)
                 elif delay is None:
                     self._store(name, 0)  # This deletes the entry.
                 else:
-                    self._store(name, (now + delay) * MILLISECOND + state)
+                    self._store(name, _make_score(now + delay, state))
         if release:
             self._lease.release_writer()
 
@@ -115,7 +122,10 @@ class EmbeddedSchedule:
         return int.from_bytes(self._table.get(NAME + _digest(name), b""))
 
     def _store(self, name: bytes, score: int) -> None:
-        """Set an entry's score, or delete the entry if that is 0."""
+        """Set an entry's score (its packed due time, flag and state), or delete the entry if that is 0.
+
+        An entry has two keys: the NAME key finds its score, and the ORDER key sorts it by due time.
+        """
         digest = _digest(name)
         previous = self._score(name)
         if score == previous:
@@ -125,6 +135,7 @@ class EmbeddedSchedule:
             self._table[NAME + digest] = _pack(score)
         else:
             del self._table[NAME + digest]
+        # The old ORDER key goes last. If this worker dies before that, `claim` recognizes the key as outdated.
         self._table.pop(ORDER + _pack(previous) + digest, None)
 
 
@@ -135,6 +146,11 @@ def schedule_bytes(presence_bytes: int) -> int:
 
 def _pack(score: int) -> bytes:
     return score.to_bytes(8)
+
+
+def _make_score(due: int, state: int) -> int:
+    """Return the score of an untouched entry that is due at the Unix time `due`, in milliseconds."""
+    return due * MILLISECOND + state
 
 
 def _score_in(order_key: bytes) -> int:

@@ -386,7 +386,8 @@ class Link:
             # A subscribe or unsubscribe confirmation normally answers the oldest pending command. Redis also sends one
             # unrequested when the channel's cluster slot migrates.
             _, command = self._pending[0] if self._pending else (None, ())
-            is_requested = command[1:] == (key,) and command[0].lower().encode() == kind
+            has_same_key = command[1:] == (key,)
+            is_requested = has_same_key and command[0].lower().encode() == kind
             if not is_requested:
                 self._listener.on_subscription_dropped(self, key)
             elif kind != b"sunsubscribe":  # SUNSUBSCRIBE is completed by the reply to HELLO; see `send`.

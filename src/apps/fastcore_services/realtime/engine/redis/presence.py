@@ -179,7 +179,8 @@ class RedisPresence:
             delay = min(failures * RETRY_SECONDS, RENEW_SECONDS) if failures else RENEW_SECONDS
             needs_repair = self._is_repair_due.wait(delay) or failures
             self._is_repair_due.clear()
-            # Forget the removals whose entries have expired in Redis by now. The first one is the oldest.
+            # Forget the removals whose entries have expired in Redis by now. The values are the times of the removals,
+            # oldest first.
             while self._removals and next(iter(self._removals.values())) < time.monotonic() - TTL_SECONDS:
                 self._removals.popitem(last=False)
             removed = self._topics.execute_all(self._repeated_removals() if needs_repair else ())
@@ -194,6 +195,7 @@ class RedisPresence:
             if needs_repair:  # Redis may have lost these channels' events, or shown others a wrong state.
                 for channel, _ in removed + renewed:
                     self.on_change(channel, "")
+            # If another repair is already due, the wait above returns at once. This pause prevents a busy loop.
             gevent.sleep(RETRY_SECONDS if self._is_repair_due.is_set() else 0)
 
     # These generators run just before each command is sent, so they use the state of that moment.

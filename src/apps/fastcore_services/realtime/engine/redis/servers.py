@@ -61,14 +61,15 @@ class SinglePrimary:
     count = ("PUBSUB", "NUMSUB")
 
     def __init__(self, settings: Redis, create_link: LinkFactory):
-        self._link: Link
+        self._link: Link  # It is created below, because it needs the deployment.
         self._prefix = settings.prefix
         self._deployment = Deployment(settings, on_failover=lambda: self._link.reconnect())
+        # Before each connection attempt, the link calls its second argument to find out where to connect.
         if settings.sentinel:
             self._link = create_link(settings.sentinel.master, self._deployment.primary)
         else:
-            (seed,) = self._deployment.seeds
-            self._link = create_link(address(seed), seed.copy)
+            (options,) = self._deployment.seeds  # Without Sentinel, the only configured server is the primary.
+            self._link = create_link(address(options), lambda: options.copy())
 
     def close(self) -> None:
         self._deployment.close()

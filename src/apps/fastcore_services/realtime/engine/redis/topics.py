@@ -276,7 +276,7 @@ class Topics:
             self._topics[key] = topic
             if len(self._topics) > self._topics_max:
                 self._is_sweep_due.set()
-        topic.is_idle = False
+        topic.is_idle = False  # This keeps the next sweep from dropping the subscription.
         topic.waiters += 1
         try:
             if is_new:
@@ -581,9 +581,12 @@ class Topics:
         now = time.monotonic()
         if topic.history_ttl and now >= topic.renew_at:
             interval = max(RENEW_SECONDS, topic.history_ttl / 1000)
-            lifetime = int((2 * interval + scripts.UNUSED_SECONDS) * 1000)
-            with suppress(EngineError):
-                self.servers.link_for(topic.key).send(*scripts.RENEW.call([self.key(topic.channel, ":meta")], lifetime))
+            # One interval lasts until the next renewal, and the other covers `history_ttl` after a disconnect.
+            lifetime_ms = int((2 * interval + scripts.UNUSED_SECONDS) * 1000)
+            with suppress(EngineError):  # `renew_at` is then unchanged, so the next call tries again.
+                link = self.servers.link_for(topic.key)
+                meta_key = self.key(topic.channel, ":meta")
+                link.send(*scripts.RENEW.call([meta_key], lifetime_ms))
                 topic.renew_at = now + interval
 
     def _has_clients(self, topic: Topic) -> bool:
