@@ -396,6 +396,7 @@ class _Retries:
         # There is a pause only after each full round of the brokers.
         tried_all = self._failures % len(client.addresses) == 0
         next_attempt_at = time.monotonic() + (pause if tried_all else 0)
+        # A command that is not safe to repeat may go to the next broker only if it cannot have been sent yet.
         must_not_repeat = self._command in NON_RETRYABLE and (connection.was_opened or tried_all)
         if next_attempt_at >= self._deadline or must_not_repeat:
             brokers = describe(sorted(client.addresses, key=str))

@@ -96,7 +96,7 @@ class Encoder:
         Python value, not bytes or text. Raises ValuePathError if a part of `value` is not supported.
         """
         try:
-            return value if is_plain(value) else self._encode(value, 0)
+            return value if is_plain(value) else self._encode(value, depth=0)
         except RecursionError:
             raise ValuePathError("the value is nested too deeply to serialize") from None
 

@@ -66,6 +66,7 @@ class Task(Generic[P, R]):
         if job_options.unique_for is not None and job_options.unique_key is None and self.signature.positional_names:
             # The broker then compares arguments by name: f(1) equals f(a=1), also after a deploy has moved `a`.
             self._custom["arg_names"] = self.signature.positional_names
+        # Whether even a call with plain arguments must go through `_encode`.
         self._varies = job_options.varies or job_options.codec is not None or job_options.strict
         # In the Faktory protocol, both 0 and -1 disable retries, but 0 deletes a failed job, whereas -1 keeps it for
         # inspection. Send -1 so that the job is kept.

@@ -209,14 +209,15 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
         options = self.workflow_options or Options()
         own_app = self._find_app()
         app = app or own_app
-        custom = {"name": self._name or repr(self)[:200], "result": result_step, **options.static_custom("")}
+        name = self._name or repr(self)[:200]
+        custom = {"name": name, "result": result_step, **options.static_custom("")}
         if app:
             # The token lets the broker recognize a resent request, which would otherwise start the workflow again.
             custom |= new_enqueue_token(app.timeout)
         start = None if at is None else format_time(at)
         job = Job(jid=options.id or new_jid(), jobtype=WORKFLOW_JOBTYPE, args=steps, at=start, custom=custom)
         _check_limits(job)
-        if not app:
+        if not app:  # The workflow has only empty groups, so no task names an App.
             return job, WorkflowHandle.without_jobs(job.jid, _empty_result(steps))
         return job, WorkflowHandle(app, job.jid)
 
@@ -261,7 +262,9 @@ class _WithCallback(Workflow[Any]):
         """Append the steps of the body, and then those of the callback. Return the index of the body's result step."""
         body, callback = self._parts
         result_step = body._compile(steps, edges, at)
-        if edges.keys() - {"after"}:  # This is itself a callback. Add a step that succeeds only if it is started.
+        is_itself_a_callback = bool(edges.keys() - {"after"})
+        if is_itself_a_callback:
+            # Add an empty step that succeeds only if this part is triggered, and make the inner callback follow it.
             steps.append({"join": [], **edges})
             edges = {"after": len(steps) - 1}
         # With `edges`, the callback does not run if the body could not start because an earlier step has failed.
@@ -303,6 +306,7 @@ def _flatten(parts: tuple[Any, ...], kind: type[Workflow[Any]]) -> Iterator[Any]
     is_one_iterable = len(parts) == 1 and isinstance(parts[0], Iterable)
     arguments = parts[0] if is_one_iterable else parts
     for part in arguments:
+        # A workflow with options stays whole, so that `Workflow.__init__` rejects it instead of losing its options.
         if isinstance(part, kind) and part.workflow_options is None:
             yield from part._parts
         else:

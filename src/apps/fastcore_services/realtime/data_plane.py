@@ -91,6 +91,7 @@ class DataPlaneApp:
         reason = f"origin {environ['HTTP_ORIGIN']!r} is not allowed; it must be listed in the `origins` setting"
         code = FORBIDDEN if is_editor else FORBIDDEN_ORIGIN.code
         response = None
+        # An emulation request only carries commands, and has no stream on which to send a close code.
         if environ["PATH_INFO"] == http_streams.EMULATION_PATH:
             raise UpgradeRejectedError("403 Forbidden", reason)
         if environ["PATH_INFO"] in http_streams.STREAM_PATHS:

@@ -89,7 +89,8 @@ class RealtimeService:
         memory = self.settings.memory
         gc.set_threshold(GC_THRESHOLD)
         self.metrics = worker.metrics
-        # During a reload, stock gunicorn stops the old workers before the new ones have started.
+        # Another worker may take over the clients: on another node with Redis, or after a reload. During a reload,
+        # stock gunicorn stops the old workers before the new ones have started.
         self._may_have_successor = settings.redis is not None or isinstance(worker, StockWorker)
         failed_logins.export_to(worker.metrics)
         history = open_history(worker.region, memory.history)
@@ -108,7 +109,7 @@ class RealtimeService:
         )
         engine = self._create_engine(worker, metrics)
         self.node = Node(settings, self.fanout, engine, metrics)
-        QueryHandlers(self.node)
+        QueryHandlers(self.node)  # It registers its handlers with the node's messenger.
         self.node.start()
         if worker.can_refuse_reload:
             try:

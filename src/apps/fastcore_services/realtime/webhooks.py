@@ -149,7 +149,7 @@ class WebhookClient:
             "protocol": session.wire.protocol,
             "encoding": "binary" if is_binary else "json",
         }
-        if name != "connect":
+        if name != "connect":  # The connect webhook is the one that determines the user.
             payload["user"] = session.user
         payload |= {field: value for field, value in fields.items() if value}
         setup = (session, since) if name in SETUP_WEBHOOKS else None
@@ -174,7 +174,7 @@ class WebhookClient:
         endpoint = self._endpoints[name]
         try:
             with endpoint.monitor.observe():
-                endpoint.post(payload, {}, "", key)
+                endpoint.post(payload, headers={}, address="", key=key)
         except (CommandError, OSError, ValueError) as failure:
             endpoint.monitor.log_failure(failure)  # No client is refused, so the refusal log would not show it.
             return False
@@ -213,7 +213,7 @@ class _Endpoint:
         parse: Callable[[Fields], Result],
         setup: Setup = None,
     ) -> Result:
-        """Post `payload`, and return the reply's `result` as converted by `parse`. A failure becomes error 100."""
+        """Post `payload`, and return the reply's `result` as converted by `parse`. A failure becomes INTERNAL."""
         key = caller_key(payload.get("user", ""), address, payload["client"])
         try:
             with self.monitor.observe():
@@ -234,7 +234,8 @@ class _Endpoint:
         if error is not None:
             detail = f"the {self._name} webhook returned the error {error.message!r}"
             raise CommandError(ErrorCode(error.code, error.message, error.temporary), detail)
-        # An empty reply stands for an empty result where that grants nothing. {"detail":"forbidden"} never does.
+        # A webhook that grants access must return a `result`. The others may reply with an empty body instead, but
+        # not with other content, such as {"detail":"forbidden"}, which may be meant as a refusal.
         if response.result is None and (self._name in APPROVING or _has_values(body)):
             raise ValueError("the webhook's reply must contain one of the fields `result`, `error` or `disconnect`")
         result = _decode_result(response.result or {})

@@ -65,7 +65,9 @@ def observe_blocks_in_tests(on_end: Callable[[Any, bool], None]) -> None:
         leave(self, kind, *error)
         connection = transaction.get_connection(_find(self, "using"))
         if not _find(self, "_from_testcase") and has_only_test_blocks(connection):
-            on_end(connection, kind is None and not transaction.get_rollback(self.using))
+            # `kind` is the class of the exception that has ended the block, if any.
+            has_succeeded = kind is None and not transaction.get_rollback(self.using)
+            on_end(connection, has_succeeded)
 
     atomic.__exit__ = leave_and_report
 

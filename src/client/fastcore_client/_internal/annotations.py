@@ -101,7 +101,7 @@ def is_json_type(annotation: Any, depth: int = 0) -> bool:
     if origin in (dict, Mapping) and args and args[0] not in (str, Any):
         return False
     is_json = origin in _UNIONS or (origin or annotation) in _JSON_CLASSES
-    if not is_json or depth >= 8:  # An alias may be recursive.
+    if not is_json or depth >= 8:  # The limit ends the recursion for an alias that refers to itself.
         return False
     return all(is_json_type(arg, depth + 1) for arg in args)
 

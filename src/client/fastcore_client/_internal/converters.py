@@ -196,6 +196,7 @@ def _importable_name(main: str) -> str:
 def derive_converter(cls: Any) -> Converter | None:
     """Return a converter for one of the application's classes, or None if its structure is not supported."""
     make_converter = functools.partial(Converter, tag_name(cls), cls)
+    # A combination of flags has no single name, so a Flag is sent as its value, unlike other enums.
     if issubclass(cls, Flag):
         return make_converter(lambda member: member.value, cls)
     if issubclass(cls, Enum):
@@ -206,6 +207,7 @@ def derive_converter(cls: Any) -> Converter | None:
         return make_converter(_dump_named_tuple, functools.partial(_load_named_tuple, cls))
     if issubclass(cls, msgspec.Struct):
         return make_converter(_dump_struct, functools.partial(_load_struct, cls))
+    # A dataclass is restored with `object.__new__`, which would bypass a `__new__` of its own.
     if dataclasses.is_dataclass(cls) and cls.__new__ is object.__new__:
         return make_converter(_dump_dataclass, functools.partial(_load_dataclass, cls))
     if "pydantic" in sys.modules:
@@ -334,7 +336,7 @@ def _dump_dataclass(value: Any) -> dict[str, Any]:
 
 def _load_dataclass(cls: Any, state: dict[str, Any]) -> Any:
     """Restore a dataclass from its encoded state, without calling its `__init__`."""
-    others = state.pop("__dict__", {})
+    others = state.pop("__dict__", {})  # The attributes that are not fields.
     fields = {field.name: field for field in dataclasses.fields(cls)}
     for name, field in fields.items():
         if name not in state and field.default is not dataclasses.MISSING:

@@ -27,10 +27,11 @@ def postpone(app: "App", job: ReceivedJob, problem: Exception) -> None:
 
     The age of the job alone would not do, because a job that an old release has scheduled may be older than the deploy.
     """
+    # Outside a worker, or with an in-process broker, no other release could run the job.
     if loaded_at is None or not isinstance(app.broker, Client):
         return
     age = time.time() - loaded_at
-    with contextlib.suppress(ValueError):
+    with contextlib.suppress(ValueError):  # Without a valid creation time, only the age of the release counts.
         created = datetime.fromisoformat(job.created_at)
         age = min(age, time.time() - created.timestamp())
     if age < DEPLOY_SECONDS:

@@ -27,7 +27,7 @@ def exit_process(error: BaseException | None) -> NoReturn:
             if error is not None:
                 traceback.print_exception(error)
         elif isinstance(error.code, int | None):
-            status = (error.code or 0) & 0xFF
+            status = (error.code or 0) & 0xFF  # An exit status has only eight bits.
         else:  # As in `sys.exit("message")`.
             print(error.code, file=sys.stderr)
         for stream in (sys.stdout, sys.stderr):

@@ -120,7 +120,8 @@ class Signature:
         if codec is not None:
             return [encoder.pack([positional, keyword])], {"codec": codec}
         custom: dict[str, Any] = {"kwargs": keyword} if keyword else {}
-        # `typed` also keeps the worker from converting a value that contradicts its annotation.
+        # `typed` tells the worker to restore the type tags. Without that flag, the worker would also convert plain
+        # JSON to the annotated types, which must not happen to a value that was sent as it is.
         if encoder.has_tags or not self._takes_json:
             custom["typed"] = True
         return positional, custom

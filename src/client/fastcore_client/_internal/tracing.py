@@ -29,6 +29,7 @@ def traceparent() -> str | None:
     if api is not None:
         span = api.get_current_span().get_span_context()
         if span.is_valid:
+            # The format is that of W3C Trace Context, version 00.
             return f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
     context = running()
     return None if context is None else context.traceparent
@@ -56,7 +57,7 @@ def send_span(jobs: Sequence[Job]) -> Iterator[None]:
     with _span("send", steps) if API in sys.modules else contextlib.nullcontext():
         if API in sys.modules:
             _propagator().inject(carrier)
-        elif (context := running()) is not None:
+        elif (context := running()) is not None:  # Without OpenTelemetry, pass on the running job's trace context.
             carrier = _carrier_of(context.job)
         # Each step gets a copy of the fields. If the copies would be too large, only `traceparent` is kept.
         optional_bytes = sum(len(value) for name, value in carrier.items() if name != "traceparent")
@@ -89,6 +90,7 @@ def _log_start(job: ReceivedJob) -> None:
 def _process_span(job: ReceivedJob) -> Iterator[None]:
     from opentelemetry import context
 
+    # Start from an empty context, so that the span's only parent is the one that the job carries.
     token = context.attach(_propagator().extract(_carrier_of(job), context.Context()))
     try:
         with _span("process", [job]):

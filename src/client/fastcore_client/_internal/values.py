@@ -58,7 +58,7 @@ def are_plain(values: Iterable[Any], depth: int = 0) -> bool:
                 return False
         elif cls is list or cls is dict:
             if cls is dict:
-                if TAG in value:
+                if TAG in value:  # The dict would be mistaken for an encoded object.
                     return False
                 key_types = set(map(type, value))
                 if not key_types <= {str} or not are_plain(value):

@@ -95,7 +95,7 @@ class Watcher:
                 for future in futures:
                     _resolve(future, error)
         finally:
-            if self._task is asyncio.current_task():
+            if self._task is asyncio.current_task():  # If this task was cancelled, a new one may have replaced it.
                 self._task = None
 
     def _next_request(self, connection: AsyncConnection) -> bytes:

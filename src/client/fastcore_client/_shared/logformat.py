@@ -100,7 +100,7 @@ def resolve_format(log_format: LogFormat = "auto") -> LogFormat:
     if name not in get_args(LogFormat):
         raise ValueError(f"{FORMAT_VARIABLE} must be auto, json or console, not {name!r}")
     if name == "auto":
-        return "console" if os.isatty(2) else "json"
+        return "console" if os.isatty(2) else "json"  # Descriptor 2 is standard error.
     return "console" if name == "console" else "json"
 
 

@@ -35,6 +35,7 @@ def check_long_request(request: bytes, line_bytes: int, result_bytes: int) -> No
     subject = "job" if request.startswith(b"PUSH") else "request"
     setting = "line_bytes"
     limit = line_bytes
+    # A report carries a result, for which the broker allows `result_bytes` on top of the usual limit.
     if result_bytes and request.startswith(b"REPORT "):
         if len(request) <= line_bytes + result_bytes:
             return

@@ -46,7 +46,7 @@ def add_handler_if_requested() -> None:
         log.addHandler(handler)
         log.setLevel(log.level or logging.INFO)
         log.propagate = False
-        log.disabled = False
+        log.disabled = False  # `logging.config` disables the existing loggers by default.
 
 
 def log_step(trace_id: str, message: str, **fields: object) -> None:

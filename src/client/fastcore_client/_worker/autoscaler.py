@@ -31,7 +31,8 @@ class ScaleReply(Struct):
         is this machine's count; 0 is treated as 1, so that an idle machine can scale up.
         """
         weight = max(1, local)
-        total_weight = max(weight, self.active - local + weight)
+        on_other_machines = self.active - local
+        total_weight = max(weight, on_other_machines + weight)
         return math.ceil(self.workers * weight / total_weight)
 
 

@@ -42,8 +42,8 @@ class Cancellations:
                 continue
             cancelled = from_json(reply or b"[]", type=list[str])
             held = set(self._inflight.jids()) if cancelled else set()
-            # The broker replies at once while a cancelled job is missing from `known`. A job that this process holds
-            # but has not started is left out, so that it is told as soon as it runs.
+            # `mark` delivers the cancellation if the job is running. A job that this process holds but has not started
+            # stays out of `known`. The broker then repeats it at once, so that it is marked as soon as it runs.
             known = [jid for jid in cancelled if self.mark(jid) or jid not in held]
             if known != cancelled:
                 time.sleep(RECHECK_SECONDS)

@@ -61,9 +61,9 @@ def fork(
             os.close(fd)
         return
     try:
-        if os.fork():
+        if os.fork():  # This is the intermediate process.
             os._exit(0)
-        os.read(orphaned_read_fd, 1)
+        os.read(orphaned_read_fd, 1)  # Wait until the supervisor has become this process's parent.
         os.close(orphaned_read_fd)
         os.close(orphaned_write_fd)
         template.close()
@@ -84,6 +84,7 @@ def fork(
 def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> socket.socket:
     """Give this process its own session, output and tag, and return its control socket."""
     os.setsid()
+    # `fds` starts with the control socket. The next two become descriptors 1 and 2, standard output and error.
     for target in (1, 2):
         os.dup2(fds[target], target)
         os.close(fds[target])
@@ -229,7 +230,7 @@ class Child:
                     sentry.capture_crash(errtype, message, jid, jobtype, stderr)
                     has_crash_events = True
                 case Start():
-                    if has_crash_events:  # The retried job may kill this process too.
+                    if has_crash_events:  # Send them first, because the retried job may kill this process too.
                         sentry.flush()
                     self._start()
                 case Stop(is_shutdown):
@@ -241,7 +242,7 @@ class Child:
     def _start(self) -> None:
         """Begin to fetch jobs or, in an isolated child, queue its only job."""
         critical_thread(self._runner.cancellations.watch, "cancellations").start()
-        if self._suspect is not None:
+        if self._suspect is not None:  # The job is suspected of a crash, so it runs alone in this child.
             self._inflight.enqueue([self._suspect], SUSPECT_START_SECONDS)
             self._inflight.finish()
             return

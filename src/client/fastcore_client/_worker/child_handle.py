@@ -67,6 +67,7 @@ class ExitInfo(Struct, frozen=True):
 
     def describe_crash(self, stderr: list[str]) -> Crash:
         """Return the message that reports this exit. `stderr` has the last lines of the child's standard error."""
+        # Without a known culprit, all running jobs are suspects. The report names a job only if it is the only one.
         suspects = [job for job in self.running if self.cause.culprit in (None, job.table_index)]
         jid = None
         jobtype = None
@@ -134,10 +135,12 @@ class ChildHandle(ProcessHandle):
     def start_heartbeat(self, brokers: Brokers, wid: str) -> Heartbeat:
         """Start sending heartbeats for the child. It may fetch jobs once the first heartbeat succeeds."""
         self.wid = wid
-        self.heartbeat = Heartbeat(
-            brokers, wid, self.pid, self._timeout, lambda: crash_report.resident_bytes(self.pid) // 1024
-        )
-        self.heartbeat.processes[self.tag] = None
+
+        def resident_kib() -> int:
+            return crash_report.resident_bytes(self.pid) // 1024
+
+        self.heartbeat = Heartbeat(brokers, wid, self.pid, self._timeout, resident_kib)
+        self.heartbeat.processes[self.tag] = None  # Only the process of an isolated job has a job id as its value.
         return self.heartbeat
 
     def stop(self, is_shutdown: bool = False) -> None:

@@ -61,7 +61,7 @@ class ConnectionCleanup:
     @contextlib.asynccontextmanager
     async def _database_thread(self) -> AsyncIterator[None]:
         """Make `sync_to_async` use a thread that no other running job uses. Reusing it keeps its connections open."""
-        if not _ACCEPTS_EXECUTOR:
+        if not _ACCEPTS_EXECUTOR:  # With older versions of asgiref, the thread ends with the job.
             async with ThreadSensitiveContext():
                 yield
             return

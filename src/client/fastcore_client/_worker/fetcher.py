@@ -182,6 +182,7 @@ class Fetcher:
             try:
                 jobs.append(msgspec.json.decode(raw, type=ReceivedJob))
             except (msgspec.DecodeError, RecursionError) as error:
+                # Decode only the fields that the broker needs to accept a report of the failure.
                 header = msgspec.json.decode(raw, type=_JobHeader)
                 token = int(bytes(header.custom["fencing_token"]))
                 self._reject(ReceivedJob(header.jid, header.jobtype, [], custom={"fencing_token": token}), str(error))

@@ -101,4 +101,5 @@ class GreenletPool(Pool):
         del self._running[index]
         self._interrupted.discard(index)
         self._on_outcome(index, outcome, started)
-        self._free.release()  # The callback may yield, and `run` must not return before it has.
+        # The slot is freed last, because `_on_outcome` may yield, and `run` must not return before that has finished.
+        self._free.release()

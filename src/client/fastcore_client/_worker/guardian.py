@@ -67,7 +67,7 @@ def _create_kill_pipe(group: int) -> tuple[int, int]:
     """
     pipe = os.pipe()
     for fd in pipe:
-        fcntl.fcntl(fd, fcntl.F_SETOWN, -group)
+        fcntl.fcntl(fd, fcntl.F_SETOWN, -group)  # A negative owner is a process group.
         fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC)
     return pipe

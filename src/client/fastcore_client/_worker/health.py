@@ -57,7 +57,8 @@ class Health:
         """Return the metrics in Prometheus's text format."""
         supervisor = self._supervisor
         children = list(self._supervisor.children)
-        for outcome_index, exited_total in enumerate(supervisor.counts):  # The sum dips while a child is being reaped.
+        # The sum dips while a child is being reaped. A counter must never decrease, so the maximum is kept.
+        for outcome_index, exited_total in enumerate(supervisor.counts):
             current = exited_total + sum(child.table.counts[outcome_index] for child in children)
             self._jobs[outcome_index] = max(self._jobs[outcome_index], current)
         jobs = {f'{{outcome="{name}"}}': count for name, count in zip(OUTCOMES, self._jobs, strict=True)}

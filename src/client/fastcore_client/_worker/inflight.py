@@ -60,7 +60,7 @@ class InFlightJobs:
         """
         if taken := self.pipe.take(1):
             return taken[0]
-        self._idle()
+        self._idle()  # This wakes the fetcher.
         return None
 
     def begin(self, index: int, now: float) -> ReceivedJob:

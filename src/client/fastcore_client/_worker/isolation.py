@@ -28,7 +28,7 @@ class Suspects:
         self._reporter = reporter
 
     def divert(self, jobs: list[ReceivedJob]) -> list[ReceivedJob]:
-        """Pass the suspects among `jobs` to the supervisor, and return the other jobs."""
+        """Pass the jobs that are suspected of a crash to the supervisor, which runs each alone. Return the others."""
         others = []
         for job in jobs:
             if job.failure is not None and job.failure.isolate:

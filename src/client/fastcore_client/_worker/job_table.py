@@ -148,7 +148,8 @@ class JobPipe:
         END.
         """
         try:
-            return array.array("H", os.read(self.fd, 2 * limit)).tolist()
+            data = os.read(self.fd, 2 * limit)  # Each index is an unsigned number of two bytes.
+            return array.array("H", data).tolist()
         except BlockingIOError:
             return []
 

@@ -71,7 +71,8 @@ class ProcessGroup:
                 current.pop().retire_reason = "scaling down"
         self.working = sum(child.is_ready for child in current)
         retiring = [child for child in members if child.retire_reason and not child.stop_requested]
-        # A child with several slots stops only when it has a replacement, or one long job would keep them all empty.
+        # A stopping child takes no new jobs, so one long job would keep all its other slots empty. A child with several
+        # slots therefore stops only when its replacement is ready.
         may_all_stop = self.working and self.group.slots == 1
         surplus = len(retiring) if may_all_stop else self.working + len(retiring) - self.size
         for child in retiring[: max(0, surplus)]:

@@ -92,10 +92,10 @@ class ProcessHandle:
     def wait(self) -> tuple[int, ExitCause]:
         """Reap the exited process and kill its subprocesses. Return its status, as in `Popen.returncode`, and cause."""
         for relay in self.relays:
-            for _ in range(FINAL_READS_MAX):
+            for _ in range(FINAL_READS_MAX):  # The limit is needed because subprocesses could keep writing forever.
                 if not self.forward(relay):
                     break
-            relay.flush(math.inf)
+            relay.flush(math.inf)  # An incomplete last line is forwarded without the usual wait.
             os.close(relay.fd)
         self.control.close()
         if not self.pid:

@@ -86,7 +86,7 @@ def children_of_thread(since: float) -> list[Process]:
     found = []
     # /proc counts from the boot, including the time in suspension, which the monotonic clock leaves out.
     suspended = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
-    since_ticks = (since + suspended) * os.sysconf("SC_CLK_TCK") - 1
+    since_ticks = (since + suspended) * os.sysconf("SC_CLK_TCK") - 1  # /proc rounds start times down to a tick.
     for status in _started_since(since_ticks):
         with contextlib.suppress(OSError):  # The process is not a child of this thread.
             # This call neither blocks nor reaps the process.

@@ -181,7 +181,7 @@ class Supervisor:
                 self._selector.unregister(process.control)
 
         def on_output(relay: Relay) -> None:
-            if process.forward(relay) == b"":
+            if process.forward(relay) == b"":  # This is end of file. None would only mean that there is no data yet.
                 self._selector.unregister(relay.fd)
 
         self._selector.register(process.control, selectors.EVENT_READ, on_control)
@@ -202,7 +202,7 @@ class Supervisor:
     def _on_loaded(self, process: ProcessHandle) -> None:
         """Make a template that has loaded the App the current one of its group, and retire the older children."""
         process_group = self._group_of(process)
-        if process is not process_group.loading:
+        if process is not process_group.loading:  # This template was abandoned while it was loading.
             return
         for child in self._members(process_group):
             child.retire_reason = child.retire_reason or process_group.load_reason
@@ -279,7 +279,7 @@ class Supervisor:
             known = next((process for process in self._processes if process.pid == exited.si_pid), None)
             if known is not None:
                 self._reap(known)
-            else:
+            else:  # It is an orphan that a job has left.
                 os.waitpid(exited.si_pid, 0)
 
     def _reap(self, process: ProcessHandle) -> None:

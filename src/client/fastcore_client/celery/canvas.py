@@ -196,13 +196,16 @@ class chain(_Composite):
     def _steps(self) -> list[Signature]:
         """Return copies of the chain's tasks, without empty groups, that carry its arguments, options and callbacks."""
         # If all steps are empty groups, the last one is kept, so that the chain has a result.
-        steps: list[Signature] = [step for step in self.tasks if step.get("tasks") != []] or self.tasks[-1:]
+        without_empty_groups = [step for step in self.tasks if step.get("tasks") != []]
+        steps: list[Signature] = without_empty_groups or self.tasks[-1:]
         if not steps:
             return [group()]
         first_step_options = {
             name: value for name, value in self.options.items() if name not in ("link", "link_error", "task_id")
         }
-        if isinstance(self, chord):  # Its body receives the empty list of results, and shares the header's options.
+        # A chord keeps even an empty header, so that its body receives an empty list of results. The body shares the
+        # header's options, except for the delay.
+        if isinstance(self, chord):
             body_options = {
                 name: value for name, value in first_step_options.items() if name not in ("countdown", "eta")
             }
@@ -229,13 +232,15 @@ class chain(_Composite):
         parts: list[workflow.Part[Any]] = []
         steps = self._steps()
         for index, step in enumerate(steps):
+            # A group that another step follows is the header of a chord: that step waits for it.
             is_header = isinstance(step, group) and step is not steps[-1]
             previous_step = steps[index - 1] if index else None
             first_message = len(messages)
             part, parent = step.compile(messages, parent, is_awaited or is_header)
             if type(previous_step) is Signature:
                 # The previous task gets this step's ids, because it may end the chain by clearing `request.chain`.
-                messages[first_message - 1].request["chain"] = [message.id for message in messages[first_message:]]
+                previous_message = messages[first_message - 1]
+                previous_message.request["chain"] = [message.id for message in messages[first_message:]]
             if isinstance(previous_step, group) and step.options.get("link_error"):
                 # If the group fails, this step never runs, so a separate job must call its error callbacks.
                 request = {"id": parent.id, "task": step.task, "errbacks": as_list(step.options["link_error"])}

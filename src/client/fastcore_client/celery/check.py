@@ -112,6 +112,7 @@ def _check_module(tree: ast.Module) -> Iterator[tuple[int, str]]:
         if isinstance(node, ast.Import | ast.ImportFrom):
             yield from _check_import(node, names)
         elif isinstance(node, ast.Assign) and _dotted(getattr(node.value, "func", node)).endswith("Celery"):
+            # The assigned value is a call such as `Celery(...)` or `celery.Celery(...)`.
             names[_dotted(node.targets[0])] = "app"
     for node in ast.walk(tree):
         if isinstance(node, ast.Attribute):
@@ -202,6 +203,7 @@ def _check_settings(node: ast.AST) -> Iterator[tuple[int, str]]:
     """Yield the settings in `node` that have no effect or that select pickle."""
     assignments: list[tuple[object, ast.expr]] = []
     if isinstance(node, ast.Assign):
+        # Only the last part of a target such as `app.conf.task_serializer` names the setting.
         assignments = [(_dotted(target).rpartition(".")[2], node.value) for target in node.targets]
     elif isinstance(node, ast.keyword):
         assignments = [(node.arg, node.value)]

@@ -221,7 +221,8 @@ class ResultSet:
         deadline = time.monotonic() + (timeout or math.inf)
         values = []
         for result in self:
-            value = result.get(max(deadline - time.monotonic(), 0.001), propagate)
+            seconds_left = max(deadline - time.monotonic(), 0.001)  # A timeout of 0 would mean no limit.
+            value = result.get(seconds_left, propagate)
             if callback is None:
                 values.append(value)
             else:

@@ -93,6 +93,7 @@ def decode(value: Any) -> Any:
     if value.keys() != {"__type__", "__value__"}:
         return {key: decode(item) for key, item in value.items()}
     if (marker := value["__type__"]) not in _decoders:
+        # "unreadable" stands in for a value that the sender could not encode, and holds the sender's error message.
         reason = value["__value__"] if marker == "unreadable" else f"the type {marker!r} is not registered"
         raise exceptions.EncodeError(reason)
     return _decoders[marker](decode(value["__value__"]))

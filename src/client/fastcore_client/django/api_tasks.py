@@ -114,6 +114,7 @@ class Record(Struct):
         args, kwargs = _registered(job.jobtype).signature.decode(job, is_strict=False)
         record = cls(job.jobtype, call, list(args), dict(kwargs), job.created_at, failure=job.failure)
         if job.failure is not None:
+            # The broker does not record which workers ran the earlier attempts.
             record.worker_ids = [UNKNOWN_WORKER] * (job.attempt - 1)
             record.started_at = job.failure.failed_at
             record.last_attempted_at = record.started_at

@@ -137,11 +137,11 @@ class FastcoreBackend:
         except TypeError as error:
             raise TypeError(f"{path}: {error}") from None
         run_after = task.run_after
-        call = Call(
-            self.alias, int(task.priority), task.queue_name, run_after and run_after.isoformat(), api_tasks.sign(path)
-        )
+        run_after_text = run_after.isoformat() if run_after else None
+        call = Call(self.alias, int(task.priority), task.queue_name, run_after_text, api_tasks.sign(path))
         record = Record(path, call, self._api.to_plain(args), self._api.to_plain(kwargs), format_time(app.clock()))
         registered = app.tasks[path]
+        # The routes in the settings apply only if the task has not chosen a queue itself.
         route = app.settings.route(path) if task.queue_name == "default" else {}
         task_with_options = registered.options(
             queue=route.get("queue", task.queue_name),
@@ -201,6 +201,7 @@ def _find_op(jid: str) -> Operation[tuple[Record, str] | None]:
             return (record, "SUCCESSFUL") if api_tasks.load(record.task_path, record.call) else None
         if job is not None and job.attempt == _attempt(status):  # Both replies describe the same attempt.
             return _describe(job, status)
+        # The job is gone, or is a workflow step that has not started. Neither can be described.
         if job is None and (status.is_final or status.waits_for):
             return None
         # The job has changed between the two requests, or the broker has yet to import it from a transaction.

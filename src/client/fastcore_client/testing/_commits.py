@@ -29,7 +29,7 @@ def after_commit_op(connection: Any, delivery: Delivery) -> Operation[None]:
         database.require_blocking()
         if database.library == "django":
             django_commits.on_commit(connection, lambda: run(delivery()))
-        elif database.library == "sqlalchemy" and hasattr(connection, "begin_nested"):
+        elif database.library == "sqlalchemy" and hasattr(connection, "begin_nested"):  # A session or a Connection.
             _sqlalchemy_after_commit(connection, delivery)
         else:  # The drivers themselves offer no way to observe a commit.
             run(delivery())

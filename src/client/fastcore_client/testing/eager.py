@@ -274,7 +274,7 @@ class EagerMode(LocalBroker):
             self._history_bytes -= size
             if old.status.is_final:
                 self._forget(old)
-        del self.jobs[: -len(self._history)]
+        del self.jobs[: -len(self._history)]  # Keep only the newest ones, as many as the history has.
 
     def _forget(self, old: EagerJob) -> None:
         """Drop a finished job's id and uniqueness lock, and the id of its workflow if that has finished too."""
@@ -443,7 +443,7 @@ class EagerMode(LocalBroker):
         def is_decided() -> bool:
             if self._status(jid).is_final:
                 return True
-            # Only another thread can still end the job.
+            # The caller's own jobs have all run. If no other thread is running jobs, an endless wait could never end.
             is_alone = self._runs <= {run}
             return timeout == math.inf and is_alone
 

@@ -80,6 +80,7 @@ def _endpoints(methods: Methods, tracer: ApiTracer, body_limits: dict[str, int])
         for name, method in methods.table.items()
     ]
 
+    # The legacy endpoint shares the remaining attributes with the others, so it is derived from any one of them.
     endpoints.append(
         replace(
             endpoints[0],
@@ -104,12 +105,14 @@ def _transport_error(body: bytes) -> tuple[str, bytes]:
     A broadcast also fails if a retry could reach further channels, because such a caller does not read the body.
     """
     if found := _ERROR.match(body):
-        status = ERROR_STATUSES.get(int(found[1]), 500)
+        error_code = int(found[1])
+        status = ERROR_STATUSES.get(error_code, 500)
         error_object = body[len(b'{"error":') : -1]
         return falcon.code_to_http_status(status), error_object
     # Only a broadcast has `responses`, and 100 is the code of a temporary internal error.
     is_incomplete = body.startswith(b'{"result":{"responses":') and b'{"error":{"code":100,' in body
-    return falcon.HTTP_500 if is_incomplete else falcon.HTTP_200, body
+    status_line = falcon.HTTP_500 if is_incomplete else falcon.HTTP_200
+    return status_line, body
 
 
 class ErrorMode:

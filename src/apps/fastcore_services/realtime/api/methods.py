@@ -105,6 +105,7 @@ class Methods:
         if not commands:
             raise ValueError("the body must have at least one command")
         _environ.set(environ)
+        # A command may give its method as a name or as a number.
         names_by_number: dict[int | str, str] = dict(enumerate(NUMBERED.split()))
         calls: list[Command] = []
         for command in commands:
@@ -259,7 +260,8 @@ class Methods:
                 index: iter(self._responses(publications[index], outcomes[index]))
                 for index in index_by_options.values()
             }
-            # The responses are grouped by publication. Merge them back into the order of the request.
+            # The responses are grouped by publication. Merge them back into the order of the request. Each channel's
+            # plan is the index of its publication, or the error with which it was refused.
             ordered = [next(responses[plan]) if isinstance(plan, int) else _error(plan) for plan in channel_plans]
             return b'{"responses":[%s]}' % b",".join(ordered)
 
@@ -392,7 +394,8 @@ class Methods:
         """Return the command in an entry of a batch. Several are an error, because all but one would be lost."""
         named = lenient_json.lowercase_names(members).items()
         found = [(name, body) for name, body in named if name in self._batchable and bytes(body) != b"null"]
-        # `_decode` refuses both of the names below: the empty one as ambiguous, and the other as unknown.
+        # An invalid entry becomes a command that `_decode` refuses. It reports the empty name as ambiguous, and the
+        # list of members in parentheses as an unknown method.
         if len(found) > 1:
             return "", b""
         if not found:

@@ -426,6 +426,7 @@ class DocumentCache:
         entry.version = None
         load(entry.name, changes, entry.document)
         entry.version = changes.version
+        # Another worker has compacted the document. The cached copy still has the deleted content, so replace it.
         if entry.last_compacted != changes.version.last_compacted:
             self._rebuild_later(entry.name, compacts=False)
 
@@ -448,7 +449,7 @@ class DocumentCache:
             self._entries.move_to_end(room)
             while self._bytes > self._settings.memory:
                 idle = next((other for other in self._entries.values() if not other.users), entry)
-                if idle is entry:
+                if idle is entry:  # No other idle entry is left, because this one is the most recently used.
                     break
                 self._bytes -= self._entries.pop(idle.name).charged_bytes
             # If the documents in use by other rooms still exceed the memory limit, free this room's document too. It is

@@ -182,7 +182,7 @@ class Editor:
         finally:
             self._adjust_inbox_size(queued, -queued.size)
             self._reservation = None
-            if self._close_code is not None:
+            if self._close_code is not None:  # The connection has closed meanwhile, and `closed` has left this step.
                 self._rooms.leave(self, self._close_code)
 
     def _take_batch(self) -> list[Message]:
@@ -345,7 +345,7 @@ class Editor:
         self._close_code = code
         if code in TRANSPORT_FAILURES:
             self._log_refusal(code, TRANSPORT_FAILURES[code])
-        if not self._reservation:
+        if not self._reservation:  # Otherwise `_handle_inbox` is pending, and leaves the room when it has finished.
             self._rooms.leave(self, code)
 
 

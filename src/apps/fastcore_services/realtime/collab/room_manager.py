@@ -66,8 +66,10 @@ class RoomManager:
         self._relay = Relay(node.engine)
         self._rooms: dict[str, Room] = {}
         self.inbox_max = settings.limits.document
+        # A message must be able to carry a whole document, or several awareness states.
         self._message_max = max(settings.limits.document, MESSAGE_MAX_FLOOR, 4 * settings.limits.awareness)
         self._message_max += HEADER_BYTES
+        # An editor's output buffer must hold the initial sync of the largest possible stored document.
         queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
         self._connection_options = ConnectionOptions(
             **node.timeouts, queue=queue, reads_to_end=True, too_big_code=FULL_DOCUMENT
@@ -251,7 +253,8 @@ class RoomManager:
             for room in list(self._rooms.values()):
                 room.send_keepalives()
             for editor in editors:
-                if 0 < editor.permit.expires <= now:  # 0 means never.
+                # An expiry of 0 means never.
+                if 0 < editor.permit.expires <= now:
                     editor.reject(UNAUTHORIZED, EXPIRED_REASON)
 
     def _expire_documents(self) -> None:

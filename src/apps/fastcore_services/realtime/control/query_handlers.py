@@ -37,6 +37,7 @@ class QueryHandlers:
             client_ids = [client for client in client_ids if sessions[client].client.lagging]
         if details["after"]:
             client_ids = [client for client in client_ids if client > details["after"]]
+        # Pages are ordered by client ID.
         return [self._summary(sessions[client]) for client in nsmallest(details["limit"], client_ids)]
 
     def _sessions_of(self, user: str) -> Iterable[Session]:

@@ -45,10 +45,12 @@ class Rules:
             if options.channel_regex:
                 self._patterns[namespace] = Regex(options.channel_regex)
         self._max_name_length = settings.limits.channel_bytes
-        self._personal = None if settings.user_channels is None else settings.user_channels + XX
+        # The prefix of the names of personal channels.
+        self._personal = None if settings.user_channels is None else settings.user_channels + USER_SEPARATOR
 
     def options(self, channel: str) -> ChannelOptions:
         """Return a channel's options. Raises CommandError if the name is invalid or its namespace is unknown."""
+        # `isprintable` is only a fast test that saves the regex search for most names.
         if not channel or (not channel.isprintable() and _CONTROL_OR_SURROGATE.search(channel)):
             raise CommandError(BAD_REQUEST, "the channel name must not be empty or contain control characters")
         if len(channel.encode()) > self._max_name_length:
@@ -145,5 +147,6 @@ class Rules:
             # A personal channel is reserved for its user, regardless of the namespace's options.
             return [channel.removeprefix(self._personal or "")]
         if options.allow_user_limited_channels and USER_SEPARATOR in channel:
-            return channel.rpartition(USER_SEPARATOR)[2].split(",")
+            _, _, user_list = channel.rpartition(USER_SEPARATOR)
+            return user_list.split(",")
         return None

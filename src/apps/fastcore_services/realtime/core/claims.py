@@ -39,10 +39,11 @@ class Grant(msgspec.Struct, frozen=True):
         """Return the channel's `options` with this subscription's overrides (`self.override`) applied."""
         if not self.override:
             return options
-        without_history = {} if options.history_size else {"force_recovery": False, "force_positioning": False}
-        if any(map(self.override.get, without_history)):
+        # Recovery and positioning need history. Without it, they stay off even if the override turns them on.
+        forced_off = {} if options.history_size else {"force_recovery": False, "force_positioning": False}
+        if any(self.override.get(name) for name in forced_off):
             log_ignored("recovery or positioning in a channel without history")
-        return options.model_copy(update={**self.override, **without_history})
+        return options.model_copy(update={**self.override, **forced_off})
 
     def results_in(self, actual: ChannelOptions, configured: ChannelOptions) -> bool:
         """Return whether the overrides turn a channel's `configured` options into a subscription's `actual` ones."""
@@ -109,7 +110,8 @@ def check_not_expired(fields: Fields, now: float) -> None:
     The subscriptions listed under `subs` are checked in the same way.
     """
     for part in (fields, *_subs(fields).values()):
-        if 0 < (_seconds(part, "expire_at") or 0) <= now:
+        expire_at = _seconds(part, "expire_at") or 0  # 0 means never.
+        if 0 < expire_at <= now:
             raise CommandError(EXPIRED, "expire_at is in the past")
 
 

@@ -40,4 +40,6 @@ def _parse(text: str) -> IPv4Address | IPv6Address | None:
         address = ip_address(text.partition("%")[0])  # An IPv6 zone can be any text.
     except ValueError:
         return None
-    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+    if isinstance(address, IPv6Address) and address.ipv4_mapped:  # Such as ::ffff:192.0.2.1.
+        return address.ipv4_mapped
+    return address

@@ -30,8 +30,9 @@ def create_delta(source: bytes, target: bytes) -> bytes:
         probe = target[target_at : target_at + MATCH_MIN]
         # Edits usually keep the order of the content, so the next match most likely follows the last one.
         source_at = source.find(probe, source_done)
+        # `work` limits the time that a delta takes. Each search costs a constant plus the bytes that it scans.
         work += PROBE_WORK + (source_at - source_done if source_at >= 0 else len(source))
-        if source_at < 0:
+        if source_at < 0:  # Search the earlier part of the source too.
             source_at = source.find(probe, 0, source_done + MATCH_MIN)
         if source_at < 0:
             target_at += 4 + (target_at - target_done) // 4  # Take longer steps through content that is all new.
@@ -43,7 +44,7 @@ def create_delta(source: bytes, target: bytes) -> bytes:
         end = _character_boundary(target, target_at + equal_after, -1)
         source_start = source_at + start - target_at
         parts.append(_insert(target[target_done:start]))
-        parts.append(b"%s@%s," % (_integer(end - start), _integer(source_start)))
+        parts.append(b"%s@%s," % (_integer(end - start), _integer(source_start)))  # A copy is "LENGTH@OFFSET,".
         source_done = source_at + end - target_at
         target_done = end
         target_at = end

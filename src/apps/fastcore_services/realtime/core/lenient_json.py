@@ -67,7 +67,7 @@ def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
         return Raw(bytes(text).replace(b"\\n", b"").replace(b"\\r", b""))
     if not isinstance(expected, inspect.StructType | inspect.DictType):
         return text
-    if next(budget, None) is None:
+    if next(budget, None) is None:  # Each rewritten object takes one item, which limits the work for a message.
         raise ValueError("the message has too many objects to have fields that are null or invalid")
     members = {} if bytes(text) in EMPTY else _members(text)
     if isinstance(expected, inspect.DictType):
@@ -75,7 +75,8 @@ def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
     types = {field.name: field.type for field in expected.fields}
     fields = {}
     for name, value in lowercase_names(members).items():
-        # An empty value counts as absent, except in the payloads.
+        # An empty value counts as absent, except in the payloads: `data` is always kept, and `info` unless it is null
+        # or has no text at all.
         absent_values = (b"", b"null") if name == "info" else EMPTY
         if name != "data" and bytes(value) in absent_values:
             continue

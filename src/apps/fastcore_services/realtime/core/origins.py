@@ -22,7 +22,8 @@ def check_pattern(pattern: str) -> str:
     with_port = _DEFAULT_PORT.fullmatch(lowered)
     if not with_port:
         return lowered
-    return with_port[1] or with_port[2]  # Browsers omit the scheme's default port.
+    # Browsers omit the scheme's default port. The origin without it is in group 1 for HTTP, and in group 2 for HTTPS.
+    return with_port[1] or with_port[2]
 
 
 def is_origin_allowed(origin: str, host: str, patterns: Sequence[str]) -> bool:

@@ -36,10 +36,11 @@ def to_bytes(data: bytes | msgspec.Raw, binary: bool) -> bytes:
 
 def check_nesting(data: bytes) -> None:
     """Raise ValueError if the JSON text `data` is nested more than DEPTH_MAX levels deep."""
-    if data.count(b"[") + data.count(b"{") > DEPTH_MAX:
+    if data.count(b"[") + data.count(b"{") > DEPTH_MAX:  # With fewer brackets, the limit cannot be exceeded.
         # Keep only the quotes that delimit strings, and the brackets, which become steps of +1 and -1 in depth.
         unescaped = data.replace(b"\\\\", b"").replace(b'\\"', b"")
         marks = unescaped.translate(_STEPS, _OTHER_BYTES).replace(b'""', b"")
-        steps = memoryview(b"".join(marks.split(b'"')[::2])).cast("b")  # Every other part is inside a string.
+        outside_strings = marks.split(b'"')[::2]  # Every other part is inside a string.
+        steps = memoryview(b"".join(outside_strings)).cast("b")  # The bytes are read as signed numbers.
         if max(itertools.accumulate(steps, initial=0)) > DEPTH_MAX:
             raise ValueError(f"the JSON is nested too deeply; at most {DEPTH_MAX} levels are allowed")

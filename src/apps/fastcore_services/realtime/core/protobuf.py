@@ -63,7 +63,10 @@ def read_commands(data: bytes | memoryview) -> list[Command | memoryview]:
         fields = _to_builtins(message, itertools.count())
         commands.append(msgspec.convert(fields, Command))
         offset += length
-    return [*commands, memoryview(data)[offset:]] if offset < len(data) else commands
+    if offset < len(data):
+        unparsed_rest = memoryview(data)[offset:]
+        return [*commands, unparsed_rest]
+    return commands
 
 
 def read_emulation_request(data: bytes) -> EmulationRequest:
@@ -83,7 +86,8 @@ def _read_length(data: bytes | memoryview, at: int) -> tuple[int, int]:
     """Return the varint at index `at`, and the index after it."""
     length = 0
     for index, byte in enumerate(data[at : at + LENGTH_BYTES_MAX]):
-        length |= (byte & 0x7F) << 7 * index
+        # Each byte has seven bits of the number, lowest first. Its high bit is set if another byte follows.
+        length |= (byte & 0x7F) << (7 * index)
         if byte < 0x80:
             return length, at + index + 1
     raise ValueError("a command's length prefix is incomplete or too long")

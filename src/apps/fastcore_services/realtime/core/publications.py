@@ -61,7 +61,9 @@ def stored_payload(data: bytes, binary: bool) -> tuple[bytes, bytes]:
     if binary:
         return data, b',"binary":true'
     text = one_line(data).strip()
-    return text, b"" if text == data else b',"b64data":"%s"' % base64.b64encode(data)
+    if text == data:
+        return text, b""
+    return text, b',"b64data":"%s"' % base64.b64encode(data)
 
 
 def epoch_text(epoch: int) -> str:
@@ -90,4 +92,7 @@ def push_body(entry: Entry, is_numbered: bool) -> tuple[bytes, bytes]:
         body += b',"info":' + entry.info
     if entry.tags:
         body += b',"tags":' + entry.tags
-    return (body + b',"offset":', b"}}}") if is_numbered else (body + b"}}}", b"")
+    closing_braces = b"}}}"  # They close the publication, the push and the reply.
+    if is_numbered:
+        return body + b',"offset":', closing_braces
+    return body + closing_braces, b""

@@ -144,7 +144,8 @@ class Lifecycle:
         """Move the pending entries to the shared schedule. A batch that cannot be moved becomes pending again."""
         batch: list[Entry] = []
         try:
-            # Entries that the schedule has passed no longer count against their accounts' shares.
+            # Each account may have only a share of the queued entries. The schedule's lag shows which of them have
+            # been processed, and thus no longer count.
             if self._pending.has_queued:
                 now = time.monotonic()
                 self._pending.record_lag(self._schedule.lag() / 1000, now)
@@ -194,6 +195,7 @@ class Lifecycle:
         """Return the change that schedules the retry of an event, or deletes a `disconnect` event that is too old."""
         if not name.startswith(DISCONNECT):
             return name, state, GRACE_MS
+        # After its one-byte prefix, the name of a `disconnect` entry is the JSON that describes the connection.
         closed = msgspec.json.decode(name[1:], type=_Closed)
         age = now - closed.time_ms
         if age < AGE_MAX_MS:
@@ -201,7 +203,7 @@ class Lifecycle:
             delay = min(max(age, GRACE_MS), RETRY_MAX_MS)
             return name, state, delay
         self._drop(1, "the webhook has rejected them for a day")
-        return name, state, None
+        return name, state, None  # Without a delay, the entry is deleted.
 
     def _evaluate(
         self, now: int, entries: list[tuple[bytes, int, bool]]

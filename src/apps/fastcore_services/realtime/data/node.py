@@ -80,6 +80,7 @@ class Node:
         self.tokens = TokenVerifier(settings.tokens, "tokens") if settings.tokens else None
         channel_keys = settings.subscription_tokens
         self.channel_tokens = TokenVerifier(channel_keys, "subscription_tokens") if channel_keys else self.tokens
+        # Both may be the same verifier, so duplicates are removed.
         self.verifiers = [verifier for verifier in dict.fromkeys((self.tokens, self.channel_tokens)) if verifier]
         self.webhooks = WebhookClient(settings.webhooks, metrics, is_traced=settings.tracing is not None)
         self.refresher = Refresher("refresh", settings.webhooks) if settings.webhooks.refresh else None
@@ -106,7 +107,7 @@ class Node:
         self._connect_deadlines: deque[tuple[float, list[Session]]] = deque()
         """Recent sessions, grouped by the time at which they must have connected."""
         self.messenger = Messenger(engine.control)
-        ControlCommands(self)
+        ControlCommands(self)  # It registers its handlers with the messenger, which keeps it alive.
         self.user_limit = UserLimit(self)
         lifecycle = settings.webhooks.lifecycle
         self.lifecycle = Lifecycle(self, lifecycle.timeout) if lifecycle else None
@@ -189,7 +190,7 @@ class Node:
                 counts[subscription.channel] += 1
         return counts
 
-    def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = tuple) -> None:
+    def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = lambda: ()) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.
 
         This method never returns: it also disconnects late arrivals until the worker exits.
@@ -203,6 +204,7 @@ class Node:
         while True:
             remaining = {*self.sessions.values(), *self._not_connected(), *others()} - disconnected
             begin = time.monotonic()
+            # The lower bound keeps a worker with few clients from using the whole time.
             interval = max(0, end - begin) / max(DRAIN_CLIENTS_MIN, len(remaining))
             if remaining and not disconnected:
                 log.info("disconnecting %d clients over %.1f s", len(remaining), interval * len(remaining))

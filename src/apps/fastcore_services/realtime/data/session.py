@@ -346,7 +346,7 @@ class Session:
             is_connect = kind == "connect"
             if is_connect != self.awaits_connect:
                 raise DisconnectError(codes.BAD_COMMAND, "connect must be the first command, and be sent only once")
-            if kind is None or not command.id:
+            if kind is None or not command.id:  # Of the commands without a request or an ID, only a pong is valid.
                 self._handle_pong(command, kind)
                 return b""
             if ready is not None and self.pending is not None:

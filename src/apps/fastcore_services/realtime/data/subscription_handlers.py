@@ -141,6 +141,7 @@ def add_subscription(
         since = Position(request.offset, request.epoch)
     delivery = negotiate(request, options)
     cursor = _open_cursor(session, channel, options, since)
+    # The subscriptions to one channel share these two objects, which saves memory.
     channel = interned(channel)
     slot = interned(cursor.slot)
     skips_to_latest = options.slow == "latest" and options.history_size

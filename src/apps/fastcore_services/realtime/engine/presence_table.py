@@ -43,12 +43,12 @@ class PresenceTable:
 
         A list's entries are deleted from shared memory when the caller advances the iterator.
         """
-        if self._has_inherited_entries:
+        if self._has_inherited_entries:  # This worker has taken over the table of a dead one.
             self._has_inherited_entries = False
             yield self.own_entries()
             self._own_table.clear()
         for index, table in self._written_tables():
-            if index != self._index and self._try_acquire(index):
+            if index != self._index and self._try_acquire(index):  # A live worker holds the lock of its table.
                 yield _entries(table)
                 table.clear()
                 table.release_writer()

@@ -44,7 +44,7 @@ class Control:
         try:
             self.app.sdk.broker.call("CHECKPOINT", to_json({"jid": jid, "name": REVOKED, "result": True}))
         except RejectedError as error:
-            if error.code != "STALE":
+            if error.code != "STALE":  # STALE means that no worker holds the job.
                 raise
             return False
         return True

@@ -200,7 +200,7 @@ class Message:
         queues = conf.task_queues or ()
         if conf.task_queue_max_priority or any(map(_has_max_priority, queues)):
             return 128 + priority
-        return 128 - priority
+        return 128 - priority  # With Celery's other brokers, such as Redis, lower numbers run first.
 
     def _retention(self) -> float:
         """Return the seconds for which the broker keeps the result, or False if it must not keep one."""

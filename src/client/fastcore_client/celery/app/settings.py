@@ -48,7 +48,9 @@ def spellings(name: str, namespace: str | None) -> list[str]:
         return [f"{namespace.rstrip('_')}_{upper}", name]
     old = [f"CELERY_{upper.removeprefix('TASK_')}", f"CELERY_{upper}", f"CELERYD_{upper.removeprefix('WORKER_')}"]
     renamed = {"beat": f"CELERY{upper}", "broker": upper, "result": f"CELERY_TASK_{upper}"}
-    return [name, renamed.get(name.partition("_")[0], name), *old]
+    # Three families of settings had irregular old names, such as CELERYBEAT_SCHEDULE for `beat_schedule`.
+    family, _, _ = name.partition("_")
+    return [name, renamed.get(family, name), *old]
 
 
 class Settings:
@@ -88,6 +90,7 @@ class Settings:
             found = source.get(key, _MISSING) if isinstance(source, Mapping) else getattr(source, key, _MISSING)
             if found is not _MISSING:
                 return found
+        # Any name with the prefix of a Celery setting counts as one, and is None by default.
         return self._defaults.get(name) if name.startswith(PREFIXES) else self._defaults[name]
 
     def __getattr__(self, name: str) -> Any:

@@ -92,8 +92,10 @@ def new_request(attributes: Mapping[str, Any], **more: Any) -> Any:
 def read_request(job: fastcore_client.ReceivedJob, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     """Return the request for a job, given its arguments as the SDK has decoded them."""
     sent = serialization.decode(job.custom.get(MEMBER, {}))
+    # As in Celery, each header is also an attribute. A job is its own root unless the sender has named one.
+    attributes = {**sent.get("headers", {}), "root_id": job.jid, **sent}
     return new_request(
-        {**sent.get("headers", {}), "root_id": job.jid, **sent},
+        attributes,
         id=job.jid,
         correlation_id=job.jid,
         task=job.jobtype,
@@ -120,8 +122,9 @@ def _load_request(app: fastcore_client.App, job: fastcore_client.ReceivedJob) ->
     request = read_request(job, args, kwargs)
     if any(checkpoint.name == NEXT_CALL for checkpoint in job.checkpoints):
         call = serialization.decode(Steps(app, job).result(NEXT_CALL))
+        headers = call["headers"] or {}  # As in Celery, each header is also an attribute of the request.
         # The stored count of retries excludes the job's failures, which the broker counts.
-        request.update((call["headers"] or {}) | call, retries=call["retries"] + job.failures)
+        request.update(headers | call, retries=call["retries"] + job.failures)
     return request
 
 
@@ -278,6 +281,7 @@ def _call(task: "Task", request: Any) -> Any:
 def _encode_result(task: "Task", value: Any) -> Any:
     """Return the task's result in the form that the broker stores, or None if nothing will read it."""
     custom = fastcore_client.current().job.custom
+    # A result is read only if the job is tracked, or is a step of a workflow.
     if "track" not in custom and "workflow_id" not in custom:
         return None
     try:
@@ -307,6 +311,7 @@ def call_errbacks(app: Any, request: Any, error: BaseException, traceback_text: 
     """Call each error callback that takes (request, exc, traceback) here, and enqueue the others with the task's id."""
     for errback in request.errbacks or ():
         errback = app.signature(errback)
+        # A chain or a group is a subclass of Signature. It has no function to call, so it is always enqueued.
         task = app.find_task(errback.task) if type(errback) is canvas.Signature else None
         parameters = signature_of(task.run).parameters.values() if task else ()
         takes_varargs = any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters)

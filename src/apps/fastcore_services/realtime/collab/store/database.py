@@ -93,7 +93,7 @@ class Database:
         self._notifies = notifies
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
         found_format = self._format()
-        if found_format not in (0, FORMAT):
+        if found_format not in (0, FORMAT):  # A new database has the format 0.
             self._db.close()
             raise OSError(
                 f"the document database {path} has format {found_format}, but this version of fastcore requires format "

@@ -38,8 +38,8 @@ class LogSync:
         self._on_failure = on_failure
         self._thread = ThreadPool(1)
         self._lock = Semaphore()
-        self._started = 0
-        self._finished = 0
+        self._started = 0  # The number of the latest sync that has begun.
+        self._finished = 0  # The number of the latest sync that has ended.
         self._timer: gevent.Greenlet[..., None] | None = None
         self.failure: str | None = None
         """The error message of a failed fdatasync, or None. It is never cleared: the kernel drops the unwritten pages

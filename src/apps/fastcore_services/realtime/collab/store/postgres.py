@@ -164,7 +164,7 @@ class PostgresStore:
         """Yield a writer in a transaction that holds the room's advisory lock, and commit it after the block."""
         lock_statements = _timeouts() + LOCK.format(key=_lock_key(self._pool.schema, name))
         with contextlib.ExitStack() as stack:
-            if size > LARGE_BYTES:
+            if size > LARGE_BYTES:  # Such a writer holds its connection for long, so only a few may run at once.
                 stack.enter_context(self._large_writers)
             with self._operation():
                 connection = stack.enter_context(self._pool.transaction(lock_statements))
@@ -312,7 +312,7 @@ def _heartbeats(run: Run) -> Iterator[None]:
     def send() -> None:
         with contextlib.suppress(StoreUnavailableError):  # The transaction's next statement fails too.
             while not is_done.wait(HEARTBEAT_SECONDS):
-                run("SELECT", {})
+                run("SELECT", {})  # PostgreSQL accepts this as the shortest possible query.
 
     is_done = Event()
     sender = gevent.spawn(send)

@@ -45,6 +45,7 @@ class EmbeddedPresence:
     def remove_orphans(self) -> None:
         for entries in self._table.orphaned_entries():
             self._evict(entries)
+            # The worker may have died in the middle of a change to the counts, so compute them again.
             for channel in {channel.removeprefix(LEAVING) for channel, _, _ in entries}:
                 self._counts.recount(channel)
         # Once the counts have caught up, the entries that `remove` kept for them are no longer needed.

@@ -102,6 +102,7 @@ class PresenceCounts:
             while self._pending:
                 key, is_present = self._pending.popleft()
                 if is_present is None:  # `key` is a channel to recount.
+                    # A member's key identifies the user, and ends with CLIENT_BYTES that identify the client.
                     users = [member[:-CLIENT_BYTES] for member in self._members(key)]
                     self._store(key, len(users), len(set(users)))
                 elif is_present != (key in self._table):  # A repeated addition or removal must not count twice.

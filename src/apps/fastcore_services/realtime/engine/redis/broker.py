@@ -61,7 +61,8 @@ class RedisBroker:
         bytes_in_flight = 0
         for publication, own_outcomes in zip(publications, outcomes, strict=True):
             before_offset, after_offset = push_body(publication.entry, publication.history_size > 0)
-            channels_per_call = min(self._channels_per_call, WINDOW_BYTES // len(before_offset) + 1)
+            message_bytes = len(before_offset)  # This part has the payload, so it is nearly the whole message.
+            channels_per_call = min(self._channels_per_call, WINDOW_BYTES // message_bytes + 1)
             for begin in range(0, len(publication.channels), channels_per_call):
                 if channels_in_flight >= WINDOW_CHANNELS or bytes_in_flight >= WINDOW_BYTES:
                     self._execute(calls, failed_links)
@@ -71,7 +72,7 @@ class RedisBroker:
                 channels = publication.channels[begin : begin + channels_per_call]
                 calls.append(_Call(publication, channels, before_offset, after_offset, own_outcomes))
                 channels_in_flight += len(channels)
-                bytes_in_flight += len(channels) * len(before_offset)
+                bytes_in_flight += len(channels) * message_bytes
         self._execute(calls, failed_links)
         return outcomes
 
@@ -88,7 +89,9 @@ class RedisBroker:
             elif not isinstance(reply, Exception):  # A plain PUBLISH has no position.
                 call.outcomes.append((0, 0))
             elif isinstance(reply.__cause__, redis.exceptions.ClusterCrossSlotError) and len(call.channels) > 1:
-                self._channels_per_call = 1  # The address belongs to a proxy for a cluster, or to its only node.
+                # The address belongs to a proxy for a cluster, or to its only node. Neither accepts keys of several
+                # slots in one call, so each channel gets its own call from now on.
+                self._channels_per_call = 1
                 retry = msgspec.structs.replace(call.publication, channels=call.channels)
                 call.outcomes += self.publish([retry])[0]
             else:
@@ -192,6 +195,7 @@ class RedisBroker:
     def history(
         self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
     ) -> tuple[list[bytes], Position]:
+        # In a Redis stream range, "-" is the oldest entry and "+" the newest. `since` itself is excluded.
         if reverse:
             newest = "+" if since is None else since.offset - 1
             return self._read(channel, options, "XREVRANGE", newest, "-", limit)

@@ -94,6 +94,7 @@ class Cluster:
         if not self._has_slots.wait(self._timeout):
             raise EngineError(self.problems()[0])
         # By default, all nodes of a Redis Cluster refuse all keys while any slot has no primary.
+        # Any key on a reachable node therefore serves as the probe. Other errors do not concern the whole cluster.
         keys = (f"{self._prefix}:{number}".encode() for number in range(SAMPLED_SLOTS))
         key = next((key for key in keys if self.link_for(key).is_up), None)
         if key:

@@ -127,7 +127,9 @@ class RedisControl:
         self._topics.check_length(len(command))
         self._await_subscriptions()
         now = time.monotonic()
+        # The number of commands executed so far later shows whether newer ones have pushed this one out of the log.
         executions = self._executions
+        # For "new", the script marks the entry as a revocation, which its own log ID identifies.
         log_id = self._append(command, b"new" if revokes else b"")
         if revokes:
             self._revocations.append(
@@ -147,7 +149,7 @@ class RedisControl:
         """Append this worker's revocations again if a change of servers has lost them. Raises EngineError."""
         recent = self._revocations
         oldest_time = time.monotonic() - LOG_SECONDS
-        # Forget those that may have been removed from the log for their age.
+        # Forget those that the log may have dropped normally: for their age, or after LOG_MAX newer commands.
         while recent:
             oldest = recent[0]
             is_pushed_out = oldest.executions + LOG_MAX <= self._executions
@@ -202,6 +204,7 @@ class RedisControl:
         """
         with self._lock, suppress(TimeoutError), gevent.Timeout(self._topics.timeout, TimeoutError):
             self._topics.await_other_shards(CONTROL_CHANNEL)
+            # The barrier passes through the ring buffer, so it arrives after all the publications before it.
             self._has_read_barrier.clear()
             self._topics.send_locally(self.address, BARRIER)
             self._has_read_barrier.wait()

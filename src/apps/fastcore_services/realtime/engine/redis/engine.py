@@ -44,6 +44,7 @@ class RedisEngine:
         self.control = RedisControl(self._topics)
         self.presence = RedisPresence(self._topics, presence)
         self.broker = RedisBroker(fanout, self._topics, settings.cluster)
+        # The self-test uses a namespace with history if there is one, because history needs more Redis commands.
         self._tested_options = max(namespaces, key=lambda options: options.history_size)
         self._monitor = HealthMonitor(self._topics, metrics, self._self_test)
 
@@ -73,8 +74,9 @@ class RedisEngine:
         if isinstance(outcome, Exception):
             raise outcome
         self.control.leases.verify()
-        if self._tested_options.history_size:
+        if self._tested_options.history_size:  # Delete the history that the test has created.
             keys = (self._topics.key(SELF_TEST_CHANNEL, kind) for kind in (":meta", ":history"))
             self._topics.execute(SELF_TEST_CHANNEL, "DEL", *keys)
-            # Another user may have loaded the scripts, but the next primary will not have them.
+            # Check that this Redis user may load scripts. Another user may have loaded them, which would hide the
+            # missing permission until a failover.
             self._topics.execute(SELF_TEST_CHANNEL, "SCRIPT", "LOAD", scripts.RENEW.text)

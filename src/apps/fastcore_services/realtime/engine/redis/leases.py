@@ -67,6 +67,7 @@ class Leases:
         """Return for each primary the channel under whose name it keeps the leases."""
         shards = len(self._topics.servers.primaries())
         channels: dict[Link, str] = {}
+        # A name's hash decides its shard, so try the candidate names until each primary owns one.
         for channel in CHANNELS:
             channels.setdefault(self._topics.link(channel), channel)
             if len(channels) == shards:

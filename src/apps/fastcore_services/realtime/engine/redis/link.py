@@ -108,7 +108,7 @@ class Link:
         self.last_reply_time = 0.0
         self._probed_at = 0.0
         """The monotonic time at which the latest answered probe was sent, or the connection was established."""
-        self._loading = 0
+        self._loading = 0  # The number of SCRIPT LOAD commands that await their replies.
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
@@ -133,7 +133,7 @@ class Link:
 
     # --- commands ---
 
-    def send(self, *command: Any, on_reply: ReplyCallback = bool) -> None:
+    def send(self, *command: Any, on_reply: ReplyCallback = lambda reply: None) -> None:
         """Queue a command without waiting for its reply.
 
         Args:
@@ -226,6 +226,7 @@ class Link:
             # Each reply restarts the timeout, but only up to WAIT_TIMEOUTS_MAX times its length.
             silent_since = min(self.last_reply_time, began + WAIT_TIMEOUTS_MAX * self._timeout)
             seconds_left = silent_since + self._timeout - time.monotonic()
+            # Further waiting helps only while commands are pending, or are queued for a permit to read.
             is_progress_possible = self.is_busy or self._reads.locked()
             if seconds_left <= 0 or not is_progress_possible:
                 return bool(attempt(0))

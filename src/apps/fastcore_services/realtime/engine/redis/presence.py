@@ -116,7 +116,9 @@ class RedisPresence:
         with suppress(EngineError):
             self._topics.execute(channel, "EXISTS", self._topics.key(channel))
 
-    def _send(self, channel: str, command: tuple[object, ...], on_result: Callable[[Any], object] = bool) -> None:
+    def _send(
+        self, channel: str, command: tuple[object, ...], on_result: Callable[[Any], object] = lambda reply: None
+    ) -> None:
         """Send a command without waiting. `on_result` gets its reply, or None if it fails, which starts a repair."""
 
         def on_reply(reply: Any) -> None:

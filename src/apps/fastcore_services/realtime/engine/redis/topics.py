@@ -527,7 +527,8 @@ class Topics:
             lost = [topic for topic in self._lost if self.servers.link_for(topic.key).is_up]
             if lost and not self.may_subscribe():
                 continue
-            lost.sort(key=lambda topic: not topic.is_pinned)  # Pinned channels have no history.
+            # Pinned channels come first. They have no history from which missed messages could be replayed.
+            lost.sort(key=lambda topic: not topic.is_pinned)
             for begin in range(0, len(lost), RESUBSCRIBE_BATCH):
                 self._resubscribe(lost[begin : begin + RESUBSCRIBE_BATCH])
             gevent.sleep(REDIRECT_SECONDS)
