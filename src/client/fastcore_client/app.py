@@ -454,11 +454,12 @@ class App:
         """Enclose the block in the enqueue middleware, and check the changes that it has made to the jobs."""
         jobs = task_jobs(jobs)
         for job in jobs:
-            job.custom = dict(job.custom)
+            job.custom = dict(job.custom)  # A task's jobs may share one dict, which middleware must not change.
         jids = [job.jid for job in jobs]
         with apply_middleware(self._enqueue_middleware, jobs):
             for job, jid in zip(jobs, jids, strict=True):
-                if job.jid != jid:  # Middleware has chosen the id, and such an id needs a token.
+                # Middleware has chosen the id. The token lets the broker tell a resent request from another job with it.
+                if job.jid != jid:
                     job.custom |= new_enqueue_token(self.timeout)
                 values = [*job.args, *job.custom.get("kwargs", {}).values()]
                 if from_json(to_json(values)) != values:

@@ -242,7 +242,10 @@ class Decoder:
         """
         self._saw_tags = False
         try:
-            return (value, False) if is_plain(value) else (self._decode(value), self._saw_tags)
+            if is_plain(value):
+                return value, False
+            decoded = self._decode(value)  # This sets `_saw_tags` if it finds a tag.
+            return decoded, self._saw_tags
         except RecursionError:
             raise ValuePathError("the value is nested too deeply to deserialize") from None
 

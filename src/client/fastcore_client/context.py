@@ -181,7 +181,7 @@ class Context:
             run(self._progress_op(app, int(percent), desc))
         else:
             sending = loop.create_task(arun(self._progress_op(app, int(percent), desc)))
-            _progress_tasks.add(sending)
+            _progress_tasks.add(sending)  # The loop keeps only a weak reference to a task.
             sending.add_done_callback(_progress_tasks.discard)
 
     async def aprogress(self, percent: float, desc: str | None = None) -> None:

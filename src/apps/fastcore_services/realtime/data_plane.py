@@ -57,7 +57,8 @@ class DataPlaneApp:
             if origin is not None and not is_origin_allowed(origin, environ.get("HTTP_HOST", ""), self._origins):
                 response = self._refuse_origin(environ, address, is_editor)
             elif self._rooms is not None and is_editor:
-                # Any website can cause a plain GET that has cookies but no Origin. It must not reach the webhook.
+                # Validate the handshake first. Any website can cause a plain GET that has cookies but no Origin, and
+                # such a request must not reach the webhook.
                 self._upgrade_handler.negotiate(environ)
                 self._rooms.connect(environ, path.removeprefix(COLLAB_PREFIX), headers)
             elif path == WEBSOCKET_PATH:

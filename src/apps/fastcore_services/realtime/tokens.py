@@ -146,6 +146,7 @@ class TokenVerifier:
         if keys := _candidate_keys(remote.current, token):
             return keys
         digest = hash(token.signature)
+        # `_first_seen` holds the number of fetches at the time when each token first arrived.
         earlier_fetches = self._first_seen.get(digest, remote.fetches)
         self._first_seen[digest] = earlier_fetches
         remote.fetch()

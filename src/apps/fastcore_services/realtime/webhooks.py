@@ -192,7 +192,9 @@ class _Endpoint:
         self._refusal_statuses = settings.refusal_statuses
         tls = tls_context(webhook.url, settings.ca_file)
         self.connections = ConnectionPool(webhook.url, tls, is_idempotent=name not in NOT_IDEMPOTENT)
-        timeout = webhook.timeout / 1000 if name == "collab" else None  # Editors also return all at once.
+        # A timeout makes the limit on concurrent calls adapt to the latency. The collab webhook needs that like the
+        # setup webhooks, because editors also reconnect all at once.
+        timeout = webhook.timeout / 1000 if name == "collab" else None
         self._admission = shared or Admission("the application", settings.max_concurrent, timeout)
         self.monitor = CallMonitor(metrics, name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
@@ -234,8 +236,8 @@ class _Endpoint:
         if error is not None:
             detail = f"the {self._name} webhook returned the error {error.message!r}"
             raise CommandError(ErrorCode(error.code, error.message, error.temporary), detail)
-        # A webhook that grants access must return a `result`. The others may reply with an empty body instead, but
-        # not with other content, such as {"detail":"forbidden"}, which may be meant as a refusal.
+        # For the APPROVING webhooks, even an empty result grants access, so it must be explicit. The others may send
+        # an empty reply instead, but not one like {"detail":"forbidden"}, which may be meant as a refusal.
         if response.result is None and (self._name in APPROVING or _has_values(body)):
             raise ValueError("the webhook's reply must contain one of the fields `result`, `error` or `disconnect`")
         result = _decode_result(response.result or {})

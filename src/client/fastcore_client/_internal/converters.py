@@ -317,8 +317,9 @@ def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
 def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
     """Restore a Struct from its encoded state, in which "__dict__" has the attributes that are not fields."""
     others = state.pop("__dict__", {})
-    # The constructor itself reports a missing field. It gets a copy if __post_init__ could modify the values.
+    # All fields count as optional here, because the constructor itself reports a missing one.
     _check_fields(state, cls.__struct_fields__, defaults=cls.__struct_fields__)
+    # The constructor gets a copy if __post_init__ could modify the values.
     arguments = copy.deepcopy(state) if hasattr(cls, "__post_init__") else state
     value = cls(**arguments)
     # Assign the decoded field values again, because the constructor ran __post_init__, which may have changed them.

@@ -117,6 +117,7 @@ def get_loop() -> asyncio.AbstractEventLoop:
         if _loop is None:
             loop = asyncio.new_event_loop()
             _loop = loop
+            # The thread runs the loop until `stop` has removed it from `_loop`.
             _thread = threading.Thread(
                 target=run_until, args=(loop, lambda: _loop is not loop), name="fastcore_client event loop", daemon=True
             )

@@ -220,7 +220,7 @@ async def _finish(result: Any, context: Context) -> Any:
         while inspect.isawaitable(result):
             result = await result
     finally:
-        if context.is_fork:
+        if context.is_fork:  # A process that the task has forked must not go on as a worker.
             exit_process(sys.exception())
     if isinstance(result, _GENERATORS):
         raise Discard("the task returned a generator, whose body has not run; a task must not be a generator")

@@ -35,7 +35,7 @@ def log_final_failure(job: ReceivedJob, outcome: Failed) -> None:
 
 def _predict_fate(job: ReceivedJob, outcome: Failed) -> str:
     """Describe what the broker will do with a failed job. Waiting for its reply would delay the log in an outage."""
-    if job.retry == 0 and not outcome.final:
+    if job.retry == 0 and not outcome.final:  # In the Faktory protocol, 0 deletes a failed job, and -1 keeps it.
         return "is discarded"
     retries = DEFAULT_RETRIES if job.retry is None else job.retry
     if outcome.final or job.failures >= retries:

@@ -130,6 +130,7 @@ class Signature:
         """Return a job's (args, kwargs) for the task. Raises TypeError, or the codec's own errors."""
         args = job.args
         custom = job.custom
+        # The fast path: plain JSON arguments for parameters with JSON types need no decoding.
         if self._takes_json and not is_strict and _ENCODING_MEMBERS.isdisjoint(custom):
             return args, custom.get("kwargs") or _NO_KEYWORDS
         annotations = self._annotations
@@ -142,8 +143,9 @@ class Signature:
         is_typed = "codec" in custom or bool(custom.get("typed"))
 
         def restore(slot: _Slot, value: Any, is_result: bool = False) -> Any:
-            # The result of the previous workflow step may have type tags, regardless of who enqueued the workflow.
+            # Plain JSON, as from a producer in another language, is converted unless the annotation is a JSON type.
             must_match = is_strict or not (is_typed or slot.is_json)
+            # The result of the previous workflow step may have type tags, regardless of who enqueued the workflow.
             return self._decode(decoder if is_typed or is_result else None, slot, value, must_match)
 
         result_index = 0 if custom.get("takes_result") else None
@@ -254,6 +256,7 @@ class Signature:
         """Return the slot for a parameter or the result. `is_optional` also allows None, for a default of None."""
         function = inspect.unwrap(getattr(self._function, "func", self._function))  # Also unwraps functools.partial.
         module = sys.modules.get(getattr(function, "__module__", ""))
+        # A callable that is not a function has no `__globals__`, so its module supplies the names.
         namespace = getattr(function, "__globals__", None) or getattr(module, "__dict__", {})
         try:
             annotation = Any if annotation is Parameter.empty else resolve(annotation, namespace)

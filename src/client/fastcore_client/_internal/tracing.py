@@ -120,6 +120,7 @@ def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterat
     else:
         attributes["messaging.batch.message_count"] = len(jobs)
     kind = api.SpanKind.PRODUCER if operation == "send" else api.SpanKind.CONSUMER
+    # Exceptions are recorded below instead of by OpenTelemetry, because some of them are not errors.
     with api.get_tracer(TRACER).start_as_current_span(
         name, kind=kind, attributes=attributes, record_exception=False, set_status_on_exception=False
     ) as span:

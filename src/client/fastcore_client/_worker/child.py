@@ -155,7 +155,7 @@ class Child:
         runner = Runner(app, broker, group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs)
         self._runner = runner
         self._inflight = runner.inflight
-        if group.slots > 1:
+        if group.slots > 1:  # With a single slot, a job that is suspected of a crash runs alone anyway.
             runner.fetcher.divert = Suspects(runner.inflight, self._control, runner.reporter).divert
         self._pool = pool_class(app, runner.inflight, self._on_outcome)
         addresses = [
@@ -171,7 +171,7 @@ class Child:
 
     def _on_outcome(self, index: int, outcome: Outcome, started: float) -> None:
         """Report the outcome of the job at table `index`, and retire this child if it now uses too much memory."""
-        if slots.is_fork:  # Middleware has forked.
+        if slots.is_fork:  # Middleware has forked this process. Only the original one may report the outcome.
             exit_process(None)
         runner = self._runner
         table = self._inflight.table
@@ -184,6 +184,7 @@ class Child:
         if table.interruption(index) or outcome.jid in runner.cancellations.marked:
             self._kill_subprocesses(started)
         if self._memory_file is not None:
+            # The file is /proc/self/statm, whose second number is the resident size in pages.
             _, resident_pages, *_ = os.pread(self._memory_file, 100, 0).split()
             memory = int(resident_pages) * mmap.PAGESIZE
             if memory > (self._config.settings.max_memory or 0):
@@ -193,7 +194,7 @@ class Child:
     def _kill_subprocesses(self, started: float) -> None:
         """Kill the subprocesses of the job that this thread began at `started`, as far as they can be identified.
 
-        If there were any, make way for a new process, because later jobs may need them.
+        If there were any, this child retires, because later jobs may rely on the subprocesses that were killed.
         """
         if (this_process := process_tree.find(os.getpid())) is None:
             return

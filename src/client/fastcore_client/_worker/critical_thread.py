@@ -19,7 +19,8 @@ def critical_thread(work: Callable[[], None], name: str) -> threading.Thread:
     """Return an unstarted thread that exits the process if `work` raises, so that the supervisor replaces the child."""
 
     def run() -> None:
-        # Under gevent, this is a greenlet on the main thread, whose signals must stay unblocked for the tasks.
+        # Block the signals that are meant for tasks, so that the kernel delivers them to another thread. Under gevent,
+        # however, this is a greenlet on the main thread, where the tasks run too.
         is_main_thread = threading.get_native_id() == os.getpid()
         if not is_main_thread and hasattr(signal, "pthread_sigmask"):
             signal.pthread_sigmask(signal.SIG_BLOCK, TASK_SIGNALS)

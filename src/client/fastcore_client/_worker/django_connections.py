@@ -56,6 +56,7 @@ class ConnectionCleanup:
             try:
                 yield
             finally:
+                # With older versions of asgiref, the thread ends with the job, so its connections cannot be kept.
                 await sync_to_async(_clean_up)(keep=_ACCEPTS_EXECUTOR)
 
     @contextlib.asynccontextmanager

@@ -111,7 +111,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        if self.command == "GET":
+        if self.command == "GET":  # This method also serves HEAD.
             self.wfile.write(body.encode())
 
     do_HEAD = do_GET

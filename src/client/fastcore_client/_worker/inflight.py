@@ -68,7 +68,8 @@ class InFlightJobs:
         job = self.jobs[index]
         assert job is not None
         timeout_seconds = job.reserve_for or RESERVE_SECONDS
-        # The deadline must precede the end of the lease. For a short timeout, the minimum lease already ensures that.
+        # The job must be interrupted LEASE_MARGIN before its lease ends. The lease is as long as the timeout, but at
+        # least LEASE_SECONDS_MIN, so a short timeout has that margin already.
         if timeout_seconds >= LEASE_SECONDS_MIN - LEASE_MARGIN:
             timeout_seconds -= LEASE_MARGIN
         self.table.deadlines[index] = now + timeout_seconds

@@ -137,10 +137,10 @@ class JobPipe:
     def next(self, idle: Callable[[], None]) -> int:
         """Claim a job and return its index, or END. If none is queued, call `idle` and wait for one."""
         try:
-            data = os.read(self.fd, 2)
+            data = os.read(self.fd, 2)  # An index has two bytes.
         except BlockingIOError:
             idle()
-            data = os.read(self._read, 2)
+            data = os.read(self._read, 2)  # Unlike `fd`, this descriptor of the pipe blocks.
         return int.from_bytes(data, "little")
 
     def take(self, limit: int = CAPACITY) -> list[int]:

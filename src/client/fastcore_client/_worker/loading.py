@@ -26,7 +26,7 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
 
     If that fails, log the reason and exit with the status CONFIG.
     """
-    # The format is set again after the import, because importing the application may change it.
+    # The format is set before the import and again after it, because importing the application may change it.
     logformat.set_format(settings.log_format)
     try:
         instrument_if_requested(serves_requests=False)

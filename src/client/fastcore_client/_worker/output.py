@@ -38,7 +38,7 @@ class Output:
             data = data.encode(errors="backslashreplace")
         with self._changed:
             now = time.monotonic()
-            writing_since = self._writing_since or now
+            writing_since = self._writing_since or now  # It is unset while no write is in progress.
             wait_seconds = writing_since + BURST_SECONDS - now
             if self._changed.wait_for(lambda: len(self._buffer) < BUFFER_BYTES, wait_seconds):
                 self._buffer += data

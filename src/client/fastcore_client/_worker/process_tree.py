@@ -99,10 +99,10 @@ def children_of_thread(since: float) -> list[Process]:
 def _members(roots: Collection[Process], tag: str | None, since: int) -> Iterator[Process]:
     """Yield the live `roots`, the processes in their sessions or with `tag`, and the descendants of all of these."""
     candidates = {status.process.pid: status for status in _started_since(since)}
-    # A session keeps the id of its leader in use. The roots existed a moment ago, so a session with the id of one that
-    # is gone is still that root's.
+    # A session's id is the pid of its leader, and the kernel does not reuse that pid while the session exists. The
+    # session of a root that has just exited thus still counts. It does not if another process now has the root's pid.
     sessions = {root.pid for root in roots if root.pid not in candidates or candidates[root.pid].process == root}
-    marker = f"\0{TAG_VARIABLE}={tag}".encode()
+    marker = f"\0{TAG_VARIABLE}={tag}".encode()  # NUL bytes separate the variables in /proc/PID/environ.
     others_by_parent: dict[int, list[_Status]] = {}
     found = []
     for pid, status in candidates.items():
@@ -142,7 +142,7 @@ def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: in
         members -= forbidden
         if not members:
             return
-        roots |= members
+        roots |= members  # The next round must also search the sessions that these processes have started.
         for process in members:
             try:
                 os.kill(process.pid, signal.SIGKILL)

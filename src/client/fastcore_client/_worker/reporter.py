@@ -56,6 +56,7 @@ class Reporter:
     def put(self, index: int, outcome: Outcome, seconds: float) -> None:
         """Queue an outcome for reporting. Thread-safe."""
         self.put_steps(outcome)
+        # If this process dies now, the supervisor can report a success without a result from the state DONE alone.
         is_plain_success = type(outcome) is Done and outcome.result is None
         self._states[index] = DONE if is_plain_success else ENDED
         self._pending.append((index, outcome, seconds))

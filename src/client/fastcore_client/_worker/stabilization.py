@@ -16,6 +16,7 @@ class Stabilizer:
     def update(self, now: float, recommended: int) -> int:
         """Record a recommended process count at time `now`, in seconds, and return the count to use."""
         # The window holds (time, count) in decreasing order of count, so its first entry is the recent maximum.
+        # An older count that is not higher than the new one can never be the maximum again.
         while self._window and self._window[-1][1] <= recommended:
             self._window.pop()
         self._window.append((now, recommended))

@@ -209,7 +209,7 @@ class Supervisor:
         process_group.template = process_group.loading
         process_group.loading = None
         process_group.load_reason = ""
-        process_group.fork_backoff = Backoff()
+        process_group.fork_backoff = Backoff()  # The old template's failures do not count against the new one.
 
     def _handle_child_message(self, child: ChildHandle, message: messages.FromChild | None, fds: list[int]) -> None:
         """Act on a child's control message. `message` is None at end of file, and `fds` came with the message."""
@@ -226,7 +226,7 @@ class Supervisor:
         elif isinstance(message, Retiring):
             child.retire_reason = message.reason
             child.is_over_memory = message.is_over_memory
-            child.stop_requested = True
+            child.stop_requested = True  # A retiring child stops by itself.
 
     def _on_ready(self, child: ChildHandle, message: Ready) -> None:
         """Start the heartbeat of a child that has loaded the App, and announce the schedules of a new template."""
@@ -237,7 +237,7 @@ class Supervisor:
             for host, port, path, password, tls in message.brokers
         ]
         process_group.queues = message.queues
-        process_group.fork_backoff = Backoff()
+        process_group.fork_backoff = Backoff()  # A child has started, so the earlier failures no longer count.
         self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
         self._forward_crashes()
         if template.manifest and template is process_group.template:
@@ -431,6 +431,7 @@ class Supervisor:
         """
         if heartbeat.state == "terminate" and not child.retire_reason:
             child.retire_reason = "the broker requested its termination"
+        # The child holds no jobs if all entries of its table are free.
         should_exit = child.stop_requested and child.table.count(FREE) == CAPACITY
         if should_exit and child.idle_seconds(now) > EXIT_TIMEOUT_SECONDS:
             reason = "worker process did not exit after finishing its jobs"

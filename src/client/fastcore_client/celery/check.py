@@ -176,6 +176,7 @@ def _check_call(node: ast.Call) -> Iterator[tuple[int, str]]:
     """Yield the findings for a call's unsupported keyword arguments, and for the methods `chunks` and `starmap`."""
     _, _, function = _dotted(node.func).rpartition(".")
     for keyword in node.keywords:
+        # `on_message` is an option of a result's `get`. The others belong to the calls that declare or send tasks.
         functions_with_option = {"get"} if keyword.arg == "on_message" else _CALLS
         if keyword.arg in KEYWORDS and function in functions_with_option:
             yield keyword.lineno, f"the option {keyword.arg} has no equivalent: {KEYWORDS[keyword.arg]}"

@@ -80,6 +80,7 @@ def convert(value: object, kind: type[S], name: str) -> S:
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
+        # msgspec appends " - at PATH" to an error in a nested value, for which the top-level keys would be no help.
         is_unknown_key = "unknown field" in str(error) and " - at " not in str(error)
         hint = f"; the keys are {', '.join(kind.__struct_encode_fields__)}" if is_unknown_key else ""
         raise ImproperlyConfigured(f"{name} is invalid: {error}{hint}") from None

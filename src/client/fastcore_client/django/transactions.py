@@ -126,6 +126,7 @@ class Uncommitted:
                 log.info("%s not enqueued after the commit: %s", self._describe(), error)
                 return
             if isinstance(error, RejectedError | UnavailableError):
+                # The first argument is the error that the commit will raise.
                 self._report(failures[0] if failures else error, error)
             if failures is None:  # A test has called the callback itself.
                 raise

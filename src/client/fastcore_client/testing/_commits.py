@@ -138,7 +138,7 @@ def _observe_session(session: Any) -> _Savepoints:
         has_committed = False
         if transaction.nested:
             savepoints.end(is_committed)
-        elif transaction.parent is None:
+        elif transaction.parent is None:  # SQLAlchemy also reports its internal subtransactions.
             savepoints.end_transaction(is_committed)
 
     def on_create(_: Any, transaction: Any) -> None:

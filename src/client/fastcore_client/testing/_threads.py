@@ -27,7 +27,7 @@ def call_off_loop(function: Callable[[], R]) -> R:
         return contextvars.copy_context().run(_call_with_loop, function, eventloop.current_loop.get())
 
     async def call() -> R:
-        # If the caller is a task, it is blocking the loop on which async tasks normally run. They then use this new loop.
+        # If the caller is a task, it blocks the loop on which async tasks normally run. They then use this new loop.
         loop = None if running() is None else asyncio.get_running_loop()
         return await _call_in_thread(function, loop)
 

@@ -135,7 +135,7 @@ class EagerMode(LocalBroker):
                 return self._cancel(target).encode()
             case ["WORKFLOW", "RESUME", id]:
                 return self._resume(id)
-            case ["CRON", *_]:
+            case ["CRON", *_]:  # Schedules do not fire in eager mode.
                 pass
             case _:
                 raise RejectedError(f"unknown command {words[0]} in eager mode")
@@ -354,7 +354,7 @@ class EagerMode(LocalBroker):
         """Remove the next job from the run's queue and mark it as working. Return None if none is left."""
         with self._mutex:
             while run.queue:
-                *_, taken = heapq.heappop(run.queue)
+                *_, taken = heapq.heappop(run.queue)  # The other items of an entry are its sort key.
                 if not taken.status.is_final:  # The job may have been cancelled while it waited.
                     taken.status.state = "working"
                     return taken
@@ -374,11 +374,12 @@ class EagerMode(LocalBroker):
                 f"a row, and {GENERATIONS_MAX} jobs that each enqueue the next; use the test broker's simulated clock"
             )
             outcome = msgspec.structs.replace(outcome_from_error(job, error), final=True)
-        elif time.time() < _unix_time(_read_options(job).expires_at, math.inf):
+        elif time.time() < _unix_time(_read_options(job).expires_at, math.inf):  # An expired job gets no outcome.
             outcome, error = self._attempt(job)
         with self._mutex:
             self._finish(taken, outcome, error)
-            # Advancing visits every step, so it waits for the last of the workflow's jobs that are ready.
+            # Advancing a workflow visits every step, which is slow. Skip it if the next job in the queue is a ready
+            # step of the same workflow, because the last of those steps advances it anyway.
             following = run.queue[0][-1] if run.queue else taken
             if following is taken or following.workflow is not taken.workflow or following.status.state != "enqueued":
                 self._advance(taken.workflow)

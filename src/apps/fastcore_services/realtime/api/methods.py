@@ -241,6 +241,7 @@ class Methods:
         options_of = self._node.rules.options
         index_by_options: dict[int, int] = {}  # By the `id` of a namespace's options.
         channel_plans: list[int | ErrorCode] = []  # For each channel, the index of its publication, or why it has none.
+        # `in_chunks` lets other greenlets run between the chunks of a long list.
         for channel in chain.from_iterable(in_chunks(request.channels, CHUNK)):
             try:
                 options = options_of(channel)
@@ -364,7 +365,8 @@ class Methods:
     def _apply(self, commands: list[messenger.Command]) -> bytes:
         """Return once all workers have applied the commands. Raises EngineError if that is not known."""
         environ = _environ.get()
-        # After one command of this request has waited in vain, the others hardly wait.
+        # After one command of this request has timed out, the others get only a short timeout. A stuck worker would
+        # otherwise delay a batch once for each command.
         seconds = IMPATIENT_SECONDS if HAS_WAITED in environ else messenger.CONFIRM_SECONDS
         try:
             self._node.messenger.execute(commands, seconds)

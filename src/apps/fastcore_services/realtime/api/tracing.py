@@ -91,7 +91,7 @@ class ApiTracer:
         # This is the gateway's span type. `upstream` carries the channel, and the other proxy fields stay empty.
         span = Span(
             trace=int(parent.trace_id, 16),
-            span=secrets.randbits(64) or 1,
+            span=secrets.randbits(64) or 1,  # A span ID of 0 is invalid.
             parent=int(parent.span_id, 16),
             client=0,
             start=start,

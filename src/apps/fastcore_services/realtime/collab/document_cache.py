@@ -222,6 +222,7 @@ class DocumentCache:
         del stored  # Free the copy before waiting for the write.
         if free_bytes < 0:
             return error
+        # Other writes may arrive meanwhile. The update fits as long as they add no more than `free_bytes`.
         error = self._submit(room, [data], is_allowed, stored_max=stored_bytes + free_bytes)
         if not error:
             self._rebuild(room, compacts=True)
@@ -362,7 +363,7 @@ class DocumentCache:
                 snapshot, document = compact(room, stored, max(version.bytes, self._settings.limits.document))
             else:
                 document = load(room, stored, Document())
-            del stored
+            del stored  # Free the copy before waiting for the lock.
             with self._using(room) as entry, entry.lock:
                 if compacts and snapshot:
                     with self.store.locking(room) as writer:
@@ -382,8 +383,10 @@ class DocumentCache:
         `input_bytes` is the size of the input that the block will parse.
         """
         changes = self.store.read(entry.name, entry.version)
+        # After a compaction by another worker, the cached copy still has deleted content. A download must not include
+        # that, so the document is loaded from the start.
         if is_download and changes.snapshot is None and changes.version.last_compacted != entry.last_compacted:
-            entry.reset(Document(), None)  # It has deleted content that another worker's compaction has removed.
+            entry.reset(Document(), None)
             changes = self.store.read(entry.name, None)
         permit = self._permit(input_bytes + changes.size)
         must_wait = permit.locked()
@@ -410,7 +413,7 @@ class DocumentCache:
                     self._load(entry, changes)
                     yield writer
                 return
-            del changes
+            del changes  # Free the updates during the wait. They are read again below.
         with self._caught_up(entry, input_bytes), self.store.locking(entry.name, input_bytes) as writer:
             self._load(entry, writer.read(entry.name, entry.version))
             yield writer

@@ -121,7 +121,8 @@ class Room:
         known = self.position
         if known is not None:
             is_large = sum(map(len, changes.updates)) > self._ring.frame_max // 2
-            if is_large or known.document != changes.position.document or known.last < changes.after:
+            has_gap = known.document != changes.position.document or known.last < changes.after
+            if is_large or has_gap:
                 self.catch_up()
                 return
             if known.last >= changes.position.last:
@@ -204,7 +205,8 @@ class Room:
         for editor in self.editors - self.awareness.editors():
             editor.client.send(KEEPALIVE, binary=True)
         if self._skipped:
-            gevent.spawn(self._deliver_awareness, [])  # They must catch up even if no state changes.
+            # The editors that have missed awareness entries must catch up even if there are no new ones.
+            gevent.spawn(self._deliver_awareness, [])
 
     def publish_awareness(self, entries: list[Entry]) -> None:
         """Send awareness entries of this worker's editors to the room's editors on all workers."""

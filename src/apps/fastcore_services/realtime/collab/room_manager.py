@@ -231,7 +231,8 @@ class RoomManager:
         `code` is the WebSocket close code, which is counted in the metrics.
         """
         self._node.metrics.disconnected(code)
-        # A connection that has lasted for a while is not part of a loop, as when its token has expired.
+        # Delay the next attempt of an editor that the server has closed soon after it connected, because it may be in a
+        # reconnect loop. One that has lasted longer, for example until its token expired, is not.
         if code not in CLIENT_CODES and time.time() < editor.connected_at + 2 * DELAY_SECONDS:
             self.backoff.record(editor.key)
         editor.room.leave(editor)

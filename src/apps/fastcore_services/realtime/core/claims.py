@@ -110,8 +110,8 @@ def check_not_expired(fields: Fields, now: float) -> None:
     The subscriptions listed under `subs` are checked in the same way.
     """
     for part in (fields, *_subs(fields).values()):
-        expire_at = _seconds(part, "expire_at") or 0  # 0 means never.
-        if 0 < expire_at <= now:
+        # A time that is absent or 0 means never.
+        if 0 < (_seconds(part, "expire_at") or 0) <= now:
             raise CommandError(EXPIRED, "expire_at is in the past")
 
 

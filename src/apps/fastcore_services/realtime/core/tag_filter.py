@@ -102,7 +102,8 @@ def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
     if comparison == "ex":
         return lambda tags: key in tags
     if comparison == "in":
-        # A set of short strings would take 20 times the memory of the request. UTF-8 never contains the byte 0xFF.
+        # The values are joined into one string and searched there, because a set of short strings would take 20 times
+        # the memory of the request. The separator is the byte 0xFF, which UTF-8 never contains.
         values = b"\xff%s\xff" % b"\xff".join(map(str.encode, node.vals))
         return lambda tags: b"\xff%s\xff" % tags.get(key, "").encode() in values
     if text_test := _TEXT_TESTS.get(comparison):

@@ -103,7 +103,7 @@ def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
     if node.settings.webhooks.connect is not None:
         fields = {"name": request.name, "version": request.version, "channels": list(request.subs)}
         if node.webhooks.setup.is_congested:
-            session.client.resume()  # Notice if the client leaves while it waits.
+            session.client.resume()  # Keep reading the socket, to notice if the client leaves while it waits.
         principal = node.webhooks.call("connect", session, webhook_identity, request, session.received_at, **fields)
     if not principal.user and not node.settings.anonymous:
         cause = "the client sent no token" if node.settings.webhooks.connect is None else "the webhook named no user"

@@ -172,7 +172,7 @@ class Emulation:
             result = self._pending.get(message.id)
             if result is not None:
                 result.set(message.is_connected)
-        elif self._acknowledgements < PENDING_MAX:
+        elif self._acknowledgements < PENDING_MAX:  # Otherwise the commands are dropped, and their sender times out.
             is_connected = self._deliver_locally(message.session, message.data, message.is_binary)
             self._acknowledgements += 1
             # Sending may block, which a listener must not do.

@@ -38,10 +38,12 @@ class Encodings:
         """Return the options for a new client. `uses_ping_frames` selects WebSocket Ping frames for the keepalive."""
         options = self._options.get((wire, uses_ping_frames))
         if options is None:
+            # Messages are stored as the JSON that WebSocket clients receive, so only the other formats need a
+            # conversion.
             encoding = None if wire is WEBSOCKET_JSON else self._register(wire, lambda message, _: wire.write(message))
             options = ConnectionOptions(
                 **self._timeouts,  # type: ignore[arg-type]
-                text=b"" if uses_ping_frames else wire.write(PING),
+                text=b"" if uses_ping_frames else wire.write(PING),  # The message that is sent as a ping.
                 encoding=encoding,
             )
             self._options[wire, uses_ping_frames] = options

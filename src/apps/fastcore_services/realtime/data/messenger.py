@@ -96,7 +96,8 @@ class Messenger:
                 message = self._encode(request, kind, details)
                 self._control.broadcast_command(message, revokes=kind in REVOCATIONS)
                 requests.append(request)
-            # A worker that is not among these finds the commands before it delivers, so they must be sent first.
+            # The recipients are listed only after sending. Any worker that starts to deliver later reads the commands
+            # first, so it need not confirm them.
             recipients = self._control.delivering_workers()
             deadline = time.monotonic() + seconds
             replies: list[Any] = []

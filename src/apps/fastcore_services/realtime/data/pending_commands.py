@@ -67,7 +67,8 @@ class PendingCommands:
         """Append a command to the unfinished ones, and charge its memory to the client."""
         if reservation := self._session.reservation:
             reservation.add(COMMAND_BYTES)
-        channel = getattr(getattr(command, kind), "channel", "")
+        request = getattr(command, kind)
+        channel = getattr(request, "channel", "")
         pending = PendingCommand(kind, command, channel, reservation, self._session.received_at)
         self._commands.append(pending)
         return pending

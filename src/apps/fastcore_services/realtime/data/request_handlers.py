@@ -32,6 +32,8 @@ def _options(session: "Session", channel: str, action: channel_rules.Action, *, 
     """
     rules = session.node.rules
     is_subscribed = session.subscription(channel) is not None
+    # The rules for a client's channel names do not apply once it is subscribed, because the application may have chosen
+    # the name.
     options = rules.options(channel) if is_subscribed else rules.client_options(channel)
     if requires and not getattr(options, requires):
         raise CommandError(codes.NOT_AVAILABLE, f"{requires} is not set for the channel")

@@ -55,7 +55,7 @@ def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendC
     _check_can_add(session, channel)
     if request.token:
         return _subscribe(session, request, _verify_token(session, channel, request.token), received_at)
-    node.rules.require("subscribe", channel, options, session.user, False)
+    node.rules.require("subscribe", channel, options, session.user, is_subscribed=False)
     if not node.rules.needs_webhook(channel, options):
         return _subscribe(session, request, Grant(), received_at)
 

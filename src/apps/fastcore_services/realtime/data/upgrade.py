@@ -138,7 +138,9 @@ class UpgradeHandler:
 
     def _admit(self, environ: dict[str, Any], session: object, user: str) -> str:
         """Return the client's account. Enforce the connection limit with 503, so that it retries."""
-        account = caller_key(user, client_address(environ, self._settings.trusted_proxies), str(id(session)))
+        address = client_address(environ, self._settings.trusted_proxies)
+        # A client with neither a user nor an address counts as an account of its own.
+        account = caller_key(user, address, str(id(session)))
         if not self._fanout.admits(account):
             raise UpgradeRejectedError(
                 "503 Service Unavailable", "too many connections to this worker (limits.connections)"

@@ -99,10 +99,11 @@ class Message:
         options = find_route(app.conf.task_routes, name, args, kwargs, options, task) | options
         self.options = options
         queue = options.get("queue") or app.conf.task_default_queue
-        self.queue = getattr(queue, "name", queue)
+        self.queue = getattr(queue, "name", queue)  # The option may be a Queue object or a name.
         self.id = str(options.get("task_id") or new_jid())
         context = running()
-        if context is not None and context.id == self.id:  # The running job still has its id.
+        # A task may send a new call with its own id. The running job still uses that id, so the call gets another.
+        if context is not None and context.id == self.id:
             self.id = new_jid()
         start = options.get("countdown") or options.get("eta")
         self.start = to_datetime(start) if start else None

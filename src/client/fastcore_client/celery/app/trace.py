@@ -132,7 +132,8 @@ def _save_next_call(task: "Task", job: fastcore_client.ReceivedJob, call: dict[s
     """Store the call that the retry must make as a checkpoint of the job, unless only its count of retries differs."""
     sdk = task.app.sdk
     current_call = describe_call(task, _load_request(sdk, job))
-    if call | {"retries": call["retries"] - 1} != current_call:
+    call_before_retry = call | {"retries": call["retries"] - 1}
+    if call_before_retry != current_call:
         steps = Steps(sdk, job)
         # `_load_request` adds the job's failures again, which will then include this attempt.
         steps.finish(NEXT_CALL, call | {"retries": call["retries"] - job.failures - 1})
@@ -147,7 +148,7 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     context = fastcore_client.current()
     job = context.job
     request = _load_request(task.app.sdk, context.job)
-    if _is_other_weekday(job):
+    if _is_other_weekday(job):  # Cron cannot require both a day of the month and a weekday, so that is checked here.
         return None
     if any(checkpoint.name == REVOKED for checkpoint in job.checkpoints):
         task.app.sdk.broker.cancel(job.jid)

@@ -161,7 +161,8 @@ class EmbeddedBroker:
             first_offset = max(first_offset, last_offset - limit + 1)
         elif since is not None:
             first_offset = max(first_offset, since.offset + 1)
-        # The parts of the cache evict independently, so a few older publications may remain beyond a missing one.
+        # Start after the newest gap. The parts of the history's cache evict independently, so a few publications may
+        # remain that are older than a missing one.
         first_offset = self._channels.oldest(channel, head.epoch, first_offset, head.offset)
         if not reverse:
             last_offset = min(head.offset, first_offset + limit - 1)

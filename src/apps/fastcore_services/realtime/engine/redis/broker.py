@@ -127,6 +127,7 @@ class RedisBroker:
             options.history_meta_ttl,
             options.batch,
             new_epoch(),
+            # The padding lets the script compare 64-bit versions as strings.
             f"{publication.version:020d}" if publication.version else "",
             publication.version_epoch,
             IDEMPOTENCY_SECONDS if publication.key else 0,
@@ -188,7 +189,7 @@ class RedisBroker:
         if not current.epoch:
             return position, None
         is_complete = current.epoch == position.epoch and current.offset - since.offset == len(missed)
-        return current, missed if is_complete else None
+        return current, (missed if is_complete else None)
 
     # --- history ---
 
@@ -212,6 +213,7 @@ class RedisBroker:
         """
 
         def read_page(first: int | str, last: int | str, limit: int) -> tuple[list[bytes], Position, int]:
+            # The result is the page, the channel's position, and the offset at which the page ends.
             script = self._topics.read(channel, options.history_ttl, command, first, last, limit, max_bytes=PAGE_BYTES)
             offset, epoch, page, reached = self._topics.execute(channel, *script)
             return page, Position(int(offset), epoch.decode()), int(reached)
@@ -232,7 +234,8 @@ class RedisBroker:
                 page, current, reached = read_page(previous + step, last, limit - len(found))
                 if not page and step < 0 and current.epoch == position.epoch:
                     break  # The oldest publication has been read.
-                if not page or current.epoch != position.epoch or reached != previous + step * len(page):
+                is_contiguous = reached == previous + step * len(page)
+                if not page or current.epoch != position.epoch or not is_contiguous:
                     raise EngineError("the channel's history was removed while it was being read")
                 found += page
         return found, position

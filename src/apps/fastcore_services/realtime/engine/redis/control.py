@@ -79,7 +79,7 @@ class RedisControl:
         self._latest: StreamId = ()
         """While the log is being read, the cursor at which that began."""
         self._executed: OrderedDict[StreamId, None] = OrderedDict()
-        self._executions = 0
+        self._executions = 0  # The number of logged commands that this worker has executed.
         self._revocations: deque[Revocation] = deque(maxlen=LOG_MAX)
         self._lock = gevent.lock.RLock()
         self._has_read_barrier = gevent.event.Event()
@@ -169,6 +169,7 @@ class RedisControl:
         for first in messages:
             # Take all waiting messages, so that one wait for the publications covers them all.
             batch = [first, *islice(messages, messages.qsize())]
+            # A logged command, such as an unsubscribe, must not overtake the publications that were sent before it.
             if any(message.startswith(scripts.LOGGED) for message in batch):
                 self._await_publications()
             for message in batch:
@@ -213,8 +214,8 @@ class RedisControl:
         """Regularly execute the commands that this worker has missed, and repeat its revocations that were lost."""
         previous_cursor = None
         while True:
-            # While commands arrive, each one shows whether another is missing. Reading the log as well would keep the
-            # lock for as long as they do, and their queue would overflow.
+            # If the cursor has moved, commands are arriving, and each one reveals whether an earlier one is missing.
+            # The log is not read then: that would hold the lock while more arrive, and their queue would overflow.
             is_receiving = previous_cursor not in (None, self._cursor)
             if is_receiving or self._catch_up():
                 with suppress(EngineError):
@@ -256,6 +257,7 @@ class RedisControl:
         self._cursor = _parse_id(cursor)
         for entry_id, fields in page:
             _, previous_id, _, revocation, _, command = fields  # Names and values alternate.
+            # Each entry names its predecessor. If this worker has never reached that one, the log has dropped it.
             if _parse_id(previous_id) > max(self._cursor, self._latest):
                 log.error("this worker missed more than %d server API commands, and the oldest are lost", LOG_MAX)
             self._cursor = _parse_id(entry_id)

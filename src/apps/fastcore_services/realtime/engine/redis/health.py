@@ -74,7 +74,8 @@ class HealthMonitor:
         is_usable = is_connected and not error
         if is_connected and error:
             problems.append(error)
-        problems = list(dict.fromkeys([*problems, *servers.problems(), *self._topics.problems()]))
+        all_problems = [*problems, *servers.problems(), *self._topics.problems()]
+        problems = list(dict.fromkeys(all_problems))  # This removes duplicates, and keeps the order.
         now = time.monotonic()
         if is_usable:
             self._usable_at = now

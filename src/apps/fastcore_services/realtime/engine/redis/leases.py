@@ -59,7 +59,9 @@ class Leases:
         holders: set[str] = set()
         for reply in replies:
             holders.update(worker.decode() for worker in reply or ())
-        if self._worker.encode() not in control_reply:  # Redis has lost the leases.
+        # If this worker's own lease is missing, Redis has lost the leases. The placeholder, which never confirms a
+        # request, then stands for the workers that cannot be listed.
+        if self._worker.encode() not in control_reply:
             holders.add(scripts.UNKNOWN_WORKERS)
         return frozenset(holders)
 

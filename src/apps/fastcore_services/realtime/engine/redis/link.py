@@ -174,7 +174,10 @@ class Link:
         timeout.
         """
         permits = self._long_reads if is_long else self._reads
-        acquire_within = partial(permits.acquire, True)
+
+        def acquire_within(seconds: float) -> bool:
+            return permits.acquire(blocking=True, timeout=seconds)
+
         is_acquired = acquire_within(LONG_READ_WAIT_SECONDS) if is_long else self.wait(acquire_within)
         if not is_acquired:
             error_type = EngineError if self.is_up else EngineUnavailableError
@@ -288,7 +291,9 @@ class Link:
                 log.info("connected to Redis at %s", self.name)
                 self._read()
             except (*CONNECTION_ERRORS, redis.RedisError, EngineError) as error:
-                if time.monotonic() - connected_at > STABLE_SECONDS:
+                # `connected_at` is infinite if this attempt has never connected.
+                was_stable = time.monotonic() - connected_at > STABLE_SECONDS
+                if was_stable:
                     backoff = 0.0
                     logged_error = ""
                 self.error = explain(error)

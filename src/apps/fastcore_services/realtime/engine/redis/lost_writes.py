@@ -49,13 +49,15 @@ class LostWriteDetector:
 
     def _schedule_check(self) -> None:
         """Mark all remembered publications as unchecked after a change of servers, and wake `_check`."""
-        # Set the publications aside at once, because those on the new primary would replace them.
+        # Only the latest publication of each channel is remembered. Set these aside at once, before publications on
+        # the new primary replace them.
         pending = self._older | self._recent
         # An unchecked publication from another epoch takes precedence, because it may be the lost one.
         for channel, (epoch, acknowledged_at) in self._unchecked.items():
             if channel not in pending or pending[channel][0] != epoch:
                 pending[channel] = epoch, acknowledged_at
-        self._unchecked = dict(list(pending.items())[-2 * CHANNELS_MAX :])
+        unchecked_max = 2 * CHANNELS_MAX  # `_older` and `_recent` together can hold this many.
+        self._unchecked = dict(list(pending.items())[-unchecked_max:])
         self._older = {}
         self._recent = {}
         self._is_check_due.set()

@@ -117,7 +117,7 @@ class Topics:
         self._metrics = metrics
         self._prefix = settings.prefix
         self.timeout = settings.timeout / 1000
-        self.detects_rollbacks = int(settings.detect_rollbacks)
+        self.detects_rollbacks = int(settings.detect_rollbacks)  # It is 0 or 1, because it is passed to Lua scripts.
         self._topics: dict[bytes, Topic] = {}
         self._lost: set[Topic] = set()
         """The topics whose subscription must be restored."""
@@ -128,7 +128,7 @@ class Topics:
         self._topics_max = OPENED_MAX
         self.on_change: list[Callable[[], object]] = []
         """Called after each new connection and each move of slots, because Redis may have lost data. Must not block."""
-        self.before_probe: Callable[[Link], object] = bool
+        self.before_probe: Callable[[Link], object] = lambda link: None
         """Called for `LinkListener.on_probe`."""
         self.may_subscribe: Callable[[], bool] = lambda: True
         """Returns whether subscriptions may be created and restored now. May block."""
@@ -148,9 +148,10 @@ class Topics:
             gevent.sleep(0.005)
             links = list(self.servers.links())
             last_reply_at = max(started, *(link.last_reply_time for link in links))
-            # A greenlet that has just received a reply may not have sent its next command yet.
+            # A greenlet that has received a reply during the sleep may not have sent its next command yet.
             is_idle = last_reply_at <= slept_at and not any(link.is_busy for link in links)
-            if is_idle or slept_at > last_reply_at + self.timeout:
+            is_silent = slept_at > last_reply_at + self.timeout
+            if is_idle or is_silent:
                 return
 
     def key(self, channel: str, kind: str = "") -> bytes:
@@ -304,7 +305,7 @@ class Topics:
         key = self.key(channel)
         topic = self._topics.get(key)
         if topic is None:
-            topic = Topic(channel, key, self.name(channel), 0, is_pinned=True)
+            topic = Topic(channel, key, self.name(channel), history_ttl=0, is_pinned=True)
             self._topics[key] = topic
             if len(self._topics) > self._topics_max:
                 self._is_sweep_due.set()
@@ -557,8 +558,9 @@ class Topics:
             self._is_sweep_due.wait(SWEEP_SECONDS)
             used_count = 0
             for index, topic in enumerate(list(self._topics.values())):
+                # Pause after every 100 topics, so that the renewals do not delay publications.
                 if index % 100 == 99:
-                    gevent.sleep(0.005)  # Keep the renewals from delaying publications.
+                    gevent.sleep(0.005)
                 if topic.is_pinned or topic.waiters or self._has_clients(topic):
                     topic.is_idle = False
                     used_count += 1
@@ -569,7 +571,8 @@ class Topics:
                     topic.is_idle = True
                     if not topic.offset:  # Otherwise its last publication has set the TTL.
                         self._renew_epoch(topic)
-            # An early sweep needs as many new topics as are in use, which amortizes its cost.
+            # The next sweep starts early once this many topics exist. Allowing as many new topics as are in use keeps
+            # the cost of sweeping constant per topic.
             self._topics_max = len(self._topics) + max(OPENED_MAX, used_count)
             self._is_sweep_due.clear()
 
@@ -597,6 +600,7 @@ class Topics:
             # The channel table's lock timed out, so the subscriber count is unknown. Keep the Redis subscription to be
             # safe.
             return True
+        # The epoch is 0 if the channel table has no entry for the channel.
         return bool(head.epoch and self._fanout.count(head.slot))
 
 
