@@ -458,7 +458,7 @@ class App:
         jids = [job.jid for job in jobs]
         with apply_middleware(self._enqueue_middleware, jobs):
             for job, jid in zip(jobs, jids, strict=True):
-                # Middleware has chosen the id. The token lets the broker tell a resent request from another job with it.
+                # If middleware has chosen the id, a token lets the broker tell a resent request from a duplicate.
                 if job.jid != jid:
                     job.custom |= new_enqueue_token(self.timeout)
                 values = [*job.args, *job.custom.get("kwargs", {}).values()]

@@ -148,6 +148,8 @@ class Client(Commands):
             except (ConnectionLostError, UnavailableError) as error:
                 reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
             except asyncio.CancelledError:
+                # The caller has given up on a broker that has not completed the handshake. Let the next call try
+                # another one.
                 if not connection.was_opened and time.monotonic() - started >= STALLED_SECONDS:
                     self._fail_over(connection)
                 raise
@@ -168,6 +170,7 @@ class Client(Commands):
         def expire(due: float) -> None:
             """Trigger the timeout, unless there is a reason to wait longer. `due` is when this call was due."""
             nonlocal timer
+            # As long as replies are arriving on the connection for status requests, the broker gets more time.
             connection = self._async_connections.get((loop, "TRACK"))
             extra_seconds = 0.0 if connection is None else connection.responsive_until - time.monotonic()
             if loop.time() - due > LATE_SECONDS:  # The loop is busy, so the broker may not be at fault.
@@ -177,7 +180,7 @@ class Client(Commands):
             else:
                 timeout.reschedule(loop.time())
 
-        async with asyncio.timeout(None) as timeout:
+        async with asyncio.timeout(None) as timeout:  # It has no deadline until `expire` sets one.
             timer = loop.call_later(seconds, expire, loop.time() + seconds)
             try:
                 return await arun(operation)
@@ -322,6 +325,7 @@ class Client(Commands):
                 self._advance(connection)
                 connection = None
             if connection is None:
+                # This is a rare occasion, so use it to close the connections of event loops that have been closed.
                 for other in list(self._async_connections.values()):
                     other.close_if_abandoned()
                 connection = AsyncConnection(*self._connection_settings())

@@ -141,6 +141,7 @@ class Encoder:
         converter = self._types.for_class(cls)
         if converter is not None:
             return self._encode_object(converter, value, depth)
+        # An application's own codec may support further types, which then need no tag.
         if self._codec is not None and not self._is_binary and self._codec_preserves(self._codec, value):
             return value
         return self._encode_unknown(value, depth)

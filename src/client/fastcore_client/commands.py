@@ -179,7 +179,7 @@ class Commands:
             if len(jobs) == 1:
                 [job] = jobs
                 errors[job.jid] = error
-                if job.jobtype == WORKFLOW_JOBTYPE:
+                if job.jobtype == WORKFLOW_JOBTYPE:  # A workflow's own command has a higher size limit.
                     yield from self._push_large_workflow_op(job, errors)
                 return
             fits = False  # The broker's limit is lower than FRAME_BYTES.

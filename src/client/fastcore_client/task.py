@@ -188,6 +188,7 @@ class Task(Generic[P, R]):
                 raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
             jobs.append(self.build_job(args, {}))
         created = yield from self.app.send_many_op(jobs, connection)
+        # `map` builds `Handle(self, jid, is_created)` for each job without a loop in Python.
         jids = map(attrgetter("jid"), jobs)
         return Handles(map(Handle, repeat(self), jids, created))
 

@@ -115,7 +115,7 @@ class RealtimeMetrics:
             "recoveries", "Attempts to recover missed publications, by outcome", "recovered", "true", "false"
         )
         for webhook in webhooks.NAMES:
-            self.backend_calls(webhook)
+            self.backend_calls(webhook)  # The call creates the webhook's series.
         self.lifecycle_drops = metrics.counter(f"{PREFIX}_lifecycle_drops", "Lifecycle events that were dropped")
         self.publications = labelled("publications", "Messages published, by namespace", "namespace")
         self.updates = metrics.counter(f"{PREFIX}_document_updates", "Document updates stored and relayed")
@@ -148,7 +148,7 @@ class RealtimeMetrics:
         self._shared_gauges = [metrics.gauge(f"{PREFIX}_{name}", text) for name, text in SHARED_GAUGES.items()]
         self._shared_counters = [metrics.counter(f"{PREFIX}_{name}", text) for name, text in SHARED_COUNTERS.items()]
         self.rates = Rates()
-        self.idempotency_fill: Callable[[], float] = float
+        self.idempotency_fill: Callable[[], float] = lambda: 0.0
 
     def backend_calls(self, name: str) -> LabelledCounters:
         """Return the counters of a webhook by outcome. Those that alerts use are exported as 0 at once."""

@@ -190,9 +190,10 @@ class RealtimeService:
         # The gauge is summed over all workers, so 0 means that none of them accepts clients.
         if not serving_workers.value and not self._may_have_successor and not is_drain_configured:
             seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
+        # The end of the time, at most a third of it, is left for the last connections to close.
         closing_seconds = min(seconds / 3, CLOSING_SECONDS)
-        editors = self.rooms.editors if self.rooms else tuple  # Calling `tuple` returns no editors.
-        self.node.drain(seconds - closing_seconds, editors)
+        list_editors = self.rooms.editors if self.rooms else lambda: ()
+        self.node.drain(seconds - closing_seconds, list_editors)
 
     def drained(self) -> bool:
         """Return whether all requests and connections have finished after `drain`."""

@@ -56,6 +56,7 @@ def _dump_datetime(value: datetime | time) -> Any:
         value = value.replace(tzinfo=zone)
     # The text can hold an offset, but no name. `_dump_timezone` returns one item for a zone without a custom name.
     text_keeps_zone = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
+    # The text also lacks `fold`, and is not used for an offset with a fraction of a second.
     if text_keeps_zone and not value.fold and not (value.utcoffset() or timedelta()).microseconds:
         return value.isoformat()
     return [value.replace(tzinfo=None).isoformat(), zone, value.fold]
@@ -385,7 +386,7 @@ def _load_model(cls: Any, state: dict[str, Any]) -> Any:
     object.__setattr__(model, "__dict__", values | others)
     given_fields = state if fields_set is None else _require(list, fields_set)
     object.__setattr__(model, "__pydantic_fields_set__", set(given_fields))
-    # A RootModel defines these two attributes as None on its class.
+    # A RootModel defines the next two attributes as None on its class, so it needs only an actual private value.
     if not cls.__pydantic_root_model__:
         object.__setattr__(model, "__pydantic_extra__", extra)
     if not cls.__pydantic_root_model__ or private is not None:

@@ -54,7 +54,8 @@ class Schedule:
         steps = template["args"] if isinstance(self.job, Workflow) else []
         jobs = [step["job"] for step in steps if "job" in step]
         # Each run needs its own expiry time, so the absolute time is replaced by the duration.
-        for job, call in zip(jobs or [template], self._draft().calls(), strict=False):
+        call_jobs = jobs or [template]  # Unless it is a workflow, the template itself is the job of the only call.
+        for job, call in zip(call_jobs, self._draft().calls(), strict=False):
             if job.get("custom", {}).pop("expires_at", None):
                 job["custom"]["expires_in"] = call.task.job_options.expires
         for job in (template, *jobs):

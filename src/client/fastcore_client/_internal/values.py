@@ -24,6 +24,7 @@ class ValuePathError(ValueError):
 
     def inside(self, key: Any) -> Self:
         """Prepend an index, a key or a field name to the path."""
+        # The path goes into an error message, so long keys are cut, and other keys are shown only by their type.
         if type(key) is str and key.isidentifier():
             self.path.insert(0, f".{key[:100]}")
         elif type(key) is str or (type(key) is int and key.bit_length() <= 64):

@@ -42,6 +42,7 @@ class Watcher:
         self._waiters.setdefault(jid, set()).add(future)
         self._unsent[jid] = None
         if self._task is None:
+            # The task serves all waiters, so it must not inherit this caller's context variables.
             self._task = loop.create_task(self._run(), name="fastcore_client watcher", context=contextvars.Context())
         elif self._is_blocked:
             # This ends the pending WATCH, so that the next one includes the new id.

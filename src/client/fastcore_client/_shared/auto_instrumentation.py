@@ -58,7 +58,10 @@ def instrument_if_requested(*, serves_requests: bool = True) -> None:
 
 
 def _disable_malformed_exporters() -> None:
-    """Keep malformed endpoints from the SDK, whose errors quote fragments that no filter can recognize."""
+    """Turn off each OTLP exporter whose endpoint is not a valid URL.
+
+    OpenTelemetry's errors would quote parts of that URL, possibly of a password, which no log filter could recognize.
+    """
     for signal in ("TRACES", "METRICS", "LOGS"):
         variables = f"OTEL_EXPORTER_OTLP_{signal}_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"
         variable = next((name for name in variables if os.environ.get(name)), None)  # The first that is set applies.

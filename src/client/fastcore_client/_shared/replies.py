@@ -41,6 +41,7 @@ class ReplyReader:
             reply = None
         elif type_byte in b"$":
             # The line has the length of a bulk string, which follows it. `end` moves to the end of that string.
+            # The digits are counted first, because `int` refuses very long numbers.
             if not (line.isdigit() and len(line) <= 10 and int(line) <= BULK_MAX):
                 raise ProtocolError(f"the length of a bulk string must be from 0 to {BULK_MAX}, not {line[:40]!r}")
             start = end + 2

@@ -38,7 +38,9 @@ def is_well_formed(url: str) -> bool:
         parts.port  # noqa: B018 (reading it validates the port)
     except ValueError:
         return False
-    is_socket_path = parts.scheme == "unix" and not parts.netloc.rpartition("@")[2]
+    # An "@" after the host suggests a password with an unencoded "/", "?" or "#". Only two kinds of path may have one.
+    _, _, host_and_port = parts.netloc.rpartition("@")
+    is_socket_path = parts.scheme == "unix" and not host_and_port
     is_web_path = parts.scheme in ("http", "https") and _EVIDENT_HOST.fullmatch(parts.netloc)
     if "@" in parts.path and not (is_socket_path or is_web_path):
         return False

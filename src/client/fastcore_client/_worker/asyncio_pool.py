@@ -31,7 +31,10 @@ class AsyncioPool(Pool):
         self._interrupted: set[int] = set()
         """Table indexes of the `async def` jobs that have been cancelled in order to interrupt them."""
         self._busy_slots = 0
-        """Jobs whose done callback has yet to run. A late callback would stop the loop again, during its cleanup."""
+        """The number of jobs whose done callback has yet to run.
+
+        The loop stops only when this is 0, because a late callback would stop it again during its cleanup.
+        """
         self._is_waiting = False
         self._is_stopping = False
 

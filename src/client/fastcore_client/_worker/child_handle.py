@@ -275,6 +275,6 @@ class ChildHandle(ProcessHandle):
             has_jobs = self.table.count(FREE) < CAPACITY
             return Report(done, failed, released, last=not others, has_jobs=has_jobs, holds=holds)
         has_started_job = done or unfinished or any(self.table.counts)
-        if not has_started_job:
+        if not has_started_job:  # The isolated child has exited before it began its job, so requeue that.
             released = [Released(self.isolation.job.jid, self.isolation.job.token, REQUEUE_SECONDS)]
         return Report(done, failed, released, last=not others)

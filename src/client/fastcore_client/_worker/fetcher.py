@@ -115,6 +115,7 @@ class Fetcher:
                 self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311
                 shortest, longest = RETRY_DELAYS
                 pause = min(max(shortest, pause * 2), longest)
+                # The next connection's HELLO makes the broker requeue any jobs whose fetch reply was lost.
                 self._client.close()
         if self._remaining == 0:
             self._on_max_jobs()

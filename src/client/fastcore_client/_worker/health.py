@@ -164,7 +164,8 @@ class _Server(socketserver.ThreadingTCPServer):
         }
         for newer_count, (connection, deadline) in enumerate(reversed(self._deadlines.items())):
             if newer_count >= CONNECTIONS_MAX or deadline < time.monotonic():
-                with contextlib.suppress(OSError):  # SSLSocket's method is not safe while another thread reads.
+                with contextlib.suppress(OSError):
+                    # Call the base class's method, because SSLSocket's own is not safe while another thread reads.
                     socket.socket.shutdown(connection, socket.SHUT_RDWR)
         with contextlib.suppress(OSError):  # The file may be half written.
             self._load_certificate()

@@ -157,12 +157,13 @@ class Heartbeat(threading.Thread):
             elif message.done or message.failed or message.released:
                 self._client.report(message.done, message.failed, message.released)
                 for failed in message.failed:
-                    if not failed.shared:
+                    if not failed.shared:  # The broker does not count a crash that several running jobs share.
                         self._log_failure(failed)
             if isinstance(message, Report) and message.last:
                 self._client.bye()
             elif isinstance(message, Report) and message.holds is not None:
-                # A new connection's HELLO makes the broker requeue the jobs that `holds` does not list.
+                # A new connection's HELLO makes the broker requeue the jobs that `holds` does not list. The highest
+                # epoch supersedes all fetch connections of the child that has exited.
                 hello = {**self._hello, "holds": message.holds, "epoch": EPOCH_MAX}
                 with Client(self._client.addresses, wid=self._client.wid, hello=hello) as client:
                     client.beat()

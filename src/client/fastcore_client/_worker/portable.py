@@ -71,6 +71,7 @@ def serve(settings: Settings) -> int:
     if not app.hooks.run_start():
         sentry.flush()
         return FAILED
+    # The main group excludes the queues of the dedicated groups. This process serves those too.
     queues = tuple(dict.fromkeys([*(main_group.queues or app.queues), *main_group.excluded_queues]))
     wid = app.hooks.worker_id(f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}")
     hello = {"beat_timeout": settings.heartbeat_timeout}

@@ -84,7 +84,8 @@ class ProcessHandle:
         if not self.pid:
             self.control.shutdown(socket.SHUT_RDWR)  # A process that starts later exits instead of being adopted.
             return
-        # While the process exists, subprocesses that have left its session can still be found through their parent.
+        # Freeze the process first, and kill it last. As long as it exists, subprocesses that have left its session can
+        # still be found through their parent.
         os.kill(self.pid, signal.SIGSTOP)
         process_tree.kill_tree([self.process], self.tag, self.process.started, spare=self.pid)
         os.kill(self.pid, signal.SIGKILL)

@@ -57,7 +57,7 @@ def _status(pid: int) -> _Status | None:
     """Parse /proc/PID/stat, as described in proc(5). Return None if there is no such process."""
     if not has_own_proc():
         return None
-    _, _, after_name = _read(pid, "stat").rpartition(b")")
+    _, _, after_name = _read(pid, "stat").rpartition(b")")  # The name is in parentheses, and may contain any text.
     fields = after_name.split()
     if not fields:
         return None
@@ -66,7 +66,8 @@ def _status(pid: int) -> _Status | None:
     session = int(fields[3])
     threads = int(fields[17])
     start_time = int(fields[19])
-    is_alive = state not in b"ZX" or threads > 1  # Other threads may outlive the main thread.
+    # The states Z (zombie) and X (dead) describe only the main thread, which other threads may outlive.
+    is_alive = state not in b"ZX" or threads > 1
     return _Status(Process(pid, start_time), parent, session, is_alive)
 
 

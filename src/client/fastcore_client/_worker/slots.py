@@ -67,7 +67,7 @@ class Slot:
     def _take_interruption(self) -> type[BaseException] | None:
         """Return the exception that is to be raised in the current job, but only once per job."""
         index = self._index
-        if self._interrupted or index == END:
+        if self._interrupted or index == END:  # Here, END means that no job is running.
             return None
         error = self._inflight.table.interruption(index)
         self._interrupted = error is not None

@@ -251,6 +251,7 @@ class Supervisor:
         """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
         job = owner.table.read(suspect.table_index)
         assert owner.heartbeat is not None
+        # Prefer the owner's template, so that the job runs with the release that has fetched it.
         template = owner.template if owner.template in self._templates else self._group_of(owner).template
         may_start_child = not self._shutdown.has_begun and len(self.children) < self._children_max
         if fds and template and may_start_child:

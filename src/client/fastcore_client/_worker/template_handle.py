@@ -60,6 +60,7 @@ class TemplateHandle(ProcessHandle):
         if settings.broker:
             environment[messages.BROKER_VARIABLE] = settings.broker
         if path := environment.get(PATH_VARIABLE):
+            # A deploy may have switched a symlink to a new release, whose directories the new template must use.
             environment[PATH_VARIABLE] = json.dumps([_in_current_release(entry) for entry in json.loads(path)])
         try:
             working_directory, _ = _start_directories()[0]  # Unresolved, so that it follows a changed symlink.

@@ -52,6 +52,7 @@ class Backend:
         if status.state == "success":
             encoded = self.app.sdk_task("result").signature.decode_result(status.result, is_strict=False)
             value = serialization.decode(encoded)
+            # A task that has raised Ignore succeeds at the broker, with its last [state, meta] as the result.
             is_custom = type(value) is dict and value.keys() == {CUSTOM_STATE}
             return tuple(value[CUSTOM_STATE]) if is_custom else (states.SUCCESS, value)
         if status.state == "cancelled":
@@ -62,7 +63,7 @@ class Backend:
         if status.failure:
             error = serialization.restore_exception(status.failure, task_id)
             if status.state == "dead" or status.failure.get("errtype") in serialization.TIME_LIMITS:
-                if isinstance(error, exceptions.Ignore):
+                if isinstance(error, exceptions.Ignore):  # An ignored step fails only to stop its workflow.
                     return states.PENDING, None
                 return states.FAILURE, error
             # These two are not retries that the task has requested, so the job counts as still pending.
@@ -144,7 +145,8 @@ class AsyncResult:
             if (remaining := deadline - time.monotonic()) <= 0:
                 raise exceptions.TimeoutError(f"the task {self.id} did not end within {timeout} s")
             if self.app.sdk.broker.wait(str(self.id), remaining).is_final and not self.ready():
-                time.sleep(UNKNOWN_POLL_SECONDS)  # The job may be enqueued later.
+                # The wait has returned at once because the job is unknown. Poll, because it may be enqueued later.
+                time.sleep(UNKNOWN_POLL_SECONDS)
         if propagate:
             self.maybe_throw()
         return self.result

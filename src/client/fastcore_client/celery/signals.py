@@ -20,6 +20,7 @@ class Signal:
             return lambda receiver: self.connect(receiver, sender, weak, dispatch_uid)
         key = dispatch_uid or receiver
         if not any(known_key == key and known_sender is sender for known_key, known_sender, _ in self.receivers):
+            # The list is replaced instead of modified, because `send` may be iterating over it.
             self.receivers = [*self.receivers, (key, sender, receiver)]
         return receiver
 

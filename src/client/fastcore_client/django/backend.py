@@ -169,7 +169,8 @@ class FastcoreBackend:
     def _get_result_op(self, jid: str) -> Operation[Any]:
         """Return the TaskResult of a job. Raises TaskResultDoesNotExist if the id is malformed or unknown."""
         found = None
-        if isinstance(jid, str) and re.fullmatch(r"[!-~]{1,255}", jid):  # Ids often come from URLs.
+        # Ids often come from URLs, so anything but a short run of visible ASCII characters counts as unknown.
+        if isinstance(jid, str) and re.fullmatch(r"[!-~]{1,255}", jid):
             found = yield from _find_op(jid)
         if found is None:
             raise self._api.exceptions.TaskResultDoesNotExist(jid)

@@ -82,7 +82,7 @@ class EagerMode(LocalBroker):
         request = b"%b %b" % (command.encode(), argument)
         _check_size(request)
         has_subcommand = argument[:1].isalpha()  # JSON starts with a bracket instead.
-        words = request.decode().split(" ", 2 if has_subcommand else 1)
+        words = request.decode().split(" ", maxsplit=2 if has_subcommand else 1)
         with self._mutex:
             reply = self._execute(words)
         if reply is None or isinstance(reply, bytes):
@@ -292,7 +292,7 @@ class EagerMode(LocalBroker):
 
         `state` replaces the usual state, "scheduled" or "enqueued".
         """
-        # The counts grow along each line of descent, so that `_process` can end an endless one.
+        # A job inherits both counts from the job that has enqueued it, so that `_process` can stop an endless chain.
         parent = _parent.get() or waiting
         waiting.generations = parent.generations + 1
         waiting.delays = parent.delays + 1 if start else parent.delays
@@ -302,6 +302,7 @@ class EagerMode(LocalBroker):
             priority = _read_options(waiting.job).priority
             if priority is None:
                 priority = DEFAULT_PRIORITY
+            # The heap yields the earliest start first, then the highest priority, and then the oldest entry.
             entry = start, -priority, next(self._sequence), waiting
             run = self._run() or self._held
             heapq.heappush(run.queue, entry)
@@ -468,9 +469,10 @@ def _check_options(custom: dict[str, Any]) -> None:
     try:
         options = msgspec.convert(custom, Custom)
     except msgspec.ValidationError as error:
+        # The broker's message gives the path from the job, not from its `custom` object.
         raise RejectedError(str(error).replace("`$", "`$.custom")) from None
     try:
-        _unix_time(options.expires_at, 0.0)
+        _unix_time(options.expires_at, 0.0)  # This only checks the format.
     except ValueError:
         raise RejectedError("Expected an RFC 3339 time - at `$.custom.expires_at`") from None
 

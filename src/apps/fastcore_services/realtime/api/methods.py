@@ -436,7 +436,7 @@ def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
     tags = encode(request.tags) if request.tags else b""
     if request.delta:
         extra += USE_DELTA
-    return Entry(data, b"", tags, extra=extra)
+    return Entry(data, info=b"", tags=tags, extra=extra)
 
 
 def _error(error: ErrorCode) -> bytes:

@@ -139,6 +139,7 @@ class Awareness:
         owned_count: int | None = None
         for entry in entries:
             client = self._clients.get(entry.client_id)
+            # `sender` is the connection whose share the entry counts toward, if any.
             sender = None if entry.client_id == own_id else editor
             if client is None:
                 if entry.state == REMOVED or len(self._clients) >= ROOM_CLIENT_IDS_MAX:
@@ -149,13 +150,14 @@ class Awareness:
                     if owned_count >= CLIENT_IDS_MAX:
                         continue
                     owned_count += 1
-                client = ClientState(entry, editor, now, 0)
+                client = ClientState(entry, editor, now, echo_bytes=0)
                 if not self._store(client, entry, sender):
                     continue
             elif entry.clock > client.entry.clock:
                 was_removed = client.entry.state == REMOVED
                 if not self._store(client, entry, sender):
                     continue
+                # Editors also pass on the entries of others, so a newer entry changes the owner only in these cases.
                 if editor is None or is_first or was_removed:
                     client.editor = editor
                 client.updated_at = now

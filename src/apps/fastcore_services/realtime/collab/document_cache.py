@@ -161,6 +161,7 @@ class DocumentCache:
             if known.last >= version.last_compacted:
                 missed = self.store.read(room, version._replace(last=known.last))
                 if missed.snapshot is None:
+                    # The store may have gained further updates, which the cached document does not have yet.
                     update = entry.document.extract(missed.updates[: version.last - known.last])
                     return Changes(known.last, version.position, [update])
             return Changes(0, version.position, [entry.document.diff()])  # The missed updates have been compacted.

@@ -39,7 +39,8 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
         # The real headers of the handshake take precedence over the emulated ones.
         session.headers = {**_emulated_headers(session, request), **session.headers}
     if node.admission and node.admission.is_congested:
-        session.client.resume()  # Notice if the client leaves while it waits.
+        session.client.resume()  # Keep reading the socket, to notice if the client leaves while it waits.
+        # The user is not known yet, so the client waits under its address.
         node.admission.await_turn(caller_key("", session.address, session.id), session.received_at)
     principal = _authenticate(session, request)
     if session.client.closing:  # The client disconnected during authentication.
@@ -124,7 +125,7 @@ def _verify_token(session: "Session", token: str) -> Identity:
             raise DisconnectError(codes.INVALID_TOKEN, detail) from None
         if session.awaits_connect:
             raise CommandError(codes.TOKEN_EXPIRED, detail) from None
-        # Clients give up if a refresh fails with error 109, but reconnect with a new token after this close code.
+        # Clients give up if a refresh fails with TOKEN_EXPIRED, but reconnect with a new token after this close code.
         raise DisconnectError(codes.CONNECTION_EXPIRED, detail) from None
 
 
@@ -172,6 +173,7 @@ def _may_request(session: "Session", channel: str) -> bool:
     rules = session.node.rules
     try:
         options = rules.client_options(channel)
+        # The last argument is `is_subscribed`.
         rules.require("subscribe", channel, options, session.user, False)
         if rules.needs_webhook(channel, options):
             raise CommandError(codes.PERMISSION_DENIED, "the subscribe webhook is not called for the subs of connect")

@@ -210,7 +210,8 @@ class Lifecycle:
     ) -> tuple[list[Any], list[ScheduleChange], list[ScheduleChange]]:
         """Return the events for `entries`, and the changes to make before they are sent and once they are acknowledged.
 
-        The former keep an entry with an event due, so that it is evaluated again if the call fails or this worker dies.
+        An entry that has an event stays due until the event is acknowledged. It is thus evaluated again if the call
+        fails or this worker dies.
         """
         events: list[Any] = []
         changes_before_send: list[ScheduleChange] = []
@@ -219,11 +220,12 @@ class Lifecycle:
         last_connected = cache(self._node.user_limit.last_connected)
         for name, state, is_touched in entries:
             if name.startswith(DISCONNECT):
-                closed = msgspec.json.decode(name[1:], type=_Closed)
+                event_json = name[1:]  # The rest of the name, after its one-byte prefix, is the event itself.
+                closed = msgspec.json.decode(event_json, type=_Closed)
                 has_reconnected = closed.user and last_connected(closed.user) >= closed.time_ms
                 # An empty type means that there is no event to send.
                 event_type = "" if has_reconnected else "disconnect"
-                event: Any = Raw(name[1:])
+                event: Any = Raw(event_json)
                 change: ScheduleChange = (name, NEW, None)  # The delay None deletes the entry.
             else:
                 event_type, change = advance(name, state, is_touched, lifetimes[name.decode()])
@@ -232,7 +234,7 @@ class Lifecycle:
                 events.append(event)
                 changes_after_send.append(change)
                 pending_state = VACATING if event_type == "vacated" else NEW
-                changes_before_send.append((name, pending_state, 0))
+                changes_before_send.append((name, pending_state, 0))  # The delay 0 keeps the entry due.
             else:
                 changes_before_send.append(change)
         return events, changes_before_send, changes_after_send

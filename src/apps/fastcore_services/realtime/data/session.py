@@ -222,6 +222,7 @@ class Session:
     def message(self, data: bytes, is_binary: bool) -> None:
         """Execute the commands in a message from the client."""
         # Payloads are forwarded unparsed in text messages, so JSON must be valid UTF-8 in a binary message too.
+        # Dropping the invalid bytes changes the data only if there are any.
         if is_binary and not self.wire.is_binary and data.decode(errors="ignore").encode() != data:
             self.disconnect(codes.INAPPROPRIATE_PROTOCOL, "a JSON client sent a binary message that is not UTF-8")
             return
@@ -274,7 +275,7 @@ class Session:
             commands.clear()
             self._flush_replies(replies)
             self._refuse(error.close_reason)
-        # A backlog within the limit counts as none. Work that is left, or a backlog, keeps the socket paused.
+        # The socket stays paused while commands are left, or while the client has more than UNREAD_BYTES to read.
         backlog_bytes = self.client.unread if self.client.unread > UNREAD_BYTES else 0
         if not self.client.closing and (commands or ready_pending or backlog_bytes):
             self.client.pause()
@@ -324,8 +325,8 @@ class Session:
         """Wait until a throttled client may continue, then queue its remaining `commands` for execution.
 
         This yields the CPU to other clients. If the client had a backlog of `unread` reply bytes, it also waits until
-        the client has read them. This is not an operation, so that a client cannot hold up a server-side unsubscribe
-        by not reading.
+        the client has read them. The wait is outside the session's queue of operations, so that a client cannot hold up
+        a server-side unsubscribe by not reading.
         """
         time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:

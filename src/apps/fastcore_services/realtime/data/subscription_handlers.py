@@ -55,7 +55,8 @@ def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendC
     _check_can_add(session, channel)
     if request.token:
         return _subscribe(session, request, _verify_token(session, channel, request.token), received_at)
-    node.rules.require("subscribe", channel, options, session.user, is_subscribed=False)
+    # The last argument is `is_subscribed`.
+    node.rules.require("subscribe", channel, options, session.user, False)
     if not node.rules.needs_webhook(channel, options):
         return _subscribe(session, request, Grant(), received_at)
 
@@ -308,7 +309,7 @@ def update_presence(session: "Session", subscription: Subscription) -> None:
         info = session.client_info(subscription)
         try:
             session.node.engine.presence.add(presence_set, session.id, info, wait=False, account=session.account)
-        except EngineError as error:  # The client's entries would keep the old info.
+        except EngineError as error:  # The entry would keep the old info, so the client must reconnect.
             raise DisconnectError(codes.SERVER_ERROR, str(error)) from None
 
 

@@ -36,7 +36,8 @@ class Control:
             if outcome != "unknown" and job is not None:
                 args, kwargs = self.app.sdk_task(job.jobtype).signature.decode(job, is_strict=False)
                 request = read_request(job, args, kwargs)
-                signal_arguments = {"terminated": outcome == "told", "signum": None, "expired": False}
+                was_running = outcome == "told"
+                signal_arguments = {"terminated": was_running, "signum": None, "expired": False}
                 signals.task_revoked.send(self.app.find_task(job.jobtype), request=request, **signal_arguments)
 
     def _mark_if_running(self, jid: str) -> bool:

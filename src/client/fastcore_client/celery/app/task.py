@@ -266,6 +266,8 @@ class Task:
         if not self.app.conf.task_always_eager:
             return self.app.send_task(self.name, args, kwargs, task_type=self, **options)
         if not serialization.keeps_types(options.get("serializer", self.serializer)):
+            # An eager call gets its arguments through a round trip, so that they have the types that a worker would
+            # see.
             args, kwargs = map(serialization.decode, encode_call(self, self.name, args, kwargs))
         return self.apply(args, kwargs, **options)
 

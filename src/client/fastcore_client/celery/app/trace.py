@@ -233,7 +233,7 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
             state = states.REJECTED
             value = error
         except Exception as error:
-            if propagates or isinstance(error, fastcore_client.Snooze):
+            if propagates or isinstance(error, fastcore_client.Snooze):  # Snooze only postpones the job.
                 raise
             state = states.RETRY if isinstance(error, exceptions.Retry) else states.FAILURE
             value = error

@@ -42,7 +42,7 @@ class PresenceCounts:
 
     def __init__(self, region: Region, size: int):
         existing = region.sections().get(SECTION)
-        self._size = size if existing is None else existing.size
+        self._size = size if existing is None else existing.size  # After a reload, the table keeps its old size.
         self._table: SharedSkipList[bytes] = SharedSkipList(region, SECTION, self._size, key=bytes)
         self._pending: deque[tuple[bytes, bool | None]] = deque()
         """Changes that wait for the table's lock: (member key, True) adds a client, (member key, False) removes one,
@@ -66,7 +66,7 @@ class PresenceCounts:
         """
         if self._table.nbytes > self._size * FILL_MAX or len(self._pending) >= PENDING_MAX:
             raise SkipListFullError
-        self._submit(_member(channel, client, info), True)
+        self._submit(_member(channel, client, info), is_present=True)
 
     def remove(self, channel: str, client: str, info: bytes) -> None:
         self._submit(_member(channel, client, info), False)

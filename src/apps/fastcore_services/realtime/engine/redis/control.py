@@ -275,6 +275,7 @@ class RedisControl:
             return False
         self._executed[first_id] = None
         self._executions += 1
+        # A command can arrive again only while it is in the log or in the queue, so older IDs are forgotten.
         if len(self._executed) > LOG_MAX + QUEUE_MAX:
             self._executed.popitem(last=False)
         return True

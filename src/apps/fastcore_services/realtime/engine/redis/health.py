@@ -152,5 +152,6 @@ class HealthMonitor:
             recently = time.monotonic() - CHECK_SECONDS
             links = self._topics.servers.links()
             is_replying = all(link.last_reply_time > recently for link in links if link.is_busy)
-            return previous if isinstance(error, EngineBusyError) and is_replying else explain(error)
+            has_only_waited = isinstance(error, EngineBusyError) and is_replying
+            return previous if has_only_waited else explain(error)
         return ""

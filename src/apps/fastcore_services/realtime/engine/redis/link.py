@@ -248,7 +248,8 @@ class Link:
             "socket_connect_timeout": self._timeout,
         }
         self.name = address(options)
-        self._connection = options.pop("connection_class", redis.Connection)(**options)
+        connection_class = options.pop("connection_class", redis.Connection)
+        self._connection = connection_class(**options)
         self._connection.connect()
         self._connection.send_command("HELLO")
         self._check_server(self._connection.read_response())
@@ -374,7 +375,8 @@ class Link:
 
     def _handle_reply(self, reply: Any) -> None:
         """Pass a reply to the callback of the oldest pending command, because Redis replies in order."""
-        if isinstance(reply, redis.exceptions.NoScriptError) and not self._loading:  # A client has run SCRIPT FLUSH.
+        # NOSCRIPT means that another client has run SCRIPT FLUSH. Load the scripts again, unless that is under way.
+        if isinstance(reply, redis.exceptions.NoScriptError) and not self._loading:
             self._load_scripts()
         if isinstance(reply, Exception):
             _, command = self._pending[0]

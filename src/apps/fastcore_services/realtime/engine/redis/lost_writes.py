@@ -74,7 +74,8 @@ class LostWriteDetector:
                 if is_same_epoch is None:  # The command has failed, so the channel stays unchecked.
                     continue
                 acknowledgement = self._unchecked.pop(channel)
-                # The reply may come from the replaced primary, so check again after the next change.
+                # An unchanged epoch may have been reported by a primary that is being replaced. Remember the
+                # publication, so that it is checked again after the next change, unless the channel has a newer one.
                 if is_same_epoch and channel not in self._recent and channel not in self._older:
                     self._remember(channel, acknowledgement)
 

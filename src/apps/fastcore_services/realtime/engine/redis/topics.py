@@ -249,7 +249,8 @@ class Topics:
         A reply follows the earlier messages on its connection. A server that is down or silent is given up on.
         """
         others = set(self.servers.primaries()) - {self.link(channel)}
-        for replies in [link.send_all([("HELLO",)]) for link in others]:
+        pending_replies = [link.send_all([("HELLO",)]) for link in others]  # Any command would do as the probe.
+        for replies in pending_replies:
             replies.wait()
 
     def send_command(self, channel: str, message: bytes, delay: int = 0) -> tuple[object, ...]:
@@ -545,8 +546,8 @@ class Topics:
                 channel_by_link[link] = topic.channel
                 with suppress(EngineError):
                     self._subscribe(topic)
-        # Wait until each server has replied, not until the subscriptions are active: those that keep failing must not
-        # delay the next batch.
+        # Redis replies in order, so the reply to HELLO shows that a server has processed the commands above. Waiting
+        # for the subscriptions to be active instead would let those that keep failing delay the next batch.
         self.execute_all((channel, ("HELLO",)) for channel in channel_by_link.values())
 
     def _sweep_idle(self) -> None:
