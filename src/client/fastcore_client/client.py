@@ -325,7 +325,7 @@ class Client(Commands):
                 self._advance(connection)
                 connection = None
             if connection is None:
-                # This is a rare occasion, so use it to close the connections of event loops that have been closed.
+                # Before opening another connection, close those whose event loops have been closed.
                 for other in list(self._async_connections.values()):
                     other.close_if_abandoned()
                 connection = AsyncConnection(*self._connection_settings())

@@ -138,8 +138,8 @@ class Signature(dict[str, Any]):
         # The delay of a later step starts when the previous one has ended.
         countdown = self.options.get("countdown") if parent else None
         delay = countdown or message.start
-        chord = is_awaited or None  # None leaves the attribute out of the job.
-        return message.publish(chord=chord, delay=delay), message.result
+        # Unlike False, None leaves the attribute `chord` out of the job.
+        return message.publish(chord=is_awaited or None, delay=delay), message.result
 
     type = property(lambda self: self.app.find_task(self.task) or self.app.registry[self.task])
 

@@ -87,8 +87,8 @@ class DjangoApp(App):
             if self._settings is not None:
                 return self._settings
             settings = read_settings()
-            project_package, _, _ = os.environ.get("DJANGO_SETTINGS_MODULE", "django").partition(".")
-            self.name = settings.name or project_package
+            # The default name is that of the project's top-level package.
+            self.name = settings.name or os.environ.get("DJANGO_SETTINGS_MODULE", "django").partition(".")[0]
             self.timeout = settings.timeout
             self._schema = configured_schema(settings.schema)
             self._codecs = {"msgpack": MSGPACK, **settings.codecs}

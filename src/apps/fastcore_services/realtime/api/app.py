@@ -50,8 +50,8 @@ class ServerApi:
         name = self._names.get(environ["PATH_INFO"])
         length = int(environ.get("CONTENT_LENGTH") or 0)
         is_usual = name and environ["REQUEST_METHOD"] == "POST" and "HTTP_TRACEPARENT" not in environ
-        has_valid_length = 0 < length <= BODY_BYTES
-        is_direct = is_usual and has_valid_length and self._guard.accepts(environ.get("HTTP_X_API_KEY", ""))
+        has_usual_body = is_usual and 0 < length <= BODY_BYTES
+        is_direct = has_usual_body and self._guard.accepts(environ.get("HTTP_X_API_KEY", ""))
         if not is_direct:
             return self._falcon(environ, start_response)
         status = "200 OK"

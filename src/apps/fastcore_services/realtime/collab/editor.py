@@ -122,8 +122,8 @@ class Editor:
             if not is_binary:
                 raise MalformedError("Yjs messages must be binary, not text")
             messages = list(read_messages(data))
-            kinds = [message.kind for message in messages]
-            is_cheap = len(data) <= INLINE_BYTES and kinds in ([], [AWARENESS])
+            # A message is cheap if it is small, and holds at most one awareness update and nothing else.
+            is_cheap = len(data) <= INLINE_BYTES and [message.kind for message in messages] in ([], [AWARENESS])
             # A reservation means that earlier messages are queued, which this one must not overtake.
             if is_cheap and not self._reservation and not self._time_slice.is_used_up:
                 for message in messages:

@@ -121,8 +121,8 @@ class Room:
         known = self.position
         if known is not None:
             is_large = sum(map(len, changes.updates)) > self._ring.frame_max // 2
-            has_gap = known.document != changes.position.document or known.last < changes.after
-            if is_large or has_gap:
+            # Updates of another document, or updates that follow a gap, cannot be delivered as they are.
+            if is_large or known.document != changes.position.document or known.last < changes.after:
                 self.catch_up()
                 return
             if known.last >= changes.position.last:

@@ -234,8 +234,8 @@ class RedisBroker:
                 page, current, reached = read_page(previous + step, last, limit - len(found))
                 if not page and step < 0 and current.epoch == position.epoch:
                     break  # The oldest publication has been read.
-                is_contiguous = reached == previous + step * len(page)
-                if not page or current.epoch != position.epoch or not is_contiguous:
+                # Offsets are consecutive, so a page without a gap ends `len(page)` steps after the previous one.
+                if not page or current.epoch != position.epoch or reached != previous + step * len(page):
                     raise EngineError("the channel's history was removed while it was being read")
                 found += page
         return found, position

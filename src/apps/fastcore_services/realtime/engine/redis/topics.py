@@ -150,8 +150,7 @@ class Topics:
             last_reply_at = max(started, *(link.last_reply_time for link in links))
             # A greenlet that has received a reply during the sleep may not have sent its next command yet.
             is_idle = last_reply_at <= slept_at and not any(link.is_busy for link in links)
-            is_silent = slept_at > last_reply_at + self.timeout
-            if is_idle or is_silent:
+            if is_idle or slept_at > last_reply_at + self.timeout:
                 return
 
     def key(self, channel: str, kind: str = "") -> bytes:
