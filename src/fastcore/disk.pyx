@@ -45,7 +45,7 @@ cdef bytes encode_name(object name, bint root=False):
     """Validate and encode a file name. Absolute paths and '..' are rejected so that names stay inside the root."""
     if not isinstance(name, str):
         raise TypeError(f"file name must be a str, not {type(name).__name__}")
-    if name == "" and root:
+    if name == "" and root:  # With `root`, the empty name stands for the root directory.
         return b""
     parts = name.split("/")
     if len(parts) > 2 or "\0" in name or any(part in ("", ".", "..") for part in parts):
@@ -175,7 +175,7 @@ cdef class Disk:
     def list(self, directory=""):
         """Return the sorted names in a directory, by default the root."""
         cdef fc_disk *disk = self.handle()
-        cdef bytes name = encode_name(directory, True)
+        cdef bytes name = encode_name(directory, root=True)
         cdef const char *c_name = name
         cdef list names = []
         cdef void *ctx = <void *>names
@@ -203,7 +203,7 @@ cdef class Disk:
 
     def sync_dir(self, directory=""):
         """Make file creations, renames and removals in a directory (by default the root) durable."""
-        self.name_call(fc_disk_sync_dir, encode_name(directory, True))
+        self.name_call(fc_disk_sync_dir, encode_name(directory, root=True))
 
     def close(self):
         """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""

@@ -92,10 +92,11 @@ cdef class Rendezvous:
         cdef bytes name
         if len(nodes) > NODES_MAX:
             raise ValueError(f"the number of nodes must be at most {NODES_MAX}, not {len(nodes)}")
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         cdef double *weights = <double *>malloc((n + 1) * sizeof(double))
         cdef uint64_t *ids = <uint64_t *>malloc((n + 1) * sizeof(uint64_t))
         # The `finally` block frees the new arrays after an error, and the previous ones after success.
-        cdef fc_rendezvous_nodes to_free = fc_rendezvous_nodes(ids, weights, n, True)
+        cdef fc_rendezvous_nodes to_free = fc_rendezvous_nodes(id=ids, weight=weights, n=n, equal=True)
         try:
             if weights == NULL or ids == NULL:
                 raise MemoryError
@@ -152,11 +153,13 @@ cdef class Rendezvous:
             raise ValueError(f"the number of nodes to look up must be non-negative, not {n}")
         cdef uint32_t i
         cdef uint32_t limit = <uint32_t>min(n, self.table.n)
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         cdef fc_rendezvous_pick *picks = <fc_rendezvous_pick *>malloc((limit + 1) * sizeof(fc_rendezvous_pick))
         if picks == NULL:
             raise MemoryError
         try:
             names = self.names
+            # The third argument is a node to exclude. `table.n` is not a valid index, so none is excluded.
             limit = fc_rendezvous_find_n(&self.table, key_hash, self.table.n, picks, limit)
             return [names[picks[i].node] for i in range(limit)]
         finally:

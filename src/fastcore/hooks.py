@@ -151,7 +151,7 @@ class _Message:
                 self._declares_body |= lower in ("content-length", "transfer-encoding")
             else:
                 self.headers._fields.append((name, value.strip(" \t")))
-        self._original = self.headers.fields(), body
+        self._original = self.headers.fields(), body  # A comparison with this shows whether a hook has changed them.
         self._body = body
 
     @property
@@ -184,8 +184,9 @@ class _Message:
         if self._body is not None:
             obsolete_framing = ("content-length", "transfer-encoding", "expect", "trailer")
             framing = [field for field in framing if field[0].lower() not in obsolete_framing]
-            if self._body or self._declares_body:
+            if self._body or self._declares_body:  # A message that never had a body does not gain a length of 0.
                 framing.append(("Content-Length", str(len(self._body))))
+        # The two empty strings produce the blank line that ends the head.
         lines = [start, *map(": ".join, self.headers.fields() + framing), "", ""]
         return "\r\n".join(lines).encode("latin-1")
 
@@ -223,6 +224,7 @@ class Request(_Message):
         Use this property for access control. The `path` attribute is unsafe for that, because it keeps the client's
         spelling, such as `//%61dmin` for `/admin`.
         """
+        # `normalise` expects a percent-encoded path. Escape the decoded "%" again, so that nothing is decoded twice.
         decoded = unquote(self.path).replace("%", "%25")
         merged = re.sub("/+", "/", decoded)
         return unquote(normalise(merged.encode()))

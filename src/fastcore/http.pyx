@@ -234,8 +234,9 @@ cdef class Parser:
         cdef Py_ssize_t seen = PyByteArray_GET_SIZE(self.pending)
         cdef Py_ssize_t total, capacity
         cdef int end
+        # Usually the whole head arrives at once, and is parsed without a copy.
         if seen == 0 and not self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
-            end = self.parse_section(p, n, 0)
+            end = self.parse_section(p, n, seen=0)
             if end != FC_HTTP1_PARTIAL:
                 self.complete(p, end, events)
                 return end
@@ -470,8 +471,8 @@ cdef class RequestParser(Parser):
         if self.limits.flags & FC_HTTP1_LENIENT_OBS_FOLD:
             # Unfolding overwrites line breaks in the input, so the parser needs a private copy.
             text = PyBytes_FromStringAndSize(PyBytes_AS_STRING(text), len(text))
-        end = self.parse(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), 0)
-        if end > 0:
+        end = self.parse(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), seen=0)
+        if end > 0:  # `end` is the length of a complete head.
             return self.fill(Request.__new__(Request), PyBytes_AS_STRING(text), end)
         if end == FC_HTTP1_PARTIAL:
             return None
@@ -503,6 +504,7 @@ cdef class ResponseParser(Parser):
                  (allow_space_before_colon, FC_HTTP1_LENIENT_SPACE_BEFORE_COLON),
                  (allow_repeated_length, FC_HTTP1_LENIENT_REPEATED_LENGTH),
                  (allow_missing_reason_space, FC_HTTP1_LENIENT_NO_REASON_SPACE)]
+        # A response has no request target, so the 1 for `max_target_bytes` is a placeholder.
         self.configure(flags, max_head_bytes, 1, max_fields, max_chunk_ext_bytes, max_trailer_bytes)
         self.methods = deque()
 
@@ -534,6 +536,7 @@ cdef class ResponseParser(Parser):
         if self.head.status < 200 and self.head.status != 101:
             return 0
         self.methods.popleft()
+        # After 101 Switching Protocols or a successful CONNECT, the bytes that follow are no longer HTTP.
         if self.head.status == 101 or tunnel_opened:
             self.next_state = PAUSED
         else:
@@ -554,7 +557,7 @@ cdef class ResponseParser(Parser):
             text = PyBytes_FromStringAndSize(PyBytes_AS_STRING(text), len(text))
         end = fc_http1_parse_response(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), 0, &self.limits,
                                       fc_http_method_id(name, len(name)), &self.head)
-        if end > 0:
+        if end > 0:  # `end` is the length of a complete head.
             return self.fill(Response.__new__(Response), PyBytes_AS_STRING(text), end)
         if end == FC_HTTP1_PARTIAL:
             return None

@@ -101,7 +101,8 @@ cdef int read_id(object id, fc_job_id *out) except -1:
 cdef fc_job_id compact(fc_job_id id, char *packed) noexcept:
     """Return `id`, or its 16 bytes in the buffer `packed` if it is the canonical text of a UUID."""
     cdef int i, high, low
-    cdef int digit_bits = 0
+    cdef int digit_bits = 0  # The OR of all digit values. `digit_values` maps any other byte to more than 15.
+    # A UUID has groups of 8, 4, 4, 4 and 12 digits, with hyphens between them.
     if id.tag != TEXT or id.n != UUID_CHARS or not id.p[8] == id.p[13] == id.p[18] == id.p[23] == c"-":
         return id
     for i in range(UUID_BYTES):
@@ -291,7 +292,7 @@ cdef class JobIndex:
         cdef object queue = self.name_of(job.queue)
         cdef object priority = job.priority
         cdef object run_at = job.run_at
-        if job.id.p == NULL:
+        if job.id.p == NULL:  # The ID is an int.
             id = job.id.number
         elif job.id.tag == TEXT:
             id = PyUnicode_DecodeUTF8(job.id.p, job.id.n, NULL)
@@ -330,7 +331,7 @@ cdef class JobIndex:
         cdef fc_job job
         try:
             read_id(id, &c_id)
-        except ValueError:
+        except ValueError:  # The ID is out of range, so no job can have it.
             return False
         return self.find_job(c_id, &job)
 
@@ -398,7 +399,7 @@ cdef class JobIndex:
         cdef fc_job job
         try:
             read_id(id, &c_id)
-        except ValueError:
+        except ValueError:  # The ID is out of range, so no job can have it.
             return default
         return self.to_python(&job) if self.find_job(c_id, &job) else default
 
@@ -613,7 +614,7 @@ cdef class JobIndex:
             return 0
         self.changes += 1
         if number < len(self.names):
-            self.names[number] = None
+            self.names[number] = None  # A later queue may reuse the number.
         return fc_jobindex_drop_queue(self.index, <uint32_t>number)
 
     def purge(self, n=1000):

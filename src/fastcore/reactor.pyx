@@ -198,7 +198,7 @@ cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
         function(*args)
     except BaseException:
         fired.reactor.report(function)
-    fired.reactor.sync_clock()
+    fired.reactor.sync_clock()  # The loop's cached clock stood still during the callback.
 
 
 cdef class Transport:
@@ -322,7 +322,7 @@ cdef class Connection:
             return
         self.closing = True
         fc_conn_pause(&self.box.conn)
-        if not self.box.conn.out.len:
+        if not self.box.conn.out.len:  # Otherwise the connection closes once its output is sent.
             fc_conn_close(&self.box.conn)
 
     def abort(self):
@@ -387,6 +387,7 @@ cdef void on_read(fc_conn *conn) noexcept with gil:
                 connection.protocol.data_received(PyBytes_FromStringAndSize(buffer, n))
             elif n == 0:
                 connection.finished = True
+                # The protocol returns True to keep the connection open for writing.
                 if not connection.protocol.eof_received() and not conn.dead:
                     connection.close()
                 return
@@ -419,6 +420,7 @@ cdef void on_sent(fc_conn *conn) noexcept with gil:
 cdef void on_timeout(fc_conn *conn) noexcept with gil:
     cdef Connection connection = connection_of(conn)
     try:
+        # The protocol returns True to keep the connection open. It may also have closed the connection itself.
         if not connection.protocol.deadline_passed() and not conn.dead:
             connection.lost = TimeoutError("the connection's deadline has passed")
             connection.abort()
@@ -577,6 +579,7 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
     cdef fc_addr peer
     cdef char address_text[64]
     cdef const char *rejection = NULL
+    # The rejection message is plaintext, which a TLS client could not read.
     if server.rejection is not None and server.tls is None:
         rejection = server.rejection
     for i in range(ACCEPT_BATCH):
@@ -590,7 +593,7 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
         if fd == -ECONNABORTED:
             continue
         if fd < 0:
-            if fd != -EAGAIN:
+            if fd != -EAGAIN:  # The error, such as EMFILE, would recur at once, so back off.
                 server.pause_accepting(True)
                 server.retry = server.reactor.call_later(ACCEPT_BACKOFF, server._retry_accepting)
             return

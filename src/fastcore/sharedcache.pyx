@@ -120,7 +120,7 @@ cdef uint64_t clock(object now) except? 0:
     if now is None:
         return fc_monotonic_ns()
     seconds = now
-    if not 0 <= seconds < 9e9:
+    if not 0 <= seconds < 9e9:  # More could overflow in nanoseconds.
         raise ValueError(f"the timestamp `now` must be at least 0 and less than 9e9 seconds, not {now}")
     return <uint64_t>(seconds * 1e9)
 
@@ -154,7 +154,7 @@ cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
             "`stale`, the number of seconds for which an expired value may be served, must be non-negative or None, "
             f"not {stale}"
         )
-    if span >= 9e9 or fresh_until == FC_CACHE_NEVER:
+    if span >= 9e9 or fresh_until == FC_CACHE_NEVER:  # 9e9 seconds could overflow in nanoseconds.
         return FC_CACHE_NEVER
     return fresh_until + <uint64_t>(span * 1e9)
 
@@ -182,7 +182,7 @@ cdef fc_cache_options options_of(object capacity, object item_max, object shards
     ):
         if not minimum <= value <= maximum:
             raise ValueError(f"{name} must be between {minimum} and {maximum}, not {value}")
-    # By default, an entry, including its bookkeeping overhead, may fill at most a quarter of one cache shard.
+    # By default, an entry may fill at most a quarter of one cache shard, of which 512 bytes are left for bookkeeping.
     if item_max is None:
         item_max = max(1, min(ITEM_MAX, capacity // shards // 4 - 512))
     if not 1 <= item_max < 1 << 31:
@@ -264,6 +264,7 @@ cdef class SharedCache:
         cdef uint64_t size = fc_cache_size(&options)
         if size == 0:
             fail(FC_CACHE_ESIZE, f"section {section!r}")
+        # A region of its own needs extra space for its header and for aligning the section.
         self.region = Region(size=size + 2 * FC_CACHE_ALIGN) if region is None else region
         # An existing section keeps its size.
         size = self.region.find(section) or size
@@ -307,15 +308,15 @@ cdef class SharedCache:
                 with nogil:
                     is_consistent = fc_cache_read(&self.c, &item, 0, out, item.value_len)
             if is_consistent:
-                fc_cache_count(&self.c, True)
+                fc_cache_count(&self.c, hit=True)
                 return value
-        fc_cache_count(&self.c, False)
+        fc_cache_count(&self.c, hit=False)
         return None
 
     cdef int store(self, const fc_cache_new *entry, bint absent_only, uint64_t now) except -1:
         """Store an entry and return whether that succeeded. Only an entry that can never fit raises an exception."""
         cdef int result
-        if entry.value.n <= FC_CACHE_COPY_MAX:
+        if entry.value.n <= FC_CACHE_COPY_MAX:  # A short copy is not worth releasing the GIL.
             result = fc_cache_set(&self.c, entry, absent_only, now)
         else:
             with nogil:
@@ -425,12 +426,12 @@ cdef class SharedCache:
                 continue
             if not fc_cache_read(&self.c, &item, 0, PyBytes_AS_STRING(value), item.value_len):
                 continue
-            fc_cache_count(&self.c, True)
+            fc_cache_count(&self.c, hit=True)
             age = (<double>now_ns - <double>item.stored) / 1e9
             ttl = seconds_until(item.fresh_until, now_ns)
             keep = seconds_until(item.keep_until, now_ns)
             return Entry(value, meta, item.flags, item.state == FC_CACHE_FRESH, age, ttl, keep)
-        fc_cache_count(&self.c, False)
+        fc_cache_count(&self.c, hit=False)
         return None
 
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
@@ -444,7 +445,7 @@ cdef class SharedCache:
         _value = hold(value, &entry.value)
         _meta = hold(meta, &entry.meta)
         entry.flags = flags
-        entry.tenant = 0
+        entry.tenant = 0  # Eviction is fair among tenants, but this API has only one.
         entry.fresh_until = deadline_after(now_ns, ttl, "ttl")
         entry.keep_until = stale_deadline(entry.fresh_until, stale)
         entry.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
@@ -469,11 +470,11 @@ cdef class SharedCache:
         Raises:
             ValueError: The item exceeds `item_max`, there are more than 255 tags, or a time is invalid.
         """
-        return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, False) != 0
+        return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, absent_only=False) != 0
 
     def add(self, key, value, ttl=None, tags=(), *, stale=0, flags=0, meta=b"", stamp=None, now=None) -> bool:
         """Atomically store `value` unless `key` has a fresh value, and return whether it was stored. See `set`."""
-        return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, True) != 0
+        return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, absent_only=True) != 0
 
     def delete(self, key, *, now=None) -> bool:
         """Remove `key` and return whether it existed.
@@ -539,9 +540,9 @@ cdef class SharedCache:
         writer.cache = self
         _meta = hold(meta, &entry.meta)
         entry.key = fc_slice(<const char *>writer.key, len(writer.key))
-        entry.value = fc_slice(NULL, size)
+        entry.value = fc_slice(NULL, size)  # Only the length is used, as a hint.
         entry.flags = flags
-        entry.tenant = 0
+        entry.tenant = 0  # Eviction is fair among tenants, but this API has only one.
         entry.fresh_until = deadline_after(now_ns, ttl, "ttl")
         entry.keep_until = stale_deadline(entry.fresh_until, stale)
         entry.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
@@ -559,7 +560,9 @@ cdef class SharedCache:
         """
         cdef fc_cache_stamp stamp_buffer
         fc_cache_stamp_now(&self.c, &stamp_buffer)
+        # `stamp_of` adds the tags. It leaves the buffer untouched if there are none, so the call above is needed.
         self.stamp_of(tags, None, &stamp_buffer)
+        # A stamp consists of 8 bytes for the cache's epoch and 8 bytes for each tag.
         epoch_bytes = PyBytes_FromStringAndSize(<const char *>&stamp_buffer.epoch, 8)
         tag_bytes = PyBytes_FromStringAndSize(<const char *>stamp_buffer.tags, 8 * stamp_buffer.len)
         return epoch_bytes + tag_bytes

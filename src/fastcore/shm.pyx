@@ -102,6 +102,7 @@ cdef class Region:
                 fail(error, f"descriptor {fd}")
         else:
             size = DEFAULT_SIZE if size is None else size
+            # This only ensures that the size fits in a C integer. The C code checks the real limits.
             if not 0 < size < 1 << 63:
                 raise ValueError(f"shared memory size is out of range: it must be 8 KiB to 1 TiB, not {size} bytes")
             error = fc_region_create(&self.r, size)
@@ -132,7 +133,7 @@ cdef class Region:
         """Return the address of a section, creating it if necessary. The caller must call `unpin` when done with it."""
         self.check_open()
         cdef bytes c_name = name.encode()
-        if 0 in c_name:
+        if 0 in c_name:  # C would end the name at the NUL byte.
             fail(FC_REGION_ENAME, f"section {name!r}")
         cdef int64_t offset = fc_region_section(&self.r, c_name, size, align)
         if offset < 0:

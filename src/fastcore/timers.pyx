@@ -56,7 +56,7 @@ cdef class Timer:
         if self.link is None or self.link.wheel == NULL:
             raise ReferenceError("the timer's TimerWheel no longer exists")
         cdef TimerWheel wheel = <TimerWheel>self.link.wheel
-        wheel.arm(self, wheel.ticks(deadline, True, "deadline"))
+        wheel.arm(self, wheel.ticks(deadline, up=True, what="deadline"))
 
     @property
     def armed(self):
@@ -108,7 +108,8 @@ cdef class TimerWheel:
         self.max_timers = PY_SSIZE_T_MAX if max_timers is None else max_timers
         if self.max_timers < 0:
             raise ValueError(f"max_timers must be non-negative, not {max_timers!r}")
-        fc_wheel_init(self.wheel, ZERO + <uint64_t>self.ticks(now, False, "now"))
+        # The C wheel's ticks are unsigned. Adding ZERO lets them represent negative times.
+        fc_wheel_init(self.wheel, ZERO + <uint64_t>self.ticks(now, up=False, what="now"))
 
     def __dealloc__(self):
         if self.wheel != NULL:
@@ -135,7 +136,7 @@ cdef class TimerWheel:
             except OverflowError:
                 in_ticks = INFINITY
         in_ticks /= self.seconds
-        if not fabs(in_ticks) < 9.2e18:
+        if not fabs(in_ticks) < 9.2e18:  # The bound is just below 2**63. NaN fails the comparison.
             raise ValueError(
                 f"{what} is out of range: {when!r} divided by the timer wheel's tick length must be finite and fit in "
                 "a signed 64-bit integer"
@@ -173,6 +174,7 @@ cdef class TimerWheel:
         cdef fc_timer *entry
         cdef Timer timer
         while limit != 0:
+            # ZERO shifts the time into the C wheel's unsigned ticks.
             entry = fc_wheel_pop(self.wheel, ZERO + <uint64_t>now)
             if entry == NULL:
                 break
@@ -198,7 +200,7 @@ cdef class TimerWheel:
             TimerWheelFullError: The wheel already holds `max_timers` timers.
             ValueError: `deadline` is not finite or is out of range.
         """
-        return self.set_ticks(self.ticks(deadline, True, "deadline"), item)
+        return self.set_ticks(self.ticks(deadline, up=True, what="deadline"), item)
 
     def advance(self, now, limit=None):
         """Advance the wheel to `now`, remove the due timers and return their items.
@@ -209,12 +211,12 @@ cdef class TimerWheel:
             now: The current time. An earlier time than the wheel's does not move it back.
             limit: Maximum number of items to return. The others remain due.
         """
-        cdef Py_ssize_t max_items = -1
+        cdef Py_ssize_t max_items = -1  # There is no limit.
         if limit is not None:
             max_items = limit
             if max_items < 0:
                 raise ValueError(f"limit must be non-negative, not {limit!r}")
-        return self.advance_ticks(self.ticks(now, False, "now"), max_items)
+        return self.advance_ticks(self.ticks(now, up=False, what="now"), max_items)
 
     def next_deadline(self):
         """Return the earliest deadline, rounded up to a whole tick, or None if the wheel is empty.
@@ -270,7 +272,7 @@ cdef void drop_timers(TimerWheel self) noexcept:
         fc_wheel_cancel(self.wheel, entry)
         timer = <Timer>(<BoxedTimer *>entry).owner
         Py_DECREF(timer)
-        timer = None
+        timer = None  # Drop this reference too, before the next timer is taken from the wheel.
 
 
 # Garbage collector support. A TimerWheel keeps its Timer objects in C linked lists, which the code that Cython

@@ -187,14 +187,14 @@ cdef class Core:
         return error
 
     def __dealloc__(self):
-        if self.w == NULL or self.owner is not None:
+        if self.w == NULL or self.owner is not None:  # A log with an owner belongs to a store, which closes it.
             return
         # Do not close the log in a forked child. Closing joins the writer thread, which does not exist in the child,
         # and takes a lock that may have been held at the time of the fork.
         if self.generation == generation:
             with nogil:
                 fc_wal_close(self.w)
-            if not self.closed:
+            if not self.closed:  # `close` has otherwise unpinned the disk.
                 self.disk.unpin()
 
 
@@ -300,6 +300,7 @@ cdef class Log:
         core.threaded = threaded
         options.threaded = core.threaded
         if isinstance(location, SimDisk) and not options.threaded:
+            # Take the randomness from the simulated disk's seed, so that a run is reproducible.
             options.salt_seed = (<SimDisk>location).stream()
         core.generation = generation
         core.display_path = "a simulated disk" if core.disk.path is None else os.fsdecode(core.disk.path)
@@ -312,6 +313,7 @@ cdef class Log:
                 "segment_bytes must be a multiple of 8 from 4 KiB to 1 GiB, and record_bytes_max must not exceed "
                 "either buffer_bytes_max or half of segment_bytes"
             )
+        # A damaged log is opened despite the error, so that `salvage` can read its intact records.
         if error < 0 and not (salvage and core.w != NULL):
             core.fail(error)
         if error == 0:
@@ -338,7 +340,7 @@ cdef class Log:
             error = self.notifier_for(hub).wait(hub, pos, timeout)
         else:
             # Wait in short slices, because Python can handle signals only between them.
-            remaining_ns = None if timeout is None else <int64_t>min(timeout * 1e9, 9e18)
+            remaining_ns = None if timeout is None else <int64_t>min(timeout * 1e9, 9e18)  # 9e18 fits in an int64_t.
             while True:
                 slice_ns = SIGNAL_CHECK_NS if remaining_ns is None else min(remaining_ns, SIGNAL_CHECK_NS)
                 with nogil:
@@ -567,7 +569,7 @@ cdef class Log:
         if core.closed or core.w == NULL:
             return
         core.closed = True
-        if core.generation != generation:
+        if core.generation != generation:  # This is a forked child.
             return
         if self.owns_disk:
             # It is safe to close the Disk object before the log: the close is deferred, so `stop` below can still use
@@ -577,6 +579,7 @@ cdef class Log:
         # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.
         self.notifier = None
         self.notifiers = None
+        # A failure matters only if it has left records unsynced.
         if error < 0 and fc_wal_durable(core.w) < fc_wal_end(core.w):
             core.fail(error)
 

@@ -16,7 +16,7 @@ cdef class HubNotifier:
     """
 
     def __cinit__(self, Core core not None, object hub):
-        self.watch.event_fd = -1
+        self.watch.event_fd = -1  # If this method raises, `__dealloc__` must find no eventfd to close.
         cdef fc_wal *wal = core.use()
         cdef int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)
         if fd < 0:
@@ -25,7 +25,7 @@ cdef class HubNotifier:
         self.hub = weakref.ref(hub)
         self.watch.event_fd = fd
         fc_wal_watch_add(wal, &self.watch)
-        self.io = hub.loop.io(fd, 1)
+        self.io = hub.loop.io(fd, 1)  # 1 is gevent's READ event.
 
     def __dealloc__(self):
         if self.watch.event_fd < 0:
@@ -113,7 +113,7 @@ cdef class HubNotifier:
                 waiter.greenlet.get()
             else:
                 from gevent import Timeout
-                with Timeout(timeout, False):
+                with Timeout(timeout, False):  # With False, the timeout ends the block without an exception.
                     waiter.greenlet.get()
         finally:
             if waiter.queued:

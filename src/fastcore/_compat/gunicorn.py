@@ -40,6 +40,7 @@ def take_over_gevent_workers(application_class: type, worker_class: Any) -> None
         if not isinstance(worker.wsgi, application_class):
             return original(worker)
         master: Any = find_caller(Arbiter)  # This is the worker's copy of the master object, as it was at the fork.
+        # `_stats` and `SIG_QUEUE` are gunicorn's internals, which another version may lack.
         reloads = getattr(master, "_stats", {}).get("reloads")
         if reloads is None or not hasattr(master, "SIG_QUEUE"):
             refuse_application(

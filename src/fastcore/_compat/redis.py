@@ -27,6 +27,7 @@ class Parser(_HiredisParser):
         self._buffer = bytearray(socket_read_size)
         self._sock = None
         self._reader = None  # type: ignore[assignment]
+        # redis-py's inherited methods expect these attributes, which its own constructor would set.
         self.pubsub_push_handler_func = self.handle_pubsub_push_response
         self.node_moving_push_handler_func = None
         self.maintenance_push_handler_func = None
@@ -84,7 +85,7 @@ class Pipelines:
         # After IDLE_SECONDS without use, return the connections to their pools, which replace closed ones.
         while connections and time.monotonic() > self._idle_at:
             pool, connection = connections.popitem()
-            if connection._sock:
+            if connection._sock:  # Restore the timeout that was removed below.
                 connection._sock.settimeout(connection.socket_timeout)
             pool.release(connection)
         try:
@@ -106,7 +107,7 @@ class Pipelines:
                 replies[pool] = received
         except BaseException:
             # A late or partial reply must not be taken for that of the next command.
-            self._idle_at = 0.0
+            self._idle_at = 0.0  # The next call returns the connections to their pools.
             self._reader = Reader(notEnoughData=...)
             for connection in connections.values():
                 connection.disconnect()

@@ -92,7 +92,7 @@ cdef fc_channels_options options_of(object ring, object channels) except *:
     cdef fc_channels_options options
     options.ring = RING if ring is None else ring
     options.channels = CHANNELS if channels is None else channels
-    if fc_channels_size(&options) == 0:
+    if fc_channels_size(&options) == 0:  # The options are invalid.
         raise ValueError(
             f"the ring buffer size ({options.ring}) must be a power of two from 64 KiB to 64 GiB, and the number of "
             f"channels ({options.channels}) must be a power of two from 64 to 2**26"
@@ -128,11 +128,12 @@ cdef class Channels:
     def __cinit__(self, Region region=None, *, ring=None, channels=None, SharedCache history=None, section="channels"):
         cdef fc_channels_options options = options_of(ring, channels)
         cdef uint64_t size = fc_channels_size(&options)
+        # This process has not joined as a reader yet, and has no descriptor to wait on.
         self.c.reader = -1
         self.c.fd = -1
         if region is None:
-            region = Region(size + (1 << 16))
-        cdef char *base = region.address(section, size, 4096)
+            region = Region(size + (1 << 16))  # The extra 64 KiB are for the region's header and for alignment.
+        cdef char *base = region.address(section, size, align=4096)
         self.region = region
         self.history = history
         self.pinned = True
@@ -185,7 +186,7 @@ cdef class Channels:
             ValueError: The message is too large for the ring buffer.
             TimeoutError: Another process has stalled while holding the channels' lock.
         """
-        cdef fc_publication publication = describe(message, b"", 0, 0, b"")
+        cdef fc_publication publication = describe(message, after=b"", tail=0, ttl=0, publisher=b"")
         cdef fc_channels_position position
         cdef bytes name = encode_name(channel)
         publication.delay_ms = delay
@@ -285,6 +286,7 @@ cdef class Channels:
         """
         cdef bytes name = encode_name(channel)
         cdef uint64_t now = now_ms()
+        # Search backwards until a message is missing. Offsets start at 1, and NULL only tests for the message.
         while last and last >= first and fc_channels_entry(&self.c, slice_of(name), epoch, last, now, NULL):
             last -= 1
         return last + 1

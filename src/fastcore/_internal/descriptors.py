@@ -60,6 +60,7 @@ def grow_file_table() -> None:
     """
     highest = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0], TABLE_ENTRIES_MAX) - 1
     with contextlib.suppress(OSError), Path(os.devnull).open("rb") as null:
+        # Creating a descriptor with a high number grows the table, and closing it does not shrink the table.
         os.close(fcntl.fcntl(null, fcntl.F_DUPFD_CLOEXEC, highest))
 
 

@@ -102,6 +102,7 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
             "the destination is a directory or a special file; only a regular file can be replaced",
             str(target),
         )
+    # A replacement stays private until it has received the old file's access rights.
     with _temporary_file(target, 0o600 if exists else mode) as (temporary, file):
         if exists:
             with _report_errors_as(target, temporary):
@@ -211,6 +212,7 @@ class _NewFile(io.FileIO):
 @contextlib.contextmanager
 def _temporary_file(target: Path, mode: int) -> Iterator[tuple[Path, BinaryIO]]:
     """Provide a hidden file beside `target`, and remove it afterwards."""
+    # The target's name is shortened, so that the longer name stays within the file system's limit.
     temporary = target.with_name(f".{target.name[:50]}.{os.urandom(6).hex()}.tmp")
     try:
         with io.BufferedWriter(_NewFile(target, temporary, mode)) as file:

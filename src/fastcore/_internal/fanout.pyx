@@ -155,7 +155,7 @@ cdef class Fanout:
                   double budget=0.002, compress=None, uint64_t memory=1 << 62, uint64_t connections=1 << 62):
         if not 0 <= budget < 1e6:
             raise ValueError(f"the delivery time budget must be at least 0 and below 1e6 seconds, not {budget}")
-        if channels.c.reader >= 0:
+        if channels.c.reader >= 0:  # Another Fanout has joined as the reader.
             raise ValueError("a Channels object can have only one Fanout at a time; close the existing Fanout first")
         cdef int rc = fc_channels_join(&channels.c)
         if rc < 0:
@@ -360,7 +360,7 @@ cdef class Client:
             self.box.owner = NULL
             Py_DECREF(self)
             raise OSError(-rc, os.strerror(-rc))
-        sock.detach()
+        sock.detach()  # The C client now owns the descriptor and the TLS state.
         if tls is not None:
             tls.state = NULL
 
@@ -392,7 +392,7 @@ cdef class Client:
             return False
         self.fanout.reactor.sync_clock()
         cdef int rc = fc_client_receive(&self.box.client, FIN_BINARY if binary else FIN_TEXT, data, len(data))
-        if rc < 0 and rc != -EPIPE:
+        if rc < 0 and rc != -EPIPE:  # EPIPE means that the connection is closing.
             raise OSError(-rc, os.strerror(-rc))
         return rc == 0
 
@@ -586,11 +586,11 @@ cdef inline Client client_of(fc_client *c):
 cdef void on_message(fc_client *c, int opcode, const char *p, size_t n) noexcept with gil:
     cdef Client client = client_of(c)
     try:
-        client.session.message(PyBytes_FromStringAndSize(p, n), opcode != TEXT)
+        client.session.message(PyBytes_FromStringAndSize(p, n), opcode != TEXT)  # The second argument is `is_binary`.
     except BaseException:
         client.fanout.reactor.report(client.session)
         client.close(1011, "internal error")
-    client.fanout.reactor.sync_clock()
+    client.fanout.reactor.sync_clock()  # The loop's cached clock stood still during the callback.
 
 
 cdef void on_overrun(fc_client *c) noexcept with gil:
@@ -607,24 +607,24 @@ cdef void on_gap(void *owner, uint32_t slot) noexcept with gil:
     cdef Fanout fanout = <Fanout>owner
     if fanout.on_gap is None:
         return
-    fanout.callback_depth += 1
+    fanout.callback_depth += 1  # `Fanout.close` refuses to run during a callback.
     try:
         fanout.on_gap(slot)
     except BaseException:
         fanout.reactor.report(fanout)
-    fanout.reactor.sync_clock()
+    fanout.reactor.sync_clock()  # The loop's cached clock stood still during the callback.
     fanout.callback_depth -= 1
 
 
 cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n) noexcept with gil:
     """Pass a published message to the callback that `Fanout.listen` registered for the channel in `slot`."""
     cdef Fanout fanout = <Fanout>owner
-    fanout.callback_depth += 1
+    fanout.callback_depth += 1  # `Fanout.close` refuses to run during a callback.
     try:
         fanout.listeners[slot](PyBytes_FromStringAndSize(p, n))
     except BaseException:
         fanout.reactor.report(fanout)
-    fanout.reactor.sync_clock()
+    fanout.reactor.sync_clock()  # The loop's cached clock stood still during the callback.
     fanout.callback_depth -= 1
 
 
@@ -657,7 +657,7 @@ cdef cbool on_encode(void *arg, fc_slice message, fc_slice previous, cbool is_sh
     `is_shared` is false if the only recipient is a client that has fallen behind.
     """
     cdef Encoding encoding = <Encoding>arg
-    encoding.fanout.is_converting = True
+    encoding.fanout.is_converting = True  # Meanwhile, attempts to change the fan-out raise RuntimeError.
     try:
         if not is_shared and encoding.catch_up is not None:
             return append(out, encoding.catch_up(bytes_of(message)))
@@ -672,7 +672,7 @@ cdef cbool on_encode(void *arg, fc_slice message, fc_slice previous, cbool is_sh
 cdef cbool on_accepts(void *owner, void *filter, uint64_t position, fc_slice message) noexcept with gil:
     """Return whether a subscription's filter accepts `message`. A filter that raises an exception accepts it."""
     cdef Fanout fanout = <Fanout>owner
-    fanout.is_converting = True
+    fanout.is_converting = True  # Until the filter returns, attempts to change the fan-out raise RuntimeError.
     try:
         if fanout.filter_input is None:
             return <bint>(<object>filter)(bytes_of(message))

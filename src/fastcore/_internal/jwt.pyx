@@ -120,6 +120,7 @@ cdef tuple _header
 cdef tuple _read_header(fc_slice text):
     """Return the `alg`, `kid` and `typ` in an encoded header. Raises as Token does."""
     global _header_text, _header
+    # The tokens of one issuer usually have the same header, so the last one is cached.
     if <size_t>len(_header_text) == text.n and not memcmp(<const char *>_header_text, text.p, text.n):
         return _header
     header = json_object(_decode(text))
@@ -377,7 +378,8 @@ cpdef check_kind(str typ, dict claims, dict required, bint is_typ_required=False
             marks.append((kind, name, bool(required.get(name))))
     if _has_events(claims):
         marks.append(("event", "events", "events" in required))
-    # Only ID tokens carry the hash of the access token or code that they accompany, but some issuers copy all claims.
+    # `at_hash` and `c_hash` normally occur only in ID tokens. Some issuers copy all claims into their access tokens,
+    # so these two are ignored if another mark says that this is an access token.
     for name in ("at_hash", "c_hash"):
         if name in claims and ACCESS not in [marked_kind for marked_kind, _, _ in marks]:
             marks.append(("ID", name, name in required))

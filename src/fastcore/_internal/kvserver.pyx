@@ -270,7 +270,7 @@ cdef class Node:
             raise ValueError(f"invalid consistency level: read must be one of {', '.join(READS)}, not {read!r}")
         if eviction not in POLICIES:
             raise ValueError(f"eviction must be one of {', '.join(POLICIES)}, not {eviction!r}")
-        if id and not secret:
+        if id and not secret:  # A node has an ID only in cluster mode.
             raise ValueError("cluster mode requires `secret`, the shared key with which nodes authenticate each other")
         if id and write == "memory":
             raise ValueError('cluster mode does not support write="memory"')
@@ -345,6 +345,7 @@ cdef class Node:
     cdef int store_rules(self, rules) except -1:
         """Copy (prefix, read, write) tuples to a C array, in which -1 stands for a level that a rule does not set."""
         self.prefixes = [prefix.encode() if isinstance(prefix, str) else bytes(prefix) for prefix, _, _ in rules]
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         self.rules = <fc_kv_rule *>malloc((len(self.prefixes) + 1) * sizeof(fc_kv_rule))
         if self.rules == NULL:
             raise MemoryError
@@ -471,6 +472,7 @@ cdef class Node:
         """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
         groups = list(groups)
         cdef uint32_t i, j
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         cdef fc_kv_placement *ranges = <fc_kv_placement *>malloc((len(groups) + 1) * sizeof(fc_kv_placement))
         if ranges == NULL:
             raise MemoryError
@@ -603,6 +605,7 @@ cdef class Node:
         returns.
         """
         cdef list encoded_args = [arg.encode() if isinstance(arg, str) else bytes(arg) for arg in args]
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         cdef fc_slice *slices = <fc_slice *>malloc((len(encoded_args) + 1) * sizeof(fc_slice))
         cdef Call *call = <Call *>malloc(sizeof(Call))
         cdef fc_kvserver *server = self.started()

@@ -3,7 +3,7 @@
 
 def command_docs():
     """Return the reply to `COMMAND DOCS` in RESP3, which describes all commands of the server."""
-    cdef fc_resp_out out = fc_resp_out_growing(1 << 24, 3)
+    cdef fc_resp_out out = fc_resp_out_growing(max=1 << 24, protocol=3)
     try:
         fc_kvserver_command_docs(&out)
         if out.failed:

@@ -145,7 +145,7 @@ def create_log(path, uint64_t position):
     """
     cdef Disk disk = open_disk(path, create=False)
     with disk:
-        check_log(fc_wal_begin_at(disk.handle(), position, int.from_bytes(os.urandom(4), "little")))
+        check_log(fc_wal_begin_at(disk.handle(), position, salt=int.from_bytes(os.urandom(4), "little")))
         check_log(fc_wal_record_beginning(disk.handle(), position))
     return LogScan(path).end
 
@@ -228,7 +228,7 @@ cdef class RaftJournal:
             (index, term, payload, part) for each entry that contains commands; `part` has the flags of fc/base/parts.h.
         """
         cdef uint64_t i
-        cdef uint64_t number = group + 1
+        cdef uint64_t number = group + 1  # The Raft layer numbers its groups from 1.
         cdef fc_raft_entry entry
         cdef fc_raft_span span = fc_raft_journal_reconcile(self.journal, number, index, term)
         found = []

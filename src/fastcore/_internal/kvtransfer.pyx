@@ -85,15 +85,16 @@ cdef class Batcher:
     def __cinit__(self, size_t batch_bytes=0, size_t value_bytes=0, databases=None, bint replace=True):
         self.batch_bytes = batch_bytes
         self.value_bytes = value_bytes
-        self.mapping = databases
+        self.mapping = databases  # It maps the source's database numbers to the target's.
         self.replace = replace
-        self.out = fc_resp_out_growing(<size_t>-1 // 2, 2)
+        cdef size_t no_limit = <size_t>-1 // 2  # `add` bounds the size, by ending a batch at `batch_bytes`.
+        self.out = fc_resp_out_growing(no_limit, protocol=2)
         self.ready = []
         self.databases = set()
         self.modules = set()
         self.libraries = []
         self.system = {}
-        self.select(0)
+        self.select(0)  # Keys belong to database 0 until the file selects another.
 
     def __dealloc__(self):
         fc_resp_out_free(&self.out)
@@ -124,15 +125,16 @@ cdef class Batcher:
         cdef char digits[24]
         if db != self.db:
             self.select(db)
-        # The first two comparisons with MARKER avoid creating a bytes object for almost every key.
+        # `target` is None for an unselected database. MARKER has 16 bytes and begins with "f". Testing that first
+        # avoids creating a bytes object for almost every key.
         if self.target is None or (key.n == 16 and key.p[0] == b"f" and key.p[:16] == MARKER):
             return 0
         self.keys += 1
         self.databases.add(self.target)
-        if not self.batch_bytes:
+        if not self.batch_bytes:  # The keys are only counted.
             return 0
         if key.n + payload.n > self.value_bytes:
-            self.end_batch()  # A snapshot may repeat a key, and its last value counts.
+            self.end_batch()  # This keeps the keys in order: a snapshot may repeat a key, and its last value must win.
             self.ready.append(LargeValue(self.target, key.p[:key.n], expires_ms, payload.p[:payload.n]))
             return 0
         cdef size_t arguments = 4  # RESTORE, the key, the expiry time and the payload.
@@ -182,7 +184,7 @@ cdef class RdbReader:
     """The number of bytes parsed so far."""
 
     def __cinit__(self, file, uint64_t memory_max):
-        cdef uint64_t seed[2]
+        cdef uint64_t seed[2]  # The secret key of the parser's hash tables.
         seed[0] = int.from_bytes(os.urandom(8))
         seed[1] = int.from_bytes(os.urandom(8))
         self.parser = fc_rdb_parser_new(memory_max, seed)
@@ -231,7 +233,7 @@ cdef class RdbReader:
         """
         cdef size_t rest = len(self.buffer) - self.at
         if rest > self.memory_max:
-            raise RdbError("the value does not fit in memory", self.position, db, key, True)
+            raise RdbError("the value does not fit in memory", self.position, db, key, unsupported=True)
         data = self.file.read(max(READ_BYTES, rest))
         self.buffer = self.buffer[self.at:] + data
         self.at = 0

@@ -126,6 +126,8 @@ def install(*, bint helper=False, burst_wait=None):
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
                     setattr(sys, name, stream)
+        # Redirect the existing handlers, of which `logging` keeps weak references. Reading `__dict__` skips those whose
+        # `stream` is a property.
         for reference in list(logging._handlerList):
             handler = reference()
             stream = getattr(handler, "__dict__", {}).get("stream")
@@ -177,7 +179,7 @@ def drain():
     Waits for up to five seconds, or one second if the output is stalled.
     """
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(AttributeError, OSError, ValueError):
+        with contextlib.suppress(AttributeError, OSError, ValueError):  # A stream may be None, broken or closed.
             stream.flush()
     fc_logstream_drain()
 
@@ -210,6 +212,7 @@ class LineWriter(io.BufferedIOBase):
         self._partial = bytearray()
         self._fd = file.fileno()
         self.name = getattr(file, "name", self._fd)
+        # `file` may be a text, buffered or raw file. Unwrap it layer by layer.
         buffer = getattr(file, "buffer", file)
         self.mode = getattr(buffer, "mode", "wb")
         self.raw = getattr(buffer, "raw", buffer)
@@ -252,7 +255,7 @@ class LineWriter(io.BufferedIOBase):
         if self._owns_file:
             fc_logstream_drain_file(self._fd)
             self._file.close()
-            fc_logstream_prune()
+            fc_logstream_prune()  # This frees the buffer of the closed descriptor.
 
     def fileno(self):
         return self._fd
@@ -272,7 +275,7 @@ class LineWriter(io.BufferedIOBase):
         Two cases do not wait, because RotatingFileHandler uses them for every record: `tell()` and a seek to the end.
         Both return the size that the file will have once the buffered lines are written.
         """
-        if offset or whence == os.SEEK_SET:
+        if offset or whence == os.SEEK_SET:  # This is neither `tell()` nor a seek to the end.
             self._drain()
             return self.raw.seek(offset, whence)
         if dropped is NULL or fc_logstream_is_idle(self._fd):
@@ -347,7 +350,7 @@ class _SyslogSocket:
             now = time.monotonic()
             # The allowed wait is a token bucket, so that a stalled server costs only a share of the time.
             budget = min(self._wait_budget + (now - self._budget_time) * SYSLOG_WAIT_SHARE, SYSLOG_WAIT_SECONDS)
-            if budget < 0.001:
+            if budget < 0.001:  # poll cannot wait for less than a millisecond.
                 break
             poll(&output, 1, int(budget * 1000))
             self._budget_time = time.monotonic()
@@ -422,6 +425,7 @@ cdef map_counter(bint helper):
     memory = None
     path = os.environ.get(COUNTER_VARIABLE, "")
     with contextlib.suppress(OSError):
+        # Check that the path still leads to the parent's counter. If it does not, a new counter is created below.
         if helper and COUNTER_NAME in os.readlink(path):
             # Not durable: this file is an in-memory counter (memfd), so it needs no fsync.
             with open(path, "r+b") as file:

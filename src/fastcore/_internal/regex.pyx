@@ -39,7 +39,7 @@ cdef class Regex:
     def __cinit__(self, pattern):
         cdef char[FC_REGEX_ERROR_MAX] error
         cdef bytes source = pattern.encode("utf-8", "surrogatepass")
-        self.re = fc_regex_new(fc_slice(source, len(source)), False, error)
+        self.re = fc_regex_new(fc_slice(source, len(source)), dot_all=False, error=error)
         if self.re == NULL:
             raise ValueError(f"{error.decode()} in regular expression {pattern!r}, which must have RE2's syntax")
         self.pattern = source.decode()

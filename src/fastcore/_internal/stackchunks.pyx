@@ -35,7 +35,7 @@ cdef void *chunk_alloc(void *ctx, size_t size) noexcept:
     cdef void *chunk = free_list
     if size != CHUNK_BYTES or chunk is NULL:
         return original.alloc(original.ctx, size)
-    free_list = (<void **>chunk)[0]
+    free_list = (<void **>chunk)[0]  # A free chunk's first word points to the next one.
     free_count -= 1
     return chunk
 
@@ -46,7 +46,7 @@ cdef void chunk_free(void *ctx, void *chunk, size_t size) noexcept:
     if size != CHUNK_BYTES or free_count >= free_max:
         original.free(original.ctx, chunk, size)
         return
-    (<void **>chunk)[0] = free_list
+    (<void **>chunk)[0] = free_list  # A free chunk's first word points to the next one.
     free_list = chunk
     free_count += 1
 
@@ -55,7 +55,7 @@ def install(size_t max_chunks=64):
     """Keep up to `max_chunks` freed chunks (16 KB each) for reuse. Call it again to change the limit."""
     global free_max
     cdef PyObjectArenaAllocator wrapper
-    if original.alloc is NULL:
+    if original.alloc is NULL:  # This is the first call.
         PyObject_GetArenaAllocator(&original)
         wrapper.ctx = NULL
         wrapper.alloc = chunk_alloc

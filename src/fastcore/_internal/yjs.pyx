@@ -125,7 +125,7 @@ cdef class Document:
         """Return the encoded state vector: the next expected clock of each client."""
         cdef bytearray out = bytearray()
         put_number(out, len(self.histories))
-        for client in sorted(self.histories, reverse=True):
+        for client in sorted(self.histories, reverse=True):  # Yjs also writes the IDs in descending order.
             work(OBJECT_STEPS)
             put_number(out, client)
             put_number(out, self.clock(client))
@@ -226,10 +226,10 @@ cdef class Document:
             del history.data[history.mark(count).offset :]
             del history.marks[(count + 1) * sizeof(Mark) :]
             del history.places[count * sizeof(Place) :]
-        del self.by_serial[len(self.histories) :]
+        del self.by_serial[len(self.histories) :]  # The new clients were the last to be added.
         for client, bounds in change.deleted.items():
-            toggle(self.deleted, client, bounds)
-        self.awaited.update(change.awaited)
+            toggle(self.deleted, client, bounds)  # Toggling the new deletions again removes them.
+        self.awaited.update(change.awaited)  # The change holds the previous heap of each client that it modified.
         for client in change.awaited:
             if not self.awaited[client]:
                 del self.awaited[client]
@@ -265,7 +265,8 @@ cdef class Document:
                     missing_client, missing_clock, resume_clock = blocker
                     heappush(blocked.setdefault(missing_client, []), (missing_clock, resume_clock, index))
             except MalformedError as error:
-                # Drop the rest of a run that is nested too deeply, unless its sender can be told.
+                # Apart from TooLargeError, the run is nested too deeply. If it belongs to an update that has just
+                # arrived, reject that update. A pending or stored run was accepted before, so only its rest is dropped.
                 if isinstance(error, TooLargeError) or (index < len(update.runs) and not change.is_stored):
                     raise
             client = <object>run.client
@@ -285,7 +286,7 @@ cdef class Document:
             for missing_clock, resume_clock, index in waiting:
                 work(OBJECT_STEPS)
                 run = runs[index]
-                if run.end <= self.clock(run.client):
+                if run.end <= self.clock(run.client):  # Another run has supplied these structs meanwhile.
                     continue
                 rest = encode_update({run.client: run}, {run.client: resume_clock}, {})
                 if rest not in self.pending:
@@ -331,6 +332,7 @@ cdef class Document:
             if missing:
                 return missing + (clock,)
             place = self.locate(&header, places)
+            # A stored update was accepted before, so the limit must not reject it.
             check_structs(0 if change.is_stored else self.structs + 1)
             if history is None:
                 history = Run(run.client, 0)
@@ -338,7 +340,7 @@ cdef class Document:
                 self.by_serial.append(history)
                 history.serial = len(self.by_serial)
                 history.places = bytearray()
-            if clock == initial_clock:
+            if clock == initial_clock:  # Before the first new struct, record the clock to which `undo` returns.
                 change.clocks.setdefault(run.client, clock)
             run.copy(index, index + 1, clock, history.data)
             put(history.places, &place, sizeof(place))
@@ -378,8 +380,10 @@ cdef class Document:
             parent = self.histories[header.targets[0].client]
             depth = (left & DEPTH_MASK) + 1
             check_depth(depth)
+            # A Place packs the parent's client (as its serial number), the parent's clock and the depth.
             return parent.serial << SERIAL_SHIFT | header.targets[0].clock << DEPTH_BITS | depth
         # Otherwise the targets are neighbours, and the struct shares their parent.
+        # Without its depth bits, a Place identifies the parent.
         if left >> DEPTH_BITS != right >> DEPTH_BITS and not (self.is_deleted(left) and self.is_deleted(right)):
             self.has_ambiguous_parents = True
         return left

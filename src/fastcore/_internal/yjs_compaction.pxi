@@ -49,9 +49,9 @@ cdef class Compactor:
                     part.kind = DELETED
                 self.add(part, stop)
                 if part.kind != DELETED:
-                    move_content(reader, header.kind, stop - start, stop == end, self.payload)
-                elif stop < end:
-                    move_content(reader, header.kind, stop - start, False, discarded)
+                    move_content(reader, header.kind, stop - start, is_rest=stop == end, out=self.payload)
+                elif stop < end:  # Skip the deleted content, to reach that of the next part.
+                    move_content(reader, header.kind, stop - start, is_rest=False, out=discarded)
                     PyByteArray_Resize(discarded, 0)
                 header = continued_after(header, ID(history.client, stop - 1))
                 start = stop
@@ -63,9 +63,10 @@ cdef class Compactor:
 
         The caller adds the content to `payload`.
         """
+        # `following` is the header that a direct continuation of the current struct would have.
         cdef Header following = continued_after(self.header, ID(self.run.client, self.end - 1))
         cdef bint is_continuation = (
-            self.end != 0
+            self.end != 0  # There is a current struct.
             and is_sequence(header.kind)
             and header.kind == following.kind
             and header.flags == following.flags
@@ -80,7 +81,7 @@ cdef class Compactor:
     cdef int flush(self) except -1:
         """Append the current struct, if any, to the run. Raises TooLargeError if that exceeds a limit."""
         cdef Py_ssize_t size_before = len(self.run.data)
-        if self.end:
+        if self.end:  # It is 0 until the first struct is added.
             put_struct(self.run.data, &self.header, self.end - self.run.end, self.payload)
             self.run.end_struct(self.end)
             PyByteArray_Resize(self.payload, 0)

@@ -28,6 +28,7 @@ cdef int append_range(bytearray bounds, uint32_t start, uint32_t end) except -1:
     It must not start before the last range.
     """
     cdef uint32_t[2] pair = [start, end]
+    # `last` points to the last range, if there is one: the final two boundaries, of 4 bytes each.
     cdef uint32_t *last = boundaries(bounds) + max(len(bounds) // 4 - 2, 0)
     if not bounds or start > last[1]:
         put(bounds, pair, sizeof(pair))
@@ -38,8 +39,8 @@ cdef int append_range(bytearray bounds, uint32_t start, uint32_t end) except -1:
     return work(1)
 
 
-# Return a range's start in the upper half, and its end in the lower half.
 cdef uint64_t read_range(Reader reader) except 0:
+    """Read a deleted range. Return its start in the upper 32 bits and its end in the lower, so that ranges sort."""
     cdef uint64_t start = reader.number()
     cdef uint64_t end = start + reader.number()
     if not start < end <= UINT32_MAX:
@@ -65,7 +66,7 @@ cdef dict read_delete_set(Reader reader):
         ranges = sorted([read_range(reader) for index in range(count)]) if count <= UNSORTED_MAX else None
         for index in range(count):
             pair = read_range(reader) if ranges is None else ranges[index]
-            append_range(bounds, pair >> 32, <uint32_t>pair)
+            append_range(bounds, pair >> 32, <uint32_t>pair)  # `read_range` packs the start above the end.
     return {client_id: client_bounds for client_id, client_bounds in deleted.items() if client_bounds}
 
 
@@ -74,10 +75,11 @@ cdef int put_delete_set(bytearray out, dict deleted) except -1:
     cdef bytearray bounds
     cdef Py_ssize_t index
     put_number(out, len(deleted))
-    for client in sorted(deleted, reverse=True):
+    for client in sorted(deleted, reverse=True):  # Yjs also writes the IDs in descending order.
         work(OBJECT_STEPS)
         bounds = deleted[client]
         put_number(out, client)
+        # A range consists of two boundaries of 4 bytes each.
         put_number(out, len(bounds) // 8)
         for index in range(0, len(bounds) // 4, 2):
             work(1)
@@ -95,7 +97,7 @@ cdef int add_deletions(dict deleted, dict added, dict new) except -1:
         work(OBJECT_STEPS)
         known = deleted.get(client, NO_BOUNDS)
         missing = bytearray()
-        for pair in range(0, len(bounds) // 4, 2):
+        for pair in range(0, len(bounds) // 4, 2):  # A range consists of two boundaries of 4 bytes each.
             start = boundaries(bounds)[pair]
             end = boundaries(bounds)[pair + 1]
             index = boundaries_to(known, start)
@@ -120,6 +122,7 @@ cdef int toggle(dict deleted, client, bytearray bounds) except -1:
     cdef bytearray known = deleted.setdefault(client, bytearray())
     cdef bytearray merged = bytearray()
     cdef uint32_t clock = boundaries(bounds)[0]
+    # Only the known boundaries from index `first` up to `copied` are replaced, by `merged`. A boundary takes 4 bytes.
     cdef size_t first = boundaries_to(known, clock - 1) if clock else 0
     cdef size_t copied = first
     cdef size_t index, is_shared
@@ -134,4 +137,5 @@ cdef int toggle(dict deleted, client, bytearray bounds) except -1:
     known[4 * first : 4 * copied] = merged
     if not known:
         del deleted[client]
+    # Count the work of moving the rest of the array.
     return work((len(known) - 4 * first) // (8 * BYTES_PER_STEP))

@@ -131,8 +131,8 @@ def number(uint64_t value):
     return encoded[:fc_put_varint(encoded, value) - &encoded[0]]
 
 
-# Return how many of `count` increasing values are at most `clock`. The values are `stride` elements apart.
 cdef size_t rank(const uint32_t *values, size_t count, size_t stride, uint64_t clock) noexcept:
+    """Return how many of `count` increasing values are at most `clock`. The values are `stride` elements apart."""
     cdef size_t low = 0
     cdef size_t high = count
     cdef size_t middle

@@ -39,17 +39,17 @@ cdef int read_header(Reader reader, Header *header) except -1:
         read_target(reader, header)
     if info & HAS_RIGHT_ORIGIN:
         read_target(reader, header)
-    if header.count:
+    if header.count:  # A struct with a neighbour takes its parent from that neighbour.
         return 0
     is_root = reader.byte()
     if is_root > 1:
         raise MalformedError(f"invalid parent at byte {start} of the Yjs update: the parent flag must be 0 or 1")
     if is_root:
-        reader.text()
+        reader.text()  # Skip the name of the root type.
     else:
         read_target(reader, header)
     if info & HAS_KEY:
-        reader.text()
+        reader.text()  # Skip the key under which the parent map holds the struct.
     header.location = fc_slice(<const char *>reader.p + start, reader.at - start)
     return 0
 
@@ -134,7 +134,7 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
     cdef const char *replacement = b"\xef\xbf\xbd"
     if reader.is_split:  # The previous call ended within a surrogate pair, whose second half comes first.
         put(out, replacement, 3)
-        reader.take(4)
+        reader.take(4)  # The pair is one character of four bytes in UTF-8.
         reader.is_split = False
         count = count - 1
     cdef size_t start = reader.at
@@ -144,7 +144,7 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
         skip_elements(reader, kind, count)
     elif kind == STRING:
         while count and not reader.is_split:
-            work(count % 8 == 0)
+            work(count % 8 == 0)  # Eight units count as one step of work.
             lead_byte = reader.byte()
             if lead_byte >= 0xF0 and count == 1:  # Only the first half of this surrogate pair is wanted.
                 reader.is_split = True
@@ -154,15 +154,15 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
                 reader.take((lead_byte >= 0xC0) + (lead_byte >= 0xE0) + (lead_byte >= 0xF0))
                 count -= 1 + (lead_byte >= 0xF0)
     put(out, reader.p + start, reader.at - start)
-    return put(out, replacement, 3 * reader.is_split)
+    return put(out, replacement, 3 * reader.is_split)  # A pair that is split here leaves its first half as U+FFFD.
 
 
-# Encode a struct whose content, `payload`, covers `length` clocks.
 cdef int put_struct(bytearray out, const Header *header, uint64_t length, bytearray payload) except -1:
+    """Encode a struct whose content, `payload`, covers `length` clocks."""
     cdef uint8_t info = header.kind | header.flags
     put(out, &info, 1)
     put(out, header.location.p, header.location.n)
-    if not header.location.n:
+    if not header.location.n:  # The struct has no explicit parent, so its targets are its neighbours.
         for index in range(header.count):
             put_number(out, header.targets[index].client)
             put_number(out, header.targets[index].clock)
@@ -189,7 +189,7 @@ cdef class Run:
     cdef bytearray places
 
     def __cinit__(self, uint64_t client, uint32_t start):
-        cdef Mark mark = Mark(start, 0)
+        cdef Mark mark = Mark(start, 0)  # A run has one more mark than structs. This one is where the first begins.
         self.client = client
         self.start = start
         self.end = start
@@ -200,10 +200,10 @@ cdef class Run:
     cdef inline Mark mark(self, size_t index) noexcept:
         return (<Mark *>PyByteArray_AS_STRING(self.marks))[index]
 
-    # Record that the bytes which were added to `data` are a struct that ends at the clock `end`.
     cdef int end_struct(self, uint64_t end) except -1:
+        """Record that the bytes which were added to `data` are a struct that ends at the clock `end`."""
         cdef Mark mark = Mark(end, len(self.data))
-        if mark.offset != len(self.data):
+        if mark.offset != len(self.data):  # The length did not fit in the 32 bits of `offset`.
             raise TooLargeError("a Yjs document must not have more than 4 GB from one client")
         put(self.marks, &mark, sizeof(mark))
         self.end = end
@@ -214,21 +214,21 @@ cdef class Run:
     cdef size_t find(self, uint64_t clock) noexcept:
         return rank(<uint32_t *>PyByteArray_AS_STRING(self.marks), self.count + 1, 2, clock) - 1
 
-    # Read the header of a struct, and leave `reader` at the first element of its content.
     cdef int open(self, size_t index, Reader reader, Header *header) except -1:
+        """Read the header of a struct, and leave `reader` at the first element of its content."""
         reader.owner = self.data
         reader.p = <const uint8_t *>PyByteArray_AS_STRING(self.data)
         reader.at = self.mark(index).offset
         reader.end = self.mark(index + 1).offset
-        reader.is_validated = True
+        reader.is_validated = True  # The data was checked when it entered the run.
         reader.is_split = False
         read_header(reader, header)
         if is_sequence(header.kind):
-            reader.number()
+            reader.number()  # Skip the length, which the marks already give.
         return 0
 
-    # Copy the structs `index` to `stop` - 1 to `out`, without the part of the first one that precedes `clock`.
     cdef int copy(self, size_t index, size_t stop, uint64_t clock, bytearray out) except -1:
+        """Copy the structs `index` to `stop` - 1 to `out`, without the part of the first one that precedes `clock`."""
         cdef Header header
         if clock > self.mark(index).clock:
             reader = Reader(b"")
@@ -236,8 +236,8 @@ cdef class Run:
             length = self.mark(index + 1).clock - clock
             self.open(index, reader, &header)
             # Discard the content before `clock`, and encode the rest as a struct of its own.
-            move_content(reader, header.kind, clock - self.mark(index).clock, False, bytearray())
-            move_content(reader, header.kind, length, True, payload)
+            move_content(reader, header.kind, clock - self.mark(index).clock, is_rest=False, out=bytearray())
+            move_content(reader, header.kind, length, is_rest=True, out=payload)
             header = continued_after(header, ID(self.client, clock - 1))
             put_struct(out, &header, length, payload)
             index += 1
@@ -288,6 +288,8 @@ cdef class Update:
             start = reader.at
             read_header(reader, &header)
             for target in header.targets[:header.count]:
+                # A struct can refer only to earlier clocks of its own client. For another client, any valid clock is
+                # allowed.
                 if target.clock >= (clock if target.client == client else UINT32_MAX):
                     raise MalformedError(
                         f"invalid Yjs update: the item with ID {client}:{clock} must not refer to the later item "
@@ -326,11 +328,11 @@ cdef int check_structs(size_t count) except -1:
     return 0
 
 
-# Encode an update with the structs of `runs` from `clocks` on. Both are keyed by client. Yjs expects descending IDs.
 cdef bytes encode_update(dict runs, dict clocks, dict deleted):
+    """Encode an update with the structs of `runs` from `clocks` on. Both are keyed by client."""
     cdef bytearray out = bytearray()
     put_number(out, len(clocks))
-    for client in sorted(clocks, reverse=True):
+    for client in sorted(clocks, reverse=True):  # Yjs expects descending IDs.
         work(OBJECT_STEPS)
         (<Run>runs[client]).put_section(clocks[client], out)
     put_delete_set(out, deleted)

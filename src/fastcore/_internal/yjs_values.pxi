@@ -33,6 +33,7 @@ cdef int skip_scalar(Reader reader, int tag) except -1:
 
 cdef int skip_value(Reader reader) except -1:
     """Validate and skip one value in lib0's `any` encoding. Arrays track the nesting, to avoid recursion."""
+    # For each open array or object, these hold the number of values left to read, and whether it is an object.
     cdef uint64_t[MAX_DEPTH + 1] remaining
     cdef uint8_t[MAX_DEPTH + 1] in_object
     cdef size_t depth = 0
@@ -63,8 +64,8 @@ cdef int skip_value(Reader reader) except -1:
     return 0
 
 
-# Clients pass these options directly to the `Y.Doc` constructor.
 cdef int skip_subdocument_options(Reader reader) except -1:
+    """Validate and skip a subdocument's options, which clients pass directly to the `Y.Doc` constructor."""
     cdef int64_t _
     if reader.byte() != OBJECT_TAG:
         raise MalformedError("invalid Yjs update: the options of a subdocument must be an object")

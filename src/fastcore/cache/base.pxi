@@ -35,6 +35,7 @@ cdef class Cache:
     __reversed__ = None   # Like collections.abc.Mapping, caches do not support reversed().
 
     def __cinit__(self):
+        # The fast paths bypass Python's method lookup, so they must know which methods a subclass overrides.
         if type(self) is not LRUCache and type(self) is not TTLCache:
             if not isinstance(self, (LRUCache, TTLCache)):
                 raise TypeError("Cache is abstract; use LRUCache or TTLCache")
@@ -44,7 +45,7 @@ cdef class Cache:
             self.clock = Timer(SYSTEM_MONOTONIC)
             self.lifetime = 0
         self.bound = 0
-        self.default_ttl = NAN
+        self.default_ttl = NAN  # It is converted from `lifetime` when it is first needed.
 
     def __dealloc__(self):
         cursors_detach(&self.t)
@@ -64,7 +65,7 @@ cdef class Cache:
             raise ValueError("maxsize must not be NaN")
         if on_evict is not None and not callable(on_evict):
             raise TypeError(f"on_evict must be callable, not {type(on_evict).__name__}")
-        if self.t.held_chains > 0:
+        if self.t.held_chains > 0:  # Removed entries are being released.
             raise RuntimeError(
                 "a cache cannot be initialised from its own callback; do not call __init__ from on_evict"
             )
@@ -239,7 +240,7 @@ cdef class Cache:
         cdef Py_hash_t hash = hash_of(<PyObject *>key)
         cdef int64_t i = find(&self.t, <PyObject *>key, hash)
         cdef bint is_expired
-        if self.computing:
+        if self.computing:  # A running computation of the key must not store its result afterwards.
             invalidate(self, key, hash)
         if i == 0:
             raise KeyError(key)
@@ -257,7 +258,7 @@ cdef class Cache:
         """Remove `key` and return its value. If it is missing, return `default` if given, or raise KeyError."""
         cdef Chain removed = Chain(0, 0)
         cdef int64_t i
-        if self.computing:
+        if self.computing:  # A running computation of the key must not store its result afterwards.
             invalidate(self, key, hash_of(<PyObject *>key))
         if self.overrides & (GETITEM | DELITEM | CONTAINS):
             with self.frozen_time():
@@ -306,7 +307,9 @@ cdef class Cache:
         if self.computing:
             invalidate_all(self)
         discard_all(&self.t)
+        # The `currsize` of an empty cache is an int again.
         self.fractional = self.fractional and self.t.used > 0
+        # A caller that is still releasing removed entries needs the arrays.
         if self.t.used == 0 and self.t.held_chains == 0:
             free_arrays(&self.t)
         return 0
@@ -356,12 +359,12 @@ cdef class Cache:
         if self.on_evict is None and into is None:
             discard(table, chain)
             return 0
-        table.held_chains += 1
+        table.held_chains += 1  # This keeps a callback that calls clear() from freeing the entry array.
         while chain.head != 0:
             i = chain.head
             held_key = table.entries[i].key
             held_value = table.entries[i].value
-            chain.head = table.entries[i].newer
+            chain.head = table.entries[i].newer  # The chain is linked through `newer`.
             free_entry(table, i)
             key = <object>held_key
             value = <object>held_value

@@ -29,7 +29,7 @@ cdef bint admit_write(Cache self, object key, Py_hash_t hash) except -1:
     cdef list flights = self.computing.get(hash)
     if flights is not None:
         for flight in flights:
-            if flight.storing and flight.is_owner():
+            if flight.storing and flight.is_owner():  # The caller is storing the result of this computation.
                 flight.storing = False
                 if flight.stale:
                     return False
@@ -73,7 +73,7 @@ cdef class _Computation:
         if not flights:
             del self.cache.computing[self.hash]
         self.flight.storing = False
-        if self.value is NO_DEFAULT:
+        if self.value is NO_DEFAULT:  # No value was computed.
             self.cache.flights.fail(self.flight.key, self.flight, error)
         else:   # The waiters receive the value even if storing it failed.
             self.cache.flights.succeed(self.flight.key, self.flight, self.value)
@@ -93,9 +93,9 @@ cdef class _Computation:
         self.value = value
         if self.flight.stale:
             return 0
-        self.flight.storing = True
+        self.flight.storing = True  # This tells `admit_write` that the next write is this computation's own.
         if not self.cache.overrides & SETITEM or ttl is not None:  # An overridden __setitem__ cannot take a TTL.
-            return self.cache.put(self.flight.key, value, ttl, LENIENT)
+            return self.cache.put(self.flight.key, value, ttl, LENIENT)  # LENIENT skips a value that is too large.
         try:
             self.cache[self.flight.key] = value
         except ValueError:
@@ -112,7 +112,7 @@ cdef object compute_missing(Cache self, object key, object fn, object ttl):
     """Return the value of `fn()` and cache it. If another caller is computing `key`, wait for its value instead."""
     cdef _Computation computation
     while True:
-        computation = _Computation(self, key, None)
+        computation = _Computation(self, key, None)  # A synchronous caller has no event loop.
         if computation.leader:
             with computation:
                 if not computation.find_cached():
@@ -136,5 +136,5 @@ async def _compute_async(Cache self, key, fn, ttl):
                 if not computation.find_cached():
                     computation.store_result(await fn(), ttl)
             return computation.value
-        if await computation.flight.wait_async():
+        if await computation.flight.wait_async():  # False means that the leader was interrupted, so try again.
             return computation.flight.value

@@ -56,7 +56,7 @@ cdef class _Iterator:
             raise StopIteration
         if table.timed:
             now = self.cache.clock.read()
-        elif self.cursor.growth != 0:
+        elif self.cursor.growth != 0:  # This thread has added or removed items since the iterator was created.
             self.unregister()
             raise RuntimeError("cache changed size during iteration")
         # Advance to the next entry that has not expired. The index 0 marks the end.
@@ -74,6 +74,7 @@ cdef class _Iterator:
         if self.yield_kind == KEYS:
             return key
         value = <object>table.entries[i].value
+        # Yielding a value counts as a use of the item, as in cachetools.
         self.cache.hits += 1
         touch(table, i)
         return value if self.yield_kind == VALUES else (key, value)

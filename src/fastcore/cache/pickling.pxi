@@ -56,12 +56,13 @@ def _restore(Cache self not None, state):
     maxsize, sized, fractional, on_evict, clock, lifetime = settings
     if table.timed != isinstance(clock, Timer):
         raise TypeError(f"cannot unpickle {type(self).__name__}: the pickle state is from a different type of cache")
-    self.initialize(maxsize, None, on_evict)
+    self.initialize(maxsize, getsizeof=None, on_evict=on_evict)
     table.sized = sized
     self.fractional = fractional
     self.clock = clock
     self.lifetime = lifetime
     self.default_ttl = NAN
+    # `flat` alternates keys and values. `order` lists the positions of the items, least recently used first.
     for key, value, size in zip(flat[::2], flat[1::2], sizes):
         if table.sized:
             item_size = size
@@ -70,7 +71,7 @@ def _restore(Cache self not None, state):
             reserve(table)
             i = add(table, <PyObject *>key, hash, <PyObject *>value, item_size)
             if table.timed:
-                schedule(table, i, -INFINITY, False)
+                schedule(table, i, -INFINITY, custom_ttl=False)  # The last pass sets the real deadline.
     for key in [flat[2 * position] for position in order]:
         hash = hash_of(<PyObject *>key)
         i = <uint32_t>find(table, <PyObject *>key, hash)
@@ -86,6 +87,6 @@ def _restore(Cache self not None, state):
             if i != 0:
                 reserve(table)
                 unschedule(table, i)
-                schedule(table, i, deadline, False)
+                schedule(table, i, deadline, custom_ttl=False)
     self.__setstate__({} if attributes is None else attributes)
     self.purge_expired()

@@ -191,11 +191,12 @@ cdef class Flight:
                 continue
             seen.add(awaited)
             if not isinstance(awaited, Flight):
-                # asyncio has no public API for these two attributes. Without them, the time limit detects the deadlock.
+                # `_fut_waiter` is the future that a task awaits, and `_children` are the futures of a `gather`. Both
+                # are private to asyncio. If they are missing, the time limit in `wait_async` detects the deadlock.
                 pending += [flight_by_task.get(awaited), getattr(awaited, "_fut_waiter", None)]
                 pending += getattr(awaited, "_children", ())
             elif (<Flight>awaited).state == RUNNING and (<Flight>awaited).task is not None:
-                pending.append((<Flight>awaited).task())
+                pending.append((<Flight>awaited).task())  # `task` is a weak reference.
         return False
 
     cdef list add_waiter(self, object waiter):
@@ -209,7 +210,8 @@ cdef class Flight:
             enclosing.append(flight)
             flight = flight.parent
         if self.depends_on(waiter, enclosing):
-            # An enclosing computation need not await a task that it has created, so such a deadlock is uncertain.
+            # A task inherits the enclosing computations of the code that created it, but those need not await it.
+            # Unless one is known to, the task waits anyway, and `wait_async` checks again after a time limit.
             if not isinstance(waiter, _TaskWaiter) or self.task is None or self.awaits_task((<_TaskWaiter>waiter).task):
                 raise RuntimeError(DEADLOCK)
             (<_TaskWaiter>waiter).may_deadlock = True
@@ -255,7 +257,7 @@ cdef class Flight:
         waiter = _ThreadWaiter() if hub is None else _HubWaiter(hub)
         enclosing = self.add_waiter(waiter)
         try:
-            if self.state == RUNNING:
+            if self.state == RUNNING:  # It may have finished before the waiter was registered.
                 waiter.sleep()
         finally:
             self.remove_waiter(waiter, enclosing)
@@ -267,7 +269,7 @@ cdef class Flight:
         enclosing = self.add_waiter(waiter)
         timer = waiter.loop.call_later(_POSSIBLE_DEADLOCK_SECONDS, waiter.event.set) if waiter.may_deadlock else None
         try:
-            if self.state == RUNNING:
+            if self.state == RUNNING:  # It may have finished before the waiter was registered.
                 await waiter.event.wait()
         finally:
             self.remove_waiter(waiter, enclosing)
@@ -358,7 +360,7 @@ cdef class SingleFlight:
         cdef bint is_leader = False
         cdef Flight flight
         while True:
-            flight = self.join(key, None, &is_leader)
+            flight = self.join(key, loop=None, first=&is_leader)
             if is_leader:
                 try:
                     value = fn()

@@ -16,8 +16,8 @@ cdef inline int64_t seek(Cache self, object key) except -1:
     cdef double now = 0
     # Reading the time after the lookup saves reading it on a miss. That is safe only with the built-in clock. A
     # user-supplied timer runs Python code, which could remove the entry that was just found.
-    cdef bint is_expired
     cdef bint reads_clock_last = self.t.timed and self.clock.native
+    cdef bint is_expired
     cdef Py_hash_t hash
     cdef int64_t i
     if self.t.timed and not reads_clock_last:
@@ -87,7 +87,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
             i = 0
         if not self.overrides & EXPIRE:
             self.expirations += drop_expired(table, now, EXPIRE_STEP, &expired)
-    if i != 0 and flags & KEEP:
+    if i != 0 and flags & KEEP:  # `setdefault` keeps the existing value.
         touch(table, i)
     elif i == 0 and not table.sized and table.used >= table.limit and self.on_evict is None:
         # A full cache without sizes or a callback gives its least recently used entry directly to the new item.
@@ -98,7 +98,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         old_value = table.entries[i].value
         reuse(table, i, <PyObject *>key, hash, <PyObject *>value)
         if table.timed:
-            schedule(table, i, deadline, ttl is not None and deadline != now + self.default_ttl)
+            schedule(table, i, deadline, custom_ttl=ttl is not None and deadline != now + self.default_ttl)
     else:
         while True:  # Remove items until the new one fits: first expired ones, then the least recently used.
             if not table.sized:
@@ -132,7 +132,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
             if table.timed:
                 unschedule(table, i)
         if table.timed:
-            schedule(table, i, deadline, ttl is not None and deadline != now + self.default_ttl)
+            schedule(table, i, deadline, custom_ttl=ttl is not None and deadline != now + self.default_ttl)
     if kept != NULL:
         kept[0] = table.entries[i].value
         Py_INCREF(<object>kept[0])

@@ -279,6 +279,7 @@ cdef void heap_up(Table *table, uint32_t heap_index, uint32_t i) noexcept:
 
 cdef void heap_remove(Table *table, uint32_t i) noexcept:
     """Remove entry `i` from the expiry heap, and move the heap's last entry to where it belongs."""
+    # An entry stores its position from 1, because 0 means that it is not in the heap.
     cdef uint32_t heap_index = table.entries[i].heap_index - 1
     cdef uint32_t child, moved
     table.entries[i].heap_index = 0
@@ -297,7 +298,7 @@ cdef void heap_remove(Table *table, uint32_t i) noexcept:
             break
         heap_put(table, heap_index, table.heap[child])
         heap_index = child
-    heap_up(table, heap_index, moved)
+    heap_up(table, heap_index, moved)  # If it did not sink, it may have to rise instead.
 
 
 cdef void schedule(Table *table, uint32_t i, double at, bint custom_ttl) noexcept:
@@ -334,6 +335,7 @@ cdef inline void unschedule(Table *table, uint32_t i) noexcept:
 
 cdef inline uint32_t first_expired(Table *table, double now) noexcept:
     """Return the expired entry with the earliest deadline, or 0 if none has expired."""
+    # The candidates are the first entry of the sorted expiry list and the top of the expiry heap.
     cdef uint32_t i = table.entries[END].later
     cdef uint32_t heap_top
     if i != END and now < table.entries[i].at:
@@ -416,7 +418,7 @@ cdef uint32_t add(Table *table, PyObject *key, Py_hash_t hash, PyObject *value, 
     """
     cdef uint32_t i = table.free
     if i != 0:
-        table.free = table.entries[i].newer
+        table.free = table.entries[i].newer  # The free list is linked through `newer`.
     else:
         i = table.filled
         table.filled += 1
@@ -466,6 +468,7 @@ cdef inline void free_entry(Table *table, uint32_t i) noexcept:
 
 
 cdef void reset_lists(Table *table) noexcept:
+    """Empty the circular lists, by linking their shared sentinel END to itself."""
     table.entries[END].older = END
     table.entries[END].newer = END
     table.entries[END].before = END
@@ -479,6 +482,7 @@ cdef int grow_index(Table *table, uint64_t entries) except -1:
     """Resize the index for `entries` entries. On MemoryError the table is unchanged."""
     cdef uint32_t bits = SLOTS_MIN_BITS
     cdef uint32_t i
+    # The index is at most a quarter full in a small cache, and half full in a large one.
     cdef uint64_t slots_per_entry = 4 if entries <= SPARSE_MAX else 2
     while (<uint64_t>1 << bits) < slots_per_entry * entries:
         bits += 1
@@ -490,7 +494,7 @@ cdef int grow_index(Table *table, uint64_t entries) except -1:
     PyMem_RawFree(table.slots)
     table.slots = slots
     table.mask = <uint32_t>((<uint64_t>1 << bits) - 1)
-    table.shift = 32 - bits
+    table.shift = 32 - bits  # The top `bits` of a 32-bit tag select the first slot to probe.
     table.version += 1
     if table.used > 0:
         i = table.entries[END].newer
@@ -588,7 +592,7 @@ cdef void discard(Table *table, Chain *chain) noexcept:
     while i != 0:
         key = table.entries[i].key
         value = table.entries[i].value
-        chain.head = table.entries[i].newer
+        chain.head = table.entries[i].newer  # The chain is linked through `newer`.
         free_entry(table, i)
         Py_DECREF(<object>key)
         Py_DECREF(<object>value)
@@ -624,13 +628,13 @@ cdef int copy_table(Table *to, const Table *source) except -1:
     if new_index == NULL:
         raise MemoryError
     try:
-        i = source.entries[END].after
+        i = source.entries[END].after  # Add the items in insertion order.
         while i != END:
             reserve(to)
             entry = &source.entries[i]
             new_index[i] = add(to, entry.key, entry.hash, entry.value, source.sizes[i] if source.sized else 0)
             i = source.entries[i].after
-        i = source.entries[END].newer
+        i = source.entries[END].newer  # Then touch them from the least recently used on, to copy that order.
         while i != END:
             touch(to, new_index[i])
             i = source.entries[i].newer

@@ -49,7 +49,11 @@ cdef class Timer:
         return monotonic() if self.native else self.number(self.timer())
 
     cdef double number(self, object instant) except? -1.0:
-        """Convert a value of the timer to a double. One that a double cannot hold is measured from the first one."""
+        """Convert a value of the timer to a double.
+
+        If the timer's values fit in a double, `plain` is true and they convert directly. Others, such as datetimes, are
+        converted to their distance from the timer's first value, `origin`.
+        """
         cdef double converted
         if not self.plain and self.origin is None:  # The first value decides whether times convert directly.
             if isinstance(instant, int):
@@ -73,6 +77,8 @@ cdef class Timer:
         Raises TypeError if `ttl` cannot be added to the timer's values.
         """
         cdef double duration
+        # If the timer's values are numbers, the TTL is already in their unit. For others, such as datetimes, adding it
+        # to `origin` and converting the sum gives its length.
         if self.plain or (isinstance(ttl, (int, float)) and isinstance(self.origin, int)):
             duration = ttl
         else:
@@ -87,7 +93,7 @@ cdef class Timer:
         CLOCK_MONOTONIC_COARSE is checked first, because reading it takes 5 ns instead of 25. The precise clock is read
         only if the deadline is near or past.
         """
-        if self.frozen is not None:
+        if self.frozen is not None:  # A thread has frozen the time, and `read` knows whether it is this one.
             return not self.read() < deadline
         return not monotonic_coarse() + COARSE_LAG < deadline and not monotonic() < deadline
 

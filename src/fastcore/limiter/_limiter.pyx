@@ -171,7 +171,7 @@ cdef uint64_t time_of(object now) except? 0:
         value = now
         if not 0 <= value * NS < <double>FC_GCRA_TIME_MAX:
             raise ValueError(f"now must be between 0 and {FC_GCRA_TIME_MAX // 10**9} seconds, not {now!r}")
-        return <uint64_t>(value * NS + 0.5)
+        return <uint64_t>(value * NS + 0.5)  # Round to the nearest nanosecond.
     if not isinstance(now, int):
         raise TypeError(f"now must be a number of seconds, not {type(now).__name__}")
     if not 0 <= now < FC_GCRA_TIME_MAX // 10**9:
@@ -190,10 +190,16 @@ cdef int init_gcra(fc_gcra *gcra, quota) except -1:
     return 0
 
 
+cdef enum:
+    STR_PART = 0
+    BYTES_PART = 1
+    INT_PART = 2
+
+
 cdef struct Part:
     const char *p
     Py_ssize_t n
-    int kind         # The type of the key: 0 for str, 1 for bytes, 2 for int.
+    int kind         # The type of the key: STR_PART, BYTES_PART or INT_PART.
     long long small
 
 
@@ -201,22 +207,23 @@ cdef object encode_part(object key, Part *part):
     """Point `part` at the bytes of a non-tuple key, and return the object that owns those bytes."""
     cdef int overflow = 0
     if isinstance(key, str):
-        part.kind = 0
+        part.kind = STR_PART
         part.p = PyUnicode_AsUTF8AndSize(key, &part.n)
         return key
     if isinstance(key, bytes):
-        part.kind = 1
+        part.kind = BYTES_PART
         part.p = PyBytes_AS_STRING(key)
         part.n = PyBytes_GET_SIZE(key)
         return key
     if not isinstance(key, int):
         raise TypeError(f"key must be str, bytes, int or a tuple of these, not {type(key).__name__}")
-    part.kind = 2
+    part.kind = INT_PART
     part.small = PyLong_AsLongLongAndOverflow(key, &overflow)
     if not overflow:
         part.p = <const char *>&part.small
         part.n = sizeof(part.small)
         return key
+    # The number exceeds 64 bits. The extra byte leaves room for the sign bit.
     big = int.to_bytes(key, key.bit_length() // 8 + 1, "little", signed=True)
     part.p = PyBytes_AS_STRING(big)
     part.n = PyBytes_GET_SIZE(big)
@@ -294,7 +301,9 @@ cdef class RateLimiter:
             log_capacity = log_entries
         if is_window:
             limit, period_ns = self.quota.as_window()
-            self.explicit_window = fc_window(limit, period_ns, False, on_table_full == "open", False)
+            self.explicit_window = fc_window(
+                limit=limit, period_ns=period_ns, monotonic=False, admit_when_full=on_table_full == "open", coarse=False
+            )
             self.monotonic_window = self.explicit_window
             self.monotonic_window.monotonic = True
             self.size = fc_windows_size(keys, log_capacity)
@@ -316,7 +325,7 @@ cdef class RateLimiter:
                 self.base = NULL
                 raise MemoryError
         else:
-            self.base = region.address(section, self.size, 0)
+            self.base = region.address(section, self.size, align=0)
             self.region = region
         memcpy(&table_key, PyBytes_AS_STRING(seed), 16)
         cdef int error
@@ -338,7 +347,7 @@ cdef class RateLimiter:
         # Derive a hash seed for each type of key from the table's random key, which all processes have in common. Two
         # limiters therefore share their counts if they have the same name or, without a name, the same quota.
         scope = (f"name {name}" if name else f"quota {quota_id}").encode()
-        for kind in range(4):
+        for kind in range(4):  # The types are str, bytes, int and tuple. Each seed has two words.
             first = bytes([kind, 0]) + scope
             second = bytes([kind, 1]) + scope
             self.keys[kind].k0 = fc_hash(&table_key, PyBytes_AS_STRING(first), len(first))
@@ -365,7 +374,7 @@ cdef class RateLimiter:
 
     cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil:
         """Charge `cost` to a key's fingerprint. Return False if the table was full, so that a fallback decided."""
-        if self.windows.head != NULL:
+        if self.windows.head != NULL:  # The limiter is a sliding window, not a token bucket.
             if now_ns == USE_MONOTONIC:
                 return fc_windows_hit(&self.windows, &self.monotonic_window, key, fc_monotonic_ns(), cost, result)
             return fc_windows_hit(&self.windows, &self.explicit_window, key, now_ns, cost, result)
@@ -385,7 +394,8 @@ cdef class RateLimiter:
             A RateLimitResult, which is truthy if the request was allowed.
         """
         cdef fc_gcra_result result
-        cdef uint64_t full_before = self.windows.full  # An eviction increases it, although the limit is enforced.
+        # A full table of sliding windows may evict another key and still enforce the limit. Only this count shows that.
+        cdef uint64_t full_before = self.windows.full
         cdef bint enforced = self.check(
             self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &result
         )
@@ -399,9 +409,9 @@ cdef class RateLimiter:
         Returns a RateLimitResult whose `remaining` and `reset_after` describe the quota as it is now.
         """
         cdef fc_limiter_limit limit
-        describe_request(self, &limit, key, cost_of(cost), now is not None)
+        describe_request(self, &limit, key, cost_of(cost), explicit_time=now is not None)
         fc_limiter_limit_peek(&limit, fc_monotonic_ns() if now is None else time_of(now))
-        return make_result(&limit.result, True)
+        return make_result(&limit.result, enforced=True)
 
     def test(self, key, cost=1, now=None):
         """Return whether `hit` would be allowed, without charging the key."""
@@ -411,7 +421,7 @@ cdef class RateLimiter:
         """Restore the key's full quota. Return True if the key had used any of it."""
         cdef uint64_t fingerprint = self.fingerprint_of(key)
         cdef uint64_t now_ns = fc_monotonic_ns() if now is None else time_of(now)
-        if self.windows.head != NULL:
+        if self.windows.head != NULL:  # The limiter is a sliding window, not a token bucket.
             return fc_windows_reset(&self.windows, fingerprint, now_ns)
         return fc_limiter_reset(&self.table, fingerprint, now_ns)
 
@@ -436,7 +446,7 @@ cdef class RateLimiter:
         """Return statistics on the keys that the limiter tracks. This scans its hash table, at about 1 ms per 10 MB."""
         cdef fc_limiter_counts found
         cdef uint64_t now_ns = fc_monotonic_ns() if now is None else time_of(now)
-        if self.windows.head != NULL:
+        if self.windows.head != NULL:  # The limiter is a sliding window, not a token bucket.
             live = fc_windows_count(&self.windows, now_ns)
             return Counts(self.windows.capacity, live, self.windows.full, self.windows.reclaimed)
         fc_limiter_count(&self.table, now_ns, &found)
@@ -467,6 +477,7 @@ cdef int warn_table_full(RateLimiter limiter) except -1:
     cdef uint64_t now_ns = fc_monotonic_ns()
     if now_ns >= limiter.next_warning_ns:
         limiter.next_warning_ns = now_ns + WARNING_INTERVAL_NS
+        # A limiter uses only one of its two tables. The numbers of the other are 0.
         log.warning(
             "the table of %r is full, so on_table_full has decided %d requests; raise its capacity of %d keys",
             limiter, limiter.table.full + limiter.windows.full, limiter.table.keys + limiter.windows.capacity,
@@ -502,7 +513,7 @@ cdef uint64_t fingerprint_tuple(const fc_hash_key *key, tuple parts) except 0:
                     PyMem_Free(encoded)
                 encoded = larger
                 capacity = 2 * needed
-            head = <uint64_t>part.n << 2 | <uint64_t>part.kind
+            head = <uint64_t>part.n << 2 | <uint64_t>part.kind  # The type takes the low two bits.
             memcpy(encoded + used, &head, sizeof(head))
             memcpy(encoded + used + sizeof(head), part.p, part.n)
             used = needed

@@ -100,10 +100,10 @@ cdef class RateLimits:
     def parse(cls, str text not None, **options):
         """Create limits from quotas such as "10/s; 1000/hour". `options` are passed to each RateLimiter."""
         name = options.pop("name", "")
-        quotas = dict.fromkeys(Quota.parse_all(text))
+        quotas = dict.fromkeys(Quota.parse_all(text))  # This drops repeated quotas and keeps the order.
         limiters = []
         for index, quota in enumerate(quotas):
-            own_name = name and f"{name} {index}"
+            own_name = name and f"{name} {index}"  # Limiters with the same name would share their counts.
             limiters.append(RateLimiter(quota.rate, quota.period, quota.burst or None, name=own_name, **options))
         return cls(*limiters)
 
@@ -118,14 +118,14 @@ cdef class RateLimits:
         cdef uint32_t i
         cdef uint32_t count = len(self.limiters)
         for i in range(count):
-            describe_request(self.limiters[i], &limits[i], key, units, now is not None)
+            describe_request(self.limiters[i], &limits[i], key, units, explicit_time=now is not None)
             full_before[i] = (<RateLimiter>self.limiters[i]).windows.full
         fc_limiter_hit_all(limits, count, fc_monotonic_ns() if now is None else time_of(now))
         for i in range(count):
-            # A full sliding window may evict a key instead of failing, which only its counter shows.
+            # A full table of sliding windows may evict a key instead of failing. Only its `full` counter shows that.
             if limits[i].full or (<RateLimiter>self.limiters[i]).windows.full != full_before[i]:
                 warn_table_full(self.limiters[i])
-        return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(count)])
+        return RateLimitResults([make_result(&limits[i].result, enforced=not limits[i].full) for i in range(count)])
 
     def peek(self, key, cost=1, now=None):
         """Return whether each limit would allow `cost` units for `key`, as RateLimitResults. No quota is used."""

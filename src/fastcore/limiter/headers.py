@@ -56,7 +56,7 @@ def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None 
         if policy.unit:
             item += f";qu={_string(policy.unit)}"
         item += f";w={_integer(seconds)}"
-        if policy.quota.limit != units:
+        if policy.quota.limit != units:  # The standard parameters cannot express a burst.
             item += f";fastcore-burst={_integer(policy.quota.limit)}"
         items.append(item + _partition(partition_key))
     return _list(items)

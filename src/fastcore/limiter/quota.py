@@ -65,7 +65,7 @@ class Quota:
             raise ValueError(f"period must be positive and finite, not {self.period}")
         if isinstance(self.burst, bool) or not isinstance(self.burst, int):
             raise TypeError(f"burst must be an int, not {type(self.burst).__name__}")
-        if self.burst < 0:
+        if self.burst < 0:  # 0 means that there is no burst.
             raise ValueError(f"burst must be at least 1, not {self.burst}")
         if self.burst and not self.rate:
             raise ValueError(f"rate must be positive if there is a burst ({self.burst}), not 0")
@@ -94,7 +94,7 @@ class Quota:
         """Return the rate as a pair of ints (units, nanoseconds), meaning that many units per that many nanoseconds."""
         rate = Fraction(self.rate)
         if isinstance(self.rate, float):
-            rate = rate.limit_denominator(_DENOMINATOR_MAX)
+            rate = rate.limit_denominator(_DENOMINATOR_MAX)  # A float such as 0.1 is inexact, and this recovers 1/10.
         if rate == 0 and self.rate:
             raise ValueError(f"rate must be at least 1/{_DENOMINATOR_MAX} per period, not {self.rate}")
         return rate.numerator, round(self.period * 1_000_000_000) * rate.denominator
@@ -127,7 +127,7 @@ class Quota:
         burst = int(found["burst"]) if found["burst"] else 0
         if found["burst"] and burst == 0:
             raise ValueError(f"quota {text!r}: burst must be at least 1")
-        return cls(rate, (count or 1) * _UNITS[unit], burst)
+        return cls(rate, (count or 1) * _UNITS[unit], burst)  # A count of 0 means 1.
 
     @classmethod
     def parse_all(cls, text: str) -> list[Self]:

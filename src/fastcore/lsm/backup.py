@@ -85,7 +85,7 @@ def _copy(source: Path, target: Path, on_copied: Callable[[int], None]) -> None:
         while data := reader.read(COPY_BYTES):
             writer.write(data)
             on_copied(len(data))
-        writer.flush()
+        writer.flush()  # A later write would change the modification time again.
         status = os.fstat(reader.fileno())
         os.utime(writer.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))
 
@@ -141,7 +141,7 @@ def _read_metadata(path: Path, number: int) -> dict[str, Any]:
         content: dict[str, Any] = json.loads(file.read_text())
         checksum = content.pop("checksum")
     except (ValueError, KeyError, AttributeError, FileNotFoundError):
-        checksum = None
+        checksum = None  # No content has this checksum, so the check below reports the damage.
         content = {}
     if checksum != _checksum(content):
         message = (
@@ -375,9 +375,10 @@ def _move_up(staging: Path) -> None:
     The file CURRENT, which names the manifest, is moved last, so that an interrupted restore cannot be opened as a
     store.
     """
+    # False sorts before True, so the order is the tables, the other files, and CURRENT.
     for file in sorted(staging.iterdir(), key=lambda file: (file.name == "CURRENT", not _is_table(file.name))):
         if file.name == "CURRENT":
-            durable.sync(staging.parent)
+            durable.sync(staging.parent)  # All other files must be in place on disk before CURRENT is.
         file.rename(staging.parent / file.name)
     staging.rmdir()
     durable.sync(staging.parent)

@@ -71,6 +71,7 @@ cdef class WriteBatch(Exclusive):
         cdef bytes lower, upper
         lower, upper = writer.full_bounds(begin, end, prefix=None, include_start=True, include_stop=False)
         if not is_empty(lower, upper):
+            # The C store takes b"" for an unbounded end.
             fc_batch_delete_range(batch, writer.id, slice_of(lower or b""), slice_of(upper or b""))
         self.check()
 
@@ -86,6 +87,7 @@ cdef class WriteBatch(Exclusive):
         cdef Writer writer = self.target(keyspace)
         cdef bytes full_key = writer.full_key(key)
         fc_batch_expect(batch, writer.id, slice_of(full_key), version_of(version))
+        # A ConflictError reports the key as the caller knows it, without the prefix.
         self.expected.append(full_key if writer.prefix is None else full_key[len(writer.prefix):])
         self.check()
 

@@ -153,14 +153,14 @@ cdef object error_of(int error, object display_path):
     if error == -errno.ENOSPC:
         return lsm.DiskFullError(errno.ENOSPC,
             f"{text}: repair needs about as much free space as the damaged tables occupy", display_path)
-    is_errno = -200 < error < 0  # The library's own codes are far below.
+    is_errno = -200 < error < 0  # The C library's own error codes are far below -200.
     return lsm.StoreError(-error if is_errno else errno.EIO, text, display_path)
 
 
 cdef run_to_completion(object operation, Disk disk, object progress):
     """Run a Check or Repair in short time slices, handling signals and calling `progress` after each slice."""
     cdef int result = run_blocking(True, operation.open)
-    if result == 0:
+    if result == 0:  # The operation has opened, so all of its work remains.
         result = 1
     while result == 1:  # 1 means that work remains, 0 that it is done, and a negative value is an error.
         result = run_blocking(True, operation.run_slice)

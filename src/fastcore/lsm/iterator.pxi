@@ -69,7 +69,8 @@ cdef class Iterator(Exclusive):
     cdef int open(self, bint fill_cache) except -1:
         """Open the C scan.
 
-        It stops instead of reading from disk or skipping for long; `step` then finishes the move.
+        The scan runs with the GIL held, so it pauses when it would read from disk or skip more than SKIP_MAX entries.
+        `step` then finishes the move without the GIL.
         """
         cdef Core core = self.reader.core
         cdef fc_store *store = core.use()
@@ -86,7 +87,7 @@ cdef class Iterator(Exclusive):
         options.fill_cache = fill_cache
         options.skip_max = SKIP_MAX
         core.check(fc_scan_open(store, self.reader.id, &options, &self.scan))
-        fc_scan_memory_only(self.scan, True)
+        fc_scan_memory_only(self.scan, memory_only=True)
         self.view = fc_scan_view(self.scan)
         return 0
 
@@ -265,7 +266,7 @@ cdef class Iterator(Exclusive):
         cdef bint has_moved = self.backwards() if self.reverse else self.forwards()
         if not has_moved:
             raise StopIteration
-        if self.remaining > 0:
+        if self.remaining > 0:  # It is -1 if there is no limit.
             self.remaining -= 1
         # `at` is the cursor between two items, so the item just passed lies behind it.
         return self.items[self.at if self.reverse else self.at - 1]
@@ -310,6 +311,7 @@ cdef class Iterator(Exclusive):
 
     def close(self):
         """Release the iterator's resources. Closing it again has no effect."""
+        # A forked child, whose `generation` differs, must not touch the store.
         if self.scan == NULL or self.reader.core.generation != generation:
             return
         self.acquire()

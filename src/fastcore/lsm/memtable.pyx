@@ -148,7 +148,9 @@ cdef class Memtable:
         """Return the value of `key`, or `default`. If `at` is given, read as of that sequence number."""
         cdef fc_memtable *memtable = self.use()
         cdef bytes key_bytes = bytes_of(key, "key")
-        cdef fc_lookup lookup = fc_lookup_of(slice_of(key_bytes), snapshot_of(self, at), 0, &self.hash_key)
+        cdef fc_lookup lookup = fc_lookup_of(
+            slice_of(key_bytes), snapshot_of(self, at), now_ms=0, hash_key=&self.hash_key
+        )
         cdef fc_found found
         if fc_memtable_get(memtable, &lookup, &found) != FC_FOUND:
             return default
@@ -219,8 +221,8 @@ cdef class MemtableScan:
         if self.read_options.bounded_above:
             self.read_options.upper = slice_of(self.upper)
         options.snapshot = at
-        options.now_ms = 0
-        options.skip_max = 0
+        options.now_ms = 0  # The entries of a Memtable never expire.
+        options.skip_max = 0  # One step may skip any number of entries.
         source = fc_source_memtable(table.use(), &self.read_options)
         self.table = table
         self.reverse = reverse

@@ -115,7 +115,7 @@ cdef class Reader:
             raise MemoryError
         job.work.n = 1
         job.work.lookups.key = key_slice
-        job.work.lookups.found = FC_EWOULDREAD
+        job.work.lookups.found = FC_EWOULDREAD  # The job repeats the lookups that have this result.
         self.scheduler.run(job)
         r[0] = job.work.read
         v[0] = job.work.lookups.value
@@ -148,7 +148,7 @@ cdef class Reader:
         """Return Entry(value, version, expires) for `key`, or None if the key does not exist."""
         cdef fc_read read
         cdef fc_value found
-        if self.lookup(self.full_key(key), True, &read, &found) == 0:
+        if self.lookup(self.full_key(key), fill_cache=True, r=&read, v=&found) == 0:
             return None
         try:
             expires = found.expires_ms / 1e3 if found.expires_ms else None
@@ -160,7 +160,7 @@ cdef class Reader:
     def __contains__(self, key):
         cdef fc_read read
         cdef fc_value found
-        if self.lookup(self.full_key(key), True, &read, &found) == 0:
+        if self.lookup(self.full_key(key), fill_cache=True, r=&read, v=&found) == 0:
             return False
         fc_value_release(&found)
         fc_read_end(&read)
@@ -180,6 +180,7 @@ cdef class Reader:
             snapshot = self.snapshot_handle.use()
         job.keepalive = full_keys
         work.kind = LOOK_UP
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         work.lookups = <Lookup *>calloc(len(full_keys) + 1, sizeof(Lookup))
         if work.lookups == NULL:
             raise MemoryError
@@ -222,7 +223,7 @@ cdef class Reader:
             fill_cache: Add blocks read from disk to the block cache. Disable this for bulk scans.
         """
         return new_iterator(self, start, stop, prefix, include_start, include_stop, reverse, include_key, include_value,
-                            fill_cache, None)
+                            fill_cache, limit=None)
 
     def scan(self, start=None, stop=None, *, prefix=None, bint reverse=False, limit=None, bint include_key=True,
              bint include_value=True, bint fill_cache=True):
@@ -230,8 +231,8 @@ cdef class Reader:
 
         None means unbounded. See `iterator` for the other arguments.
         """
-        return new_iterator(self, start, stop, prefix, True, False, reverse, include_key, include_value, fill_cache,
-                            limit)
+        return new_iterator(self, start, stop, prefix, include_start=True, include_stop=False, reverse=reverse,
+                            include_key=include_key, include_value=include_value, fill_cache=fill_cache, limit=limit)
 
     def raw_iterator(self, *, verify_checksums=False, bint fill_cache=True):
         """Return a RawIterator, a LevelDB-style cursor over all keys. See `iterator` for the arguments."""

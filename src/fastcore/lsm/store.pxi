@@ -70,6 +70,7 @@ cdef int keyspace_options(fc_store_keyspace_options *settings, dict given) excep
             settings.codec = CODECS[value]
         else:
             raise TypeError(f"unknown keyspace option {name!r}; valid options are {', '.join(KEYSPACE_OPTIONS)}")
+    # The default block size is smaller without compression.
     if "block_bytes" not in given and settings.codec == FC_CODEC_NONE:
         settings.block_bytes = UNCOMPRESSED_BLOCK_BYTES
     return 0
@@ -160,6 +161,7 @@ cdef class Store(Writer):
         core.threaded = threaded
         c_options.threaded = core.threaded
         if isinstance(location, SimDisk) and not c_options.threaded:
+            # Take all randomness from the simulated disk's seed, so that a run is reproducible.
             c_options.seed = (<SimDisk>location).stream()
             c_options.log.salt_seed = (<SimDisk>location).stream()
         if clock is not None:
@@ -394,7 +396,7 @@ cdef class Store(Writer):
             return
         core.closed = True
         self.scheduler.log.core.closed = True
-        if core.generation != generation:
+        if core.generation != generation:  # This is a forked child.
             return
         if self.owns_disk:
             # Closing the disk before the store is safe: the close is deferred until `stop` below releases the disk.

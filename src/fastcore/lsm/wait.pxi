@@ -121,7 +121,7 @@ cdef class Core:
         with nogil:
             fc_pool_close(self.pool)
             fc_store_close(self.s)
-        if not self.closed:
+        if not self.closed:  # `close` has otherwise unpinned the disk.
             self.disk.unpin()
 
 
@@ -152,15 +152,17 @@ cdef void run_work(fc_pool_job *job) noexcept nogil:
     if work.kind == LOOK_UP:
         for i in range(work.n):
             if work.lookups[i].found == FC_EWOULDREAD:
-                work.lookups[i].found = fc_read_get(&work.read, work.lookups[i].key, False, &work.lookups[i].value)
+                work.lookups[i].found = fc_read_get(
+                    &work.read, work.lookups[i].key, memory_only=False, out=&work.lookups[i].value
+                )
     elif work.kind == STEP:
         view = fc_scan_view(work.scan)
-        fc_scan_memory_only(work.scan, False)
+        fc_scan_memory_only(work.scan, memory_only=False)
         while True:
             advance_view(view, work.forward)
-            if view.error != FC_VIEW_ESKIPPED:
+            if view.error != FC_VIEW_ESKIPPED:  # That code only means that the step paused after skipping many entries.
                 break
-        fc_scan_memory_only(work.scan, True)
+        fc_scan_memory_only(work.scan, memory_only=True)
     elif work.kind == WRITE:
         work.error = fc_store_write(work.store, work.batch, work.flags, &work.result)
     else:
@@ -224,14 +226,14 @@ cdef class HubNotifier:
     """
 
     def __cinit__(self, Core core not None, object hub):
-        self.c.event_fd = -1
+        self.c.event_fd = -1  # If creating the eventfd fails, `__dealloc__` must find none to close.
         cdef int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)
         if fd < 0:
             raise OSError(errno.EMFILE, "cannot create an eventfd to wait for the store")
         self.core = core
         self.c.event_fd = fd
         self.hub = weakref.ref(hub)
-        self.io = hub.loop.io(fd, 1)
+        self.io = hub.loop.io(fd, 1)  # 1 is gevent's READ event.
         self.jobs = set()
 
     def __dealloc__(self):
@@ -283,7 +285,7 @@ cdef class HubNotifier:
         job.work.job.completions = &self.c
         if fc_pool_submit(self.core.pool, &job.work.job) < 0:
             raise OSError(errno.EAGAIN, "cannot start an I/O thread for the store")
-        if not self.jobs:
+        if not self.jobs:  # The hub watches the eventfd only while jobs are running.
             self.io.start(self.ready)
         self.jobs.add(job)
         return 0
@@ -348,11 +350,11 @@ cdef class Scheduler:
         cdef fc_wal *log = fc_store_log(self.core.s)
         cdef int error
         with nogil:
-            error = fc_wal_write(log, pos, False)
+            error = fc_wal_write(log, pos, wait=False)
         if error == -EAGAIN:  # Only the log's own thread can write this record.
             error = await_written(self.core, pos)
         if error < 0:
-            self.core.use()
+            self.core.use()  # If the store has been closed meanwhile, this raises the more specific error.
             self.core.fail(error)
         return 0
 
@@ -407,6 +409,8 @@ cdef class Scheduler:
         cdef Core core = self.core
         cdef uint64_t now = fc_monotonic_ns()
         cdef uint64_t delay_ns
+        # Time that has already passed, such as an overlong sleep, counts towards the delay, but at most CREDIT_NS of
+        # it.
         if core.resume_ns + CREDIT_NS < now:
             core.resume_ns = now - CREDIT_NS
         core.resume_ns += core.pending_delay_ns
@@ -418,7 +422,7 @@ cdef class Scheduler:
         if hub is None:
             with nogil:
                 sleep_ns(delay_ns)
-        elif getcurrent() is not hub:
+        elif getcurrent() is not hub:  # The hub must not block, so its writes are not delayed.
             from gevent import sleep
             sleep(delay_ns / 1e9)
         return 0
@@ -433,7 +437,7 @@ cdef int await_written(Core core, fc_wal_pos pos) except? -1:
     def wait():
         cdef int error
         with nogil:
-            error = fc_wal_write(fc_store_log(core.s), pos, True)
+            error = fc_wal_write(fc_store_log(core.s), pos, wait=True)
         return error
 
     return run_blocking(core.threaded, wait)

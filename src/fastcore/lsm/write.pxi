@@ -52,6 +52,7 @@ cdef class Writer(Reader):
         if level == WRITTEN:
             self.scheduler.wait_written(result.pos)
         core.pending_delay_ns += result.delay_ns
+        # Delays that are too short to sleep for accumulate until they are long enough.
         if core.pending_delay_ns >= MIN_SLEEP_NS:
             self.scheduler.throttle()
         if level == FLUSHED:
@@ -69,7 +70,7 @@ cdef class Writer(Reader):
         cdef int error
         if PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value) > GIL_COPY_MAX:
             # A large write releases the GIL, so it cannot use the scratch batch that all threads share.
-            large = new_batch(self, True, MEMORY)
+            large = new_batch(self, transaction=True, level=MEMORY)
             batch = &large.c
         while True:
             store = core.use()
@@ -86,7 +87,7 @@ cdef class Writer(Reader):
                 error = fc_store_write(store, batch, flags, &result)
             if error == 0:
                 break
-            if error != FC_STORE_EBUSY:
+            if error != FC_STORE_EBUSY:  # EBUSY is a write stall, which is waited out.
                 core.fail(error)
             self.scheduler.wait_writable()
         return self.finish_write(&result, level)
@@ -102,6 +103,7 @@ cdef class Writer(Reader):
         batch.acquire()
         try:
             while True:
+                # A small batch without conditions needs neither a disk read nor a long copy, so it keeps the GIL.
                 if c_batch.expectations == 0 and c_batch.data_bytes <= GIL_COPY_MAX:
                     error = fc_store_write(store, c_batch, flags, result)
                 else:
@@ -119,7 +121,7 @@ cdef class Writer(Reader):
                     self.scheduler.run_for(job, batch)
                     result[0] = job.work.result
                     error = job.work.error
-                if error != FC_STORE_EBUSY:
+                if error != FC_STORE_EBUSY:  # EBUSY is a write stall, which is waited out.
                     return error
                 self.scheduler.wait_writable()
         finally:
@@ -158,7 +160,8 @@ cdef class Writer(Reader):
         lower, upper = self.full_bounds(begin, end, prefix=None, include_start=True, include_stop=False)
         self.core.use()
         if not is_empty(lower, upper):
-            self.write_one(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", 0, level)
+            # The C store takes b"" for an unbounded end.
+            self.write_one(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", expires_ms=0, level=level)
 
     def write_batch(self, *, bint transaction=True, durability="written", bint sync=False):
         """Return an empty WriteBatch. Used as a context manager, it is written when the block ends.
@@ -206,7 +209,7 @@ cdef class Writer(Reader):
             ttl, durability, sync: See `put`.
         """
         cdef Durability level = level_of(durability, sync)
-        cdef WriteBatch batch = new_batch(self, True, MEMORY)
+        cdef WriteBatch batch = new_batch(self, transaction=True, level=MEMORY)
         cdef fc_write_result result
         cdef int error
         batch.expect(key, version)
@@ -260,7 +263,7 @@ cdef class Writer(Reader):
         self.core.use()
         lower, upper = self.full_bounds(start, stop, prefix=None, include_start=True, include_stop=False)
         if not is_empty(lower, upper):
-            self.run_maintenance(False, lower or b"", upper or b"")
+            self.run_maintenance(flush=False, lower=lower or b"", upper=upper or b"")
 
     def compact(self):
         """Compact this keyspace's entire key range. Equivalent to `compact_range()` without bounds."""

@@ -45,6 +45,8 @@ class Baseline:
     def update(self) -> Iterator[Totals]:
         """Yield the totals under a lock, and store them when the block succeeds."""
         with self._lock():
+            # Double buffering: the new totals go to the spare buffer, which one last write makes active. A process that
+            # dies halfway therefore leaves the old totals intact.
             active = self._memory[_ACTIVE]
             current = self._buffers[active]
             spare = self._buffers[1 - active]

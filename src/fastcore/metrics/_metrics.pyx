@@ -101,6 +101,8 @@ cdef bytes label_text(dict labels):
     parts = []
     for name in sorted(labels):
         value = labels[name]
+        # Prometheus reserves the prefix "__" and, for histogram buckets, "le". "overflow" marks the series that
+        # collects label combinations beyond `series_max`.
         if _label_name(name) is None or name.startswith("__") or name in ("le", "overflow"):
             raise ValueError(
                 f"label {name!r} must match [a-zA-Z_][a-zA-Z0-9_]*, must not start with __ and must not be 'le' "
@@ -164,6 +166,7 @@ cdef class Metrics:
             SERIES_MAX if series_max is None else series_max, SLOTS_MAX if slots_max is None else slots_max
         )
         cdef uint64_t size = fc_metrics_size(&limits)
+        # A region of its own needs extra space for its header and for aligning the section.
         self.region = Region(size=size + 2 * FC_METRICS_ALIGN) if region is None else region
         # An existing section keeps its size.
         size = self.region.find(section) or size
@@ -320,7 +323,7 @@ cdef class Metrics:
         cdef fc_metrics_series_info series
         obsolete_ids = array("Q")
         for family in range(fc_metrics_family_count(&self.m)):
-            series.id = 0
+            series.id = 0  # The iteration starts at the first series.
             while fc_metrics_series_next(&self.m, family, &series):
                 if is_obsolete(parse_labels(series.labels)):
                     obsolete_ids.append(series.id)
@@ -379,7 +382,7 @@ cdef class Metrics:
             if names is not None and name not in names:
                 continue
             samples = []
-            series.id = 0
+            series.id = 0  # The iteration starts at the first series.
             while fc_metrics_series_next(&self.m, i, &series):
                 samples.append(Sample(parse_labels(series.labels), read(&self.m, &info, series.cell)))
             if fc_metrics_sum(&self.m, info.overflow) != 0:
@@ -410,7 +413,7 @@ cdef object read(const fc_metrics *m, const fc_metrics_family_info *family, uint
     if family.type == FC_METRICS_COUNTER:
         return fc_metrics_sum(m, cell)
     if family.type == FC_METRICS_GAUGE:
-        return <int64_t>fc_metrics_sum(m, cell)
+        return <int64_t>fc_metrics_sum(m, cell)  # A gauge can be negative.
     value = HistogramValue.__new__(HistogramValue)
     value.layout = family.layout
     value.scale = family.scale
@@ -489,7 +492,7 @@ cdef class Histogram(Instrument):
         Raises:
             ValueError: `value` is negative, NaN, or at least 2**53 (2**53 microseconds if the unit is seconds).
         """
-        cdef double units = value * self.scale + 0.5
+        cdef double units = value * self.scale + 0.5  # The cast below then rounds to the nearest integer.
         if not (value >= 0 and units < 9007199254740992.0):  # The bound is 2**53. NaN fails both comparisons.
             raise ValueError(
                 f"cannot record histogram value {value}: it must be at least 0 and below 2**53 (2**53 microseconds if "
@@ -544,6 +547,7 @@ cdef class HistogramValue:
         cdef double bound
         found = []
         for i in range(bucket_count - 1):
+            # Stored values are integers, so a bucket's largest value is 1 below the next bucket's smallest.
             bound = (fc_hist_floor(self.layout, i + 1) - 1) / <double>self.scale
             found.append((bound, counts[i]))
         found.append((float("inf"), counts[bucket_count - 1]))

@@ -208,6 +208,7 @@ def _escape(value: str, invalid: re.Pattern[str], unique: bool) -> str:
         return value
     escaped = invalid.sub("_", value).strip("_")[:LABEL_VALUE_MAX]
     if unique or len(value) > LABEL_VALUE_MAX or not value.isascii():
+        # If nothing of the value is left, the checksum stands alone.
         return f"{escaped}-{zlib.crc32(value.encode()):08x}".removeprefix("-")
     return escaped or "none"
 
@@ -224,7 +225,7 @@ class _TaggingPipeline(Pipeline):  # type: ignore[misc]  # statsd is untyped
         else:
             # Python writes small floats with an exponent, which not every server parses.
             number = line.value if isinstance(line.value, int) else f"{line.value:.6f}".rstrip("0").rstrip(".")
-            self._send_stat(line.name, f"{number}|{line.kind}", 1)
+            self._send_stat(line.name, f"{number}|{line.kind}", rate=1)
 
     def _after(self, data: str) -> None:
         super()._after("\n".join(line + self._tags for line in data.split("\n")))

@@ -118,9 +118,9 @@ cdef int open_aggregate(Reader reader, fc_resp_token *token) noexcept:
     else:
         type = FC_RESP_ARRAY
         container = list_new(min(token.count, max_buffered, <size_t>LIST_PREALLOC_MAX))
-    if container == NULL:
+    if container == NULL:  # The frame is pushed anyway, so that the rest of the reply is consumed.
         Py_DECREF_raw(store_error(reader))
-    if reader.depth == reader.capacity:
+    if reader.depth == reader.capacity:  # Double the stack, which starts with 8 frames.
         frames = <Frame *>realloc(reader.frames, (reader.capacity * 2 or 8) * sizeof(Frame))
         if frames == NULL:
             Py_CLEAR(container)
@@ -143,6 +143,7 @@ cdef inline void close_aggregates(Reader reader, uint32_t levels) noexcept:
         reader.depth -= 1
         container = reader.frames[reader.depth].container
         if reader.frames[reader.depth].type != FC_RESP_ATTRIBUTE:
+            # None replaces a container that could not be created.
             put_value(reader, container if container != NULL else new_ref(Py_None))
         elif container != NULL:
             if reader.depth == 0:
@@ -171,9 +172,11 @@ cdef PyObject *make_error(Reader reader, const char *p, size_t n) noexcept:
 # Each part of a large string is copied directly into the final bytes object, so every byte is copied only once.
 
 cdef int begin_blob(Reader reader, fc_resp_token *token) noexcept:
+    """Allocate the string that `add_part` fills from the following tokens."""
     reader.blob_type = token.type
     reader.blob_used = 0
-    # A streamed string does not announce its size.
+    # `count` is the announced size, which includes the "txt:" prefix in `text` if the string is verbatim. It is 0 if no
+    # size was announced. The string then starts with 64 bytes, and `add_part` grows it.
     cdef size_t size = token.count - token.text.n if token.count else 64
     reader.blob = PyBytes_FromStringAndSize(NULL, size)
     if reader.blob == NULL:

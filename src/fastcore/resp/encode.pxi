@@ -92,7 +92,7 @@ cdef class Encoding:
         elif isinstance(value, PushNotification):
             self.put_elements(FC_RESP_PUSH, value, depth)
         elif isinstance(value, WithAttributes):
-            if self.out.protocol >= 3:
+            if self.out.protocol >= 3:  # RESP2 has no attributes.
                 self.put_pairs(FC_RESP_ATTRIBUTE, value.attributes, depth)
             self.put(value.value, self.next_depth(depth))
         elif isinstance(value, (set, frozenset)):
@@ -106,7 +106,7 @@ cdef class Encoding:
         elif isinstance(value, float):
             fc_resp_put_double(&self.out, value)
         elif isinstance(value, str):
-            self.put(str.__str__(value), depth)
+            self.put(str.__str__(value), depth)  # This gives an exact str, and ignores a subclass's own `__str__`.
         elif isinstance(value, (bytes, bytearray, memoryview)):
             self.put(bytes(value), depth)
         else:

@@ -19,6 +19,7 @@ cdef int describe_number(fc_resp_arg *arg, value, list keepalive) except -1:
     cdef char *text
     cdef bytes digits
     if PyFloat_Check(value):
+        # These arguments give the same text as `repr`.
         text = PyOS_double_to_string(PyFloat_AS_DOUBLE(value), c"r", 0, Py_DTSF_ADD_DOT_0, NULL)
         digits = text
         PyMem_Free(text)
@@ -28,7 +29,7 @@ cdef int describe_number(fc_resp_arg *arg, value, list keepalive) except -1:
             arg.p = arg.digits
             arg.n = fc_resp_format_integer(arg.digits, number)
             return 0
-        digits = int.__repr__(value).encode()
+        digits = int.__repr__(value).encode()  # This ignores the `__repr__` of a subclass, such as an IntEnum.
     keepalive.append(digits)
     arg.p = PyBytes_AS_STRING(digits)
     arg.n = PyBytes_GET_SIZE(digits)
@@ -59,7 +60,7 @@ cdef int describe(fc_resp_arg *arg, value, list keepalive) except -1:
     elif PyUnicode_Check(value):
         arg.p = PyUnicode_AsUTF8AndSize(value, &n)
         arg.n = n
-    elif isinstance(value, bool):
+    elif isinstance(value, bool):  # A bool is also an int, but redis-py rejects it.
         raise invalid_type_error(value)
     elif PyLong_Check(value) or PyFloat_Check(value):
         describe_number(arg, value, keepalive)

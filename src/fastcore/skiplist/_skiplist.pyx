@@ -93,7 +93,7 @@ cdef class SkipList:
             raise ValueError(
                 f"max_bytes must be between {FC_SKIPLIST_MIN_BYTES} and {FC_SKIPLIST_MAX_BYTES}, not {max_bytes}"
             )
-        cdef int error = fc_skiplist_open(&self.list, 0, max_bytes)
+        cdef int error = fc_skiplist_open(&self.list, size=0, max=max_bytes)
         if error:
             fail(error, max_bytes)
         self.update(items)
@@ -123,7 +123,7 @@ cdef class SkipList:
         if inserted:
             Py_INCREF(key)
             self.changes += 1
-        else:
+        else:  # As in a dict, the existing key object stays, and only the value is replaced.
             old = pair_of(&existing).value
             pair_of(&existing).value = <PyObject *>value
             Py_XDECREF(old)
@@ -256,7 +256,7 @@ cdef class SkipList:
         """Remove all items, and reset the key type if it was inferred."""
         cdef fc_skiplist old = self.list
         cdef fc_skiplist empty
-        cdef int error = fc_skiplist_open(&empty, 0, old.max)
+        cdef int error = fc_skiplist_open(&empty, size=0, max=old.max)
         if error:
             fail(error, old.max)
         self.list = empty
@@ -423,6 +423,8 @@ cdef class _Iterator:
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         if self.last is not missing:
             self.list.codec.encode(self.last, infer_type=False, out=&key_slice)
+            # `last` is the start of the range until an item is returned, and afterwards that item, which must be
+            # skipped.
             op = seek_op(self.begin_inclusive and not self.started, self.reverse)
         self.changes = self.list.changes
         return fc_skiplist_seek(&self.list.list, key_slice, op, &self.c)
@@ -486,7 +488,7 @@ cdef int traverse(PyObject *object_, Visit visit, void *arg) noexcept:
     cdef SkipList self = <SkipList>object_
     cdef fc_skiplist_cursor cursor
     cdef int status = traverse_attributes(object_, visit, arg)
-    if status or self.list.size == 0:
+    if status or self.list.size == 0:  # A size of 0 means that the C list is not open.
         return status
     cdef bint more = fc_skiplist_seek(&self.list, fc_slice(NULL, 0), FC_SKIPLIST_FIRST, &cursor)
     while more:
@@ -503,7 +505,7 @@ cdef int clear(PyObject *object_) noexcept:
     cdef fc_skiplist empty
     # Break reference cycles by swapping in an empty list. If that allocation fails, the next garbage collection tries
     # again.
-    if old.size and fc_skiplist_open(&empty, 0, old.max) == 0:
+    if old.size and fc_skiplist_open(&empty, size=0, max=old.max) == 0:
         self.list = empty
         self.changes += 1
         release_list(&old)

@@ -75,7 +75,7 @@ cdef uint64_t word_of_float(object key) except? 1:
             raise ValueError("a key must not be NaN")
     else:
         number = PyLong_AsDouble(key)
-        if fabs(number) >= EXACT and int(number) != key:
+        if fabs(number) >= EXACT and int(number) != key:  # Below EXACT, a double holds every integer exactly.
             raise OverflowError("cannot use this int as a float key because it would be rounded")
     if number == 0:  # -0.0 equals 0.0, so both must have the same encoding.
         number = 0.0
@@ -115,6 +115,7 @@ cdef class KeyCodec:
 
     cdef int encode(self, object key, bint infer_type, fc_slice *out) except -1:
         """Point `out` at bytes that sort in the same order as `key`. With `infer_type`, remember the key's type."""
+        # `self.kind` is 0 until the type is declared or inferred.
         cdef int kind = self.kind if self.kind else kind_of(key)
         if kind == TUPLE:
             if not PyTuple_Check(key):
@@ -211,6 +212,7 @@ cdef class KeyCodec:
             return PyUnicode_DecodeUTF8(<char *>encoded.p, encoded.n, "surrogatepass")
         if self.kind == BYTES:
             return PyBytes_FromStringAndSize(encoded.p, encoded.n)
+        # A number is a big-endian word. The sign bit (TOP) of an int is flipped, so that negative ones sort first.
         if self.kind != TUPLE:
             memcpy(&word, encoded.p, 8)
             return float_of_word(word) if self.kind == FLOAT else <int64_t>(fc_be64(word) ^ TOP)
@@ -251,5 +253,5 @@ cdef class KeyCodec:
             if not self.shape_declared or not 1 <= len(self.shape) <= 16:
                 raise TypeError("the key type must be int, float, str, bytes or a tuple of 1 to 16 of these types")
             for kind in self.shape:
-                tag = tag << 3 | <int>kind
+                tag = tag << 3 | <int>kind  # Each kind fits in three bits.
         return tag

@@ -52,12 +52,12 @@ cdef class SharedSkipList:
                 f"size must be between {FC_SKIPLIST_MIN_BYTES} and {FC_SKIPLIST_MAX_BYTES} bytes, not {size}"
             )
         cdef uint64_t tag = self.codec.tag()
-        cdef char *memory = region.address(name, size, 4096)
+        cdef char *memory = region.address(name, size, align=4096)
         self.region = region
-        self.lock_id = os.fstat(region.fd).st_ino, name
+        self.lock_id = os.fstat(region.fd).st_ino, name  # The inode identifies the region, even across Region objects.
         cdef int error = fc_skiplist_share(&self.list, memory, size, tag)
         if error:
-            self.list.size = 0
+            self.list.size = 0  # This marks the list as closed.
             fail(error, size)
         if writer:
             self.become_writer(timeout=timeout)
@@ -98,14 +98,16 @@ cdef class SharedSkipList:
         deadline = time.monotonic() + timeout
         while True:
             self.check_open()
-            if self.writing == forks + 1:  # The lock is this object's only if it was taken after the last fork.
+            # `writing` is 0 without the lock, and otherwise 1 plus the number of forks at the time it was taken. A
+            # forked child therefore does not mistake its parent's lock for its own.
+            if self.writing == forks + 1:
                 return
             if self.lock_id in _held_write_locks:
                 raise RuntimeError(
                     "the write lock is already held by another object in this process; call release_writer() on "
                     "that SharedSkipList first"
                 )
-            error = fc_skiplist_lock(&self.list, 0)
+            error = fc_skiplist_lock(&self.list, wait_ns=0)
             if not error:
                 break
             if error != FC_SKIPLIST_EBUSY or time.monotonic() >= deadline:

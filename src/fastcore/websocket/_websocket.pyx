@@ -133,6 +133,7 @@ cdef class FrameParser:
         if not fc_ws_gather(&self.reader, ev) or (self.assemble and not ev.last):
             return None
         if ev.opcode == FC_WS_TEXT and self.decode:
+            # An assembled message includes its start, although `ev` describes only the last piece.
             payload = self.decoded(self.reader.text.p, self.reader.text.len, ev.first or self.assemble, ev.last)
         else:
             payload = PyBytes_FromStringAndSize(self.reader.text.p, self.reader.text.len)
@@ -143,7 +144,7 @@ cdef class FrameParser:
         """Unmask text directly into a new ASCII str, and fall back to UTF-8 decoding only if it is not ASCII."""
         if ev.n == 0:
             return ""
-        cdef object text = PyUnicode_New(ev.n, 127)
+        cdef object text = PyUnicode_New(ev.n, 127)  # 127 is the highest code point of an ASCII str.
         cdef char *p = <char *>PyUnicode_DATA(text)
         if not fc_ws_unmask(&self.reader.parser, ev, p):
             return None
@@ -221,7 +222,7 @@ cdef class FrameParser:
             while True:
                 if self.assemble:
                     result = fc_ws_read(&self.reader, p, n, &used, &event)
-                else:
+                else:  # Deliver each piece as it arrives: unmasked in place, or decompressed into `reader.text`.
                     result = fc_ws_next(parser, p, n, &used, &event)
                     if result == FC_WS_DATA and not event.compressed:
                         fc_ws_unmask(parser, &event, <char *>event.p)
@@ -237,6 +238,7 @@ cdef class FrameParser:
                 if result == FC_WS_CONTROL:
                     self.on_control(event.opcode, event.code, event.p, event.n)
                 else:
+                    # An assembled message includes its start, although `event` describes only the last piece.
                     self.on_message(event.opcode, event.first or self.assemble, event.last, event.p, event.n)
                     if not self.assemble and event.compressed:
                         fc_ws_reader_clear(&self.reader)

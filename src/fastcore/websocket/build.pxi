@@ -29,7 +29,7 @@ cdef class Payload:
     def __cinit__(self, data):
         cdef Py_ssize_t n
         if type(data) is bytes:
-            self.text = data
+            self.text = data  # This keeps the bytes at `p` alive.
             self.p = PyBytes_AS_STRING(data)
             self.n = PyBytes_GET_SIZE(data)
         elif isinstance(data, str):
@@ -205,7 +205,7 @@ cdef class Encoder:
     def __init__(self, str role not None="server", *, Negotiated deflate=None, compress_min_bytes=64, level=6,
                  mem_level=8, bint keep_memory=False):
         cdef fc_deflater *deflater = NULL
-        if role not in ROLES[:2]:
+        if role not in ROLES[:2]:  # The third role, "either", is only for parsers.
             raise ValueError(f"role must be 'server' or 'client', not {role!r}")
         if not 0 <= compress_min_bytes <= 2**62:
             raise ValueError(f"compress_min_bytes must be from 0 to 2**62, not {compress_min_bytes!r}")
@@ -242,7 +242,7 @@ cdef class Encoder:
         """Compress the fragment into self.compressed and point `o` at the result."""
         self.compressed.len = 0
         if fc_deflater_run(self.deflater, o.p, o.n, last, &self.compressed) != FC_DEFLATE_OK:
-            self.closed = True
+            self.closed = True  # The compressor's history no longer matches what the peer has received.
             raise MemoryError
         o.p = self.compressed.p
         o.n = self.compressed.len
@@ -273,9 +273,9 @@ cdef class Encoder:
             o.byte0 |= FC_WS_FIN
         if compressed:
             if first:
-                o.byte0 |= FC_WS_RSV1
+                o.byte0 |= FC_WS_RSV1  # RSV1 on the first frame marks the message as compressed (RFC 7692).
             self.compress_fragment(o, last)
-        self.open = 0 if last else opcode
+        self.open = 0 if last else opcode  # `open` is the opcode of the unfinished message, or 0 if there is none.
         self.open_compressed = compressed and not last
         return data if payload is None else payload
 
@@ -283,7 +283,7 @@ cdef class Encoder:
         """Return one data frame. A MemoryError closes the encoder, whose state already counts the frame as sent."""
         cdef Outgoing outgoing
         cdef bytes encoded
-        keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)
+        keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)  # `outgoing` points into this object.
         try:
             encoded = frame(outgoing.byte0, outgoing.p, outgoing.n, &outgoing.key if self.client else NULL)
         except MemoryError:
@@ -296,7 +296,7 @@ cdef class Encoder:
     cdef int add_frame(self, fc_grow *out, int opcode, object data, bint first, bint last, bint compress) except -1:
         """Append one data frame to `out`. A MemoryError closes the encoder, as in `make_frame`."""
         cdef Outgoing outgoing
-        keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)
+        keepalive = self.prepare(&outgoing, opcode, data, first, last, compress)  # `outgoing` points into this object.
         if not fc_grow_reserve(out, fc_ws_head_size(outgoing.n, self.client) + outgoing.n):
             self.closed = True
             raise MemoryError
@@ -341,6 +341,8 @@ cdef class Encoder:
                 self.add_frame(&out, opcode, data, first=True, last=True, compress=compress)
             return PyBytes_FromStringAndSize(out.p, out.len)
         except BaseException:
+            # The peer never receives the discarded messages, so later ones must not refer to them. During a fragmented
+            # message (`open`), the batch was refused before it compressed anything.
             if self.deflater != NULL and not self.open:
                 fc_deflater_reset(self.deflater)
             raise
@@ -354,11 +356,11 @@ cdef class Encoder:
         own compression history, which would otherwise no longer match the peer's.
         """
         cdef bytes result
-        if self.client:
+        if self.client:  # A client masks each frame with a new key, so it cannot share frames.
             return self.make_frame(message.opcode, message.payload, first=True, last=True, compress=compress)
         self.check_send(first=True)
         result = message.frame(self.deflate if compress else None)
-        if self.deflater != NULL and PyBytes_AS_STRING(result)[0] & FC_WS_RSV1:
+        if self.deflater != NULL and PyBytes_AS_STRING(result)[0] & FC_WS_RSV1:  # RSV1 marks a compressed frame.
             fc_deflater_reset(self.deflater)
         return result
 
@@ -454,7 +456,7 @@ cdef class PreparedMessage:
         It is compressed if `deflate` is given, the payload reaches `compress_min_bytes` and compression shrinks it.
         Compression never refers to earlier messages.
         """
-        cdef int bits = 0
+        cdef int bits = 0  # The compression window's bits, or 0 for no compression.
         cdef bytes result
         if deflate is not None and <size_t>PyBytes_GET_SIZE(self.payload) >= self.compress_min:
             bits = deflate.params.server_max_window_bits
@@ -474,7 +476,7 @@ cdef class PreparedMessage:
         cdef size_t plain_size = PyBytes_GET_SIZE(self.payload)
         fc_grow_init(&out, FRAME_MAX)
         try:
-            if fc_deflater_run(shared.deflater, self.payload, plain_size, True, &out) != FC_DEFLATE_OK:
+            if fc_deflater_run(shared.deflater, self.payload, plain_size, last=True, out=&out) != FC_DEFLATE_OK:
                 # Discard the cached compressors, because the failed one may be left in the middle of a stream.
                 COMPRESSORS.clear()
                 raise MemoryError

@@ -242,7 +242,7 @@ cdef list read_extensions(dict fields):
         return []
     if len(value) > EXTENSIONS_BYTES_MAX or not is_extension_list(value):
         return None
-    return split_list(value) or None
+    return split_list(value) or None  # A header without any item is invalid.
 
 
 cdef list checked_protocols(object protocols):
@@ -288,6 +288,7 @@ cdef bytes write_parameters(fc_deflate_params params, bint needs_server_bits):
         text += b"; server_no_context_takeover"
     if params.client_no_context_takeover:
         text += b"; client_no_context_takeover"
+    # 15 bits is the largest window, and applies if the parameter is absent (RFC 7692 7.1.2).
     if needs_server_bits or params.server_max_window_bits < 15:
         text += b"; server_max_window_bits=%d" % params.server_max_window_bits
     if params.client_max_window_bits < 15:
@@ -298,6 +299,7 @@ cdef bytes write_parameters(fc_deflate_params params, bint needs_server_bits):
 cdef Deflate combine(fc_deflate_params own, dict peer):
     """Return the stricter of each of this side's and the peer's parameters."""
     cdef Deflate agreed = Deflate.__new__(Deflate)
+    # 15 bits is the largest window, and applies if the parameter is absent (RFC 7692 7.1.2).
     agreed.params = fc_deflate_params(
         own.server_no_context_takeover or b"server_no_context_takeover" in peer,
         own.client_no_context_takeover or b"client_no_context_takeover" in peer,
@@ -311,10 +313,11 @@ cdef bint satisfies(dict response, fc_deflate_params offer) except -1:
     """Return whether a server's parameters are at least as strict as the offer, and give a value for each window."""
     if offer.server_no_context_takeover and b"server_no_context_takeover" not in response:
         return False
+    # 15 bits is the largest window, and applies if the parameter is absent (RFC 7692 7.1.2).
     if response.get(b"server_max_window_bits", 15) > offer.server_max_window_bits:
         return False
     client_bits = response.get(b"client_max_window_bits", offer.client_max_window_bits)
-    return 0 < client_bits <= offer.client_max_window_bits
+    return 0 < client_bits <= offer.client_max_window_bits  # 0 means that the parameter has no value.
 
 
 # --- The handshake ---
@@ -376,7 +379,7 @@ def server_handshake(str method not None, headers, *, str http_version not None=
             agreed = combine(deflate.params, offer)
             # The server may limit the client's window only if the offer allows it (RFC 7692 7.1.2.2).
             if b"client_max_window_bits" not in offer:
-                agreed.params.client_max_window_bits = 15
+                agreed.params.client_max_window_bits = 15  # This is the largest window.
             text = write_parameters(agreed.params, needs_server_bits=b"server_max_window_bits" in offer)
             response.append((b"Sec-WebSocket-Extensions", text))
             break
@@ -400,6 +403,8 @@ def client_headers(key, *, protocols=(), Deflate deflate=None):
     if names := checked_protocols(protocols):
         fields.append((b"Sec-WebSocket-Protocol", b", ".join(names)))
     if deflate is not None:
+        # `write_parameters` omits the default of 15 bits. The parameter is then sent without a value, because the
+        # server may limit the window only if the offer has it.
         any_window = b"; client_max_window_bits" if deflate.params.client_max_window_bits == 15 else b""
         offer = write_parameters(deflate.params, needs_server_bits=False) + any_window
         fields.append((b"Sec-WebSocket-Extensions", offer))

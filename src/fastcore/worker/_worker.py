@@ -114,7 +114,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
         gunicorn calls this whenever it reads its worker_class setting. The first call precedes the first fork.
         """
-        if hasattr(FastcoreWorker, "region"):
+        if hasattr(FastcoreWorker, "region"):  # An earlier call has set it up.
             return
         logstream.install()
         cls.use_region(_inherited_region())
@@ -129,7 +129,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         """
         if existing:
             FastcoreWorker.region = existing
-            processes = None
+            processes = None  # An existing region keeps its limits.
             series = None
         else:
             FastcoreWorker.region = Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
@@ -155,7 +155,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         _begin_generation(cfg, log)
         self.generation = FastcoreWorker.handoff.current()
         self.prepare()
-        FastcoreWorker._next_fork_is_worker = True
+        FastcoreWorker._next_fork_is_worker = True  # See `_let_booting_workers_stop`.
 
     def prepare(self) -> None:
         """Initialize the instance attributes that this class adds to gunicorn's GeventWorker."""
@@ -217,7 +217,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             sys.exit(0)
         # Python writes to gunicorn's wakeup pipe when a signal arrives. Watch the pipe, so that the event loop handles
         # the signal immediately instead of at the worker's next heartbeat.
-        self._signal_watcher = gevent.get_hub().loop.io(self.PIPE[0], 1)
+        self._signal_watcher = gevent.get_hub().loop.io(self.PIPE[0], 1)  # 1 is gevent's READ event.
         self._signal_watcher.start(self._on_signal)
 
     def _on_signal(self) -> None:
@@ -307,6 +307,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         wsgi_listeners = listeners
         if self.service is not None:
             service_listeners = self.service.start(self, reactor, listeners)
+            # The listeners that a service does not take are its admin listeners.
             wsgi_listeners = [listener for listener in listeners if listener not in service_listeners]
             for listener in wsgi_listeners:
                 _restrict_to_owner(listener, self.log)
@@ -334,6 +335,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
         """Send gunicorn's heartbeat and publish statistics periodically, until the worker is told to stop."""
+        # A service wakes only every 2 seconds, to use less CPU when idle, unless the heartbeat timeout is too short for
+        # that.
         interval = 2 if self.service is not None and self.timeout > 2 else 1
         while self.alive:
             self.notify()
@@ -352,7 +355,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         The wait takes at most half of the time until the shutdown `deadline`, which leaves the rest for requests to
         finish. A second stop signal ends the wait, because it means that the whole server is stopping.
         """
-        if self.service is not None and self.service.exclusive:
+        if self.service is not None and self.service.exclusive:  # Its successor cannot start until it has stopped.
             return
         deadline -= (deadline - time.monotonic()) / 2
         while FastcoreWorker.handoff.has_pending_successor(self.generation):
@@ -434,7 +437,9 @@ def _isolate_from_forks(reactor: Reactor) -> None:
     inherited = [reactor]
 
     def replace_epoll_set() -> None:
-        if inherited:  # Only the worker's own children: they may close the descriptor and reuse its number.
+        # The hook also runs when a child forks again. It must do nothing then, because the child may have closed the
+        # descriptor and reused its number for another file.
+        if inherited:
             with gevent.monkey.get_original("select", "epoll")() as empty:
                 os.dup2(empty.fileno(), inherited[0].fileno(), inheritable=False)
             inherited.clear()
@@ -489,7 +494,7 @@ def _let_booting_workers_stop() -> None:
         FastcoreWorker._stopped_while_booting = True
 
     def install_handlers() -> None:
-        if saved_masks:
+        if saved_masks:  # The child is a worker, because `block` acts only on such forks.
             for number in stop_signals:
                 signal.signal(number, record)
         unblock()
@@ -519,7 +524,7 @@ def _begin_generation(cfg: Config, log: Any) -> None:
     Runs in the gunicorn master. It also wraps the child_exit hook to free a dead worker's shared memory resources, and
     the pre_exec hook to pass the shared memory to a new master.
     """
-    if getattr(cfg, "_fastcore_seen", False):
+    if getattr(cfg, "_fastcore_seen", False):  # Each reload creates a new Config object.
         return
     cfg._fastcore_seen = True
     # gunicorn calls `check_config` only at startup, and has no way to refuse a reload.
@@ -543,7 +548,7 @@ def _begin_generation(cfg: Config, log: Any) -> None:
         FastcoreWorker.region.set_inheritable(True)
         server.cfg.env_orig[REGION_FD] = str(FastcoreWorker.region.fd)
         pre_exec(server)
-        logstream.drain()
+        logstream.drain()  # The exec that follows would discard buffered log lines.
 
     cfg.set("child_exit", release)
     cfg.set("pre_exec", pass_region)

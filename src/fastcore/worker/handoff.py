@@ -55,9 +55,9 @@ class Handoff:
 
 def _is_alive(pid: int) -> bool:
     try:
-        os.kill(pid, 0)
+        os.kill(pid, 0)  # Signal 0 only checks whether the process exists.
     except ProcessLookupError:
         return False
-    except PermissionError:
+    except PermissionError:  # It exists, but belongs to another user.
         return True
     return True

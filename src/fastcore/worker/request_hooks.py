@@ -79,6 +79,7 @@ class RequestObserver:
             peer = self._native.peer  # The address of a Unix socket's peer is empty.
             listener = (original["SERVER_NAME"], original["SERVER_PORT"]) if peer else sock.getsockname()
             _, self._environ = wsgi.create(request, sock, peer, listener, worker.cfg)
+            # gunicorn's environ lacks the keys that belong to the C server, so take those from the original.
             self._environ |= {key: original[key] for key in original if key in SERVER_KEYS or "fastcore." in key}
         self._response = wsgi.Response(request, sock, worker.cfg)
         if worker.nr + 1 >= worker.max_requests:  # A hook may have changed either value.
@@ -114,7 +115,7 @@ class RequestObserver:
             worker.cfg.post_request(worker, self._request, self._environ if response else {}, response)
         except Exception:
             worker.log.exception("Exception in post_request hook")
-        if not worker.alive:
+        if not worker.alive:  # A hook may have asked the worker to stop, which its main loop must notice.
             worker.wake()
 
     def _update_response(self) -> wsgi.Response | None:
@@ -126,6 +127,7 @@ class RequestObserver:
             response.status_code = int(native.status[:3])
             response.headers = native.headers or []
             response.headers_sent = native.head_sent
+            # The C server uses -1 for no Content-Length.
             response.response_length = native.length if native.length >= 0 else None
             response.sent = native.sent
             response.chunked = native.chunked

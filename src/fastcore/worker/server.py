@@ -78,7 +78,7 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
         header_map=cfg.header_map,
         trusted=trusted,
         script_name=os.environ.get("SCRIPT_NAME", ""),
-        max_requests=0 if observer else worker.max_requests,
+        max_requests=0 if observer else worker.max_requests,  # An observer enforces the limit itself.
         limit_reached=worker.limit_reached,
         observer=observer,
         already_handled=ALREADY_HANDLED,

@@ -57,7 +57,8 @@ def is_allowed(address: str, entries: Sequence[str], networks: Sequence[Any]) ->
     if "*" in entries or any(ip in network for network in networks):
         return True
     # gunicorn's own workers see the IPv4 clients of a dual-stack listener as ::ffff:a.b.c.d, so a setting may list them
-    # in that form. A wider IPv6 network, such as ::/0, must not admit the clients of an IPv4 listener.
+    # in that form, which has a prefix of 96 bits. A wider IPv6 network, such as ::/0, must not admit the clients of
+    # an IPv4 listener.
     mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
     return any(mapped in network and network.prefixlen >= 96 for network in networks)
 
@@ -94,9 +95,10 @@ def tls_context(cfg: Config) -> ServerContext:
         TlsError: Only the C server cannot use them, for example because the key is encrypted.
     """
     context = ssl_context(cfg)
+    # OpenSSL's cipher list applies only up to TLS 1.2, so the suites of TLS 1.3 are left out.
     ciphers = ":".join(cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3")
     certificate = Path(cfg.certfile).read_bytes()
-    key = Path(cfg.keyfile or cfg.certfile).read_bytes()
+    key = Path(cfg.keyfile or cfg.certfile).read_bytes()  # Without a key file, the certificate file also holds the key.
     return ServerContext(
         [(certificate, key)],
         minimum_version="1.3" if context.minimum_version == ssl.TLSVersion.TLSv1_3 else "1.2",

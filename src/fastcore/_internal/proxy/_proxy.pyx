@@ -291,7 +291,7 @@ cdef class Proxy:
             adaptive_options.minimum = min(adaptive_options.minimum, adaptive_options.maximum)
             adaptive_options.tolerance = LATENCY_TOLERANCE
             adaptive_options.window_ns = <uint64_t>_ms(adaptive.window, "window") * 1000000
-            adaptive_options.probe_ns = 0
+            adaptive_options.probe_ns = 0  # The limit never drops to its minimum to measure the unloaded latency.
             error = fc_upstream_adapt(upstream.handle, &adaptive_options)
             if error:
                 raise ValueError(
@@ -309,7 +309,7 @@ cdef class Proxy:
         cdef char *base
         if self.region is not None:
             raise ValueError("use_region must be called only once per proxy")
-        base = region.address(HEALTH_SECTION, size, 64)
+        base = region.address(HEALTH_SECTION, size, align=64)
         self.region = region
         if fc_health_open(&self.health, base, size, HEALTH_CELLS) < 0:
             raise RegionError(
@@ -324,7 +324,7 @@ cdef class Proxy:
         """
         self.hooks = hooks
         self.handle.hooks = &hooks.owned.hooks
-        if self.handle.metrics.row is not NULL:
+        if self.handle.metrics.row is not NULL:  # `use_metrics` has been called.
             hooks.owned.hooks.calls = &self.handle.metrics.row[self.handle.metrics.cell[<int>FC_CELL_HOOKS]]
 
     def use_quotas(self, QuotaQueue queue not None):
@@ -383,7 +383,9 @@ cdef class Proxy:
             raise RuntimeError("use_cache must be called only once per proxy")
         self.cache = cache
         self.handle.cache = &cache.c
+        # A buffer whose maximum size is 0 records nothing.
         self.handle.last_cache_key.max = UINT32_MAX if record_keys else 0
+        # Use the cache's random hash key as the secret, because all workers have it in common.
         memcpy(&self.handle.cache_secret, &cache.c.options.key, sizeof(fc_hash_key))
 
     def purge_cache(self, str kind, str text, *, bint soft=False):
@@ -420,7 +422,7 @@ cdef class Proxy:
         self.spans = queue
         self.handle.tracing.on = True
         self.handle.tracing.trust = trust
-        # The engine takes the fraction in units of 2**-64.
+        # The engine takes the fraction times 2**64, which would overflow for a fraction of 1.
         self.handle.tracing.sample = UINT64_MAX if sample == 1 else <uint64_t>(sample * 18446744073709551616.0)
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
@@ -461,6 +463,7 @@ cdef class Proxy:
         table.table.secret_parameters_len = len(secret_parameters)
         table.table.ip_filter = table.memory.bytes_of(ip_filter)
         table.retired = self.retired
+        # A status of 0 disables the redirect.
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
         if fc_proxy_set_table(self.handle, table.table) < 0:
             raise MemoryError
@@ -517,6 +520,7 @@ cdef class Proxy:
         # Pass "-" so that the C logger uses the existing stdout descriptor. Opening /dev/stdout fails if stdout is a
         # socket.
         if path in ("-", "/dev/stdout"):
+            # Without a stdout, descriptor 1 may be an unrelated file.
             path = os.devnull if sys.__stdout__ is None else "-"
         cdef bytes encoded = os.fsencode(path)
         cdef fc_logfile *log = fc_logfile_open(encoded, buffer_bytes)

@@ -82,6 +82,7 @@ cdef const fc_forward_auth *_service(_Memory memory, object credential, Upstream
     route.first_byte_ms = _ms(spec.timeout / 1000, "timeout")
     route.between_bytes_ms = route.first_byte_ms
     route.total_ms = route.first_byte_ms
+    # Retry once if the connection closes before any byte of the response arrives.
     route.attempts = 2
     route.retry.on = FC_RETRY_RESET
     service.route = route
@@ -235,6 +236,7 @@ cdef class Authenticator:
         self.owned = <owned_auth *>calloc(1, sizeof(owned_auth))
         if self.owned is NULL:
             raise MemoryError
+        # Use the cache's random hash key, because all workers have it in common.
         cdef const fc_hash_key *key = <const fc_hash_key *>&verified.c.options.key
         if fc_auth_init(&self.owned.auth, reactor.loop, &verified.c, &refused.c, key, _count(pending, "pending")) < 0:
             raise MemoryError

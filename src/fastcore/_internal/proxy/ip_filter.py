@@ -15,7 +15,8 @@ def address_range(text: str) -> range:
     if text == "unix":
         return range(1)  # Key 0 stands for the clients of a Unix socket.
     try:
-        network = ip_network("" if "%" in text else text)  # Client addresses have no IPv6 zone.
+        # A network with an IPv6 zone ("%") could never match a client's address. The empty string makes it fail here.
+        network = ip_network("" if "%" in text else text)
     except ValueError:
         raise ValueError(
             f"invalid network {text!r}: use a form such as 10.0.0.0/8 (without host bits), 192.0.2.1, fd00::/8 or unix"
@@ -37,7 +38,7 @@ def compile_ip_filter(allow: Collection[str] = (), deny: Collection[str] = ()) -
     """
     allow_edges = _count_edges(allow)
     deny_edges = _count_edges(deny)
-    allowing_networks = 0 if allow else 1
+    allowing_networks = 0 if allow else 1  # An empty list acts like one network that contains every address.
     denying_networks = 0
     boundaries: list[bytes] = []
     # Sweep over the keys in order, and count the networks of each list that contain the current key.

@@ -140,13 +140,14 @@ class Limit:
     def scope(self):
         """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
-        Changing the rate, burst or key therefore starts new counters. The value of `max_concurrent` is left out, so
-        that requests in flight stay counted when a reload changes it. So are the rate and burst of a quota.
+        Changing the rate, burst or key therefore starts new counters. Two things are left out, so that the usage stays
+        counted when a reload changes them: the value of `max_concurrent`, and the rate and burst size of a quota, which
+        is a limit with a period of at least a day.
         """
         if self.period >= QUOTA_SECONDS:
             return repr((self.name, self.by, self.ipv6_prefix, float(self.period), bool(self.burst)))
         if self.max_concurrent:
-            quota = "at once"
+            quota = "at once"  # This fixed text stands for any concurrency limit.
         else:
             quota = Quota(self.rate, self.period, self.burst).as_ratio() + (self.burst,)
         lease = (self.lease,) if self.shared else ()
@@ -208,17 +209,18 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
         raise ValueError(f"capacity must be between 1 and {CAPACITY_MAX}, not {capacity}")
     # An existing table keeps its size, which then determines the capacity.
     size = size or fc_limiter_size(capacity)
+    # A bucket has the same size as the header, HEAD_BYTES.
     capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
     if len(seed) != sizeof(hash_key):
         raise ValueError(f"hash_key must have 16 bytes, not {len(seed)}")
     memcpy(&hash_key, PyBytes_AS_STRING(seed), sizeof(hash_key))
-    base = region.address(section, size, 0)
+    base = region.address(section, size, align=0)
     # Both handles refer to the same table. When it is full, the first admits new keys and the second rejects them.
     error = fc_limiter_open(&held.rates[0], base, size, capacity, &hash_key, FC_LIMITER_FULL_OPEN)
     if error == 0:
         error = fc_limiter_open(&held.rates[1], base, size, capacity, &hash_key, FC_LIMITER_FULL_CLOSED)
     if error == 0 and has_shared:
-        base = region.address(f"limits.allowances.{FC_LIMITER_VERSION}", size, 0)
+        base = region.address(f"limits.allowances.{FC_LIMITER_VERSION}", size, align=0)
         error = fc_limiter_open(&held.allowances, base, size, capacity, &hash_key, FC_LIMITER_FULL_OPEN)
     if error == FC_LIMITER_EBUSY:
         raise TimeoutError("timed out waiting for another process to unlock the shared rate limit table")
@@ -227,14 +229,14 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
             f"cannot open the rate limit table ({size} bytes): shared memory section {section!r} already holds data "
             "with an incompatible layout"
         )
-    return 1 + has_shared
+    return 1 + has_shared  # The table of allowances takes a second pin.
 
 
 cdef uint32_t open_windows(tables *held, Region region) except 0:
     """Open the sliding window table, with the capacity of the tables in `held`. Returns the number of pins."""
     cdef uint64_t keys = held.rates[0].keys
     cdef str section = f"limits.windows.{FC_WINDOW_VERSION}"
-    cdef char *base = region.address(section, window_table_size(keys), 0)
+    cdef char *base = region.address(section, window_table_size(keys), align=0)
     if fc_windows_open(&held.windows, base, keys, LOG_ENTRIES_PER_KEY * keys, &held.rates[0].key):
         region.unpin()
         raise RegionError(f"cannot open shared memory section {section!r}: it is locked or has an incompatible layout")
@@ -300,7 +302,7 @@ cdef class Limits:
 
     cdef int _open_inflight(self) except -1:
         """Open the shared table that counts requests in flight for the concurrency limits."""
-        cdef char *base = self.region.address(f"limits.inflight.{FC_INFLIGHT_VERSION}", fc_inflight_size(), 0)
+        cdef char *base = self.region.address(f"limits.inflight.{FC_INFLIGHT_VERSION}", fc_inflight_size(), align=0)
         cdef int error
         self.pinned += 1
         error = fc_inflight_open(&self.inflight, base, os.getpid())
@@ -380,8 +382,9 @@ cdef class Limits:
         if not 0 < spec.cost <= quota.limit:
             raise ValueError(f"{spec.name}: cost must be between 1 and the limit of {quota.limit}, not {spec.cost}")
         limit.cost = spec.cost
+        # Both handles refer to one table. When it is full, handle 0 admits new keys and handle 1 rejects them.
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
-        if not quota.burst:
+        if not quota.burst:  # A limit without a burst is a sliding window.
             limit.windows = &self.held.windows
             limit.window.limit, limit.window.period_ns = quota.as_window()
             limit.window.monotonic = True
@@ -457,10 +460,12 @@ cdef class Limits:
         for i, data in enumerate(self._values(limit, self.specs[self.indexes[name]], values)):
             hashes[i] = fc_hash(limit.key, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
         key = fc_limit_fingerprint(limit, hashes)
+        # A distributed limit also caches what Redis has granted or refused.
         if limit.allowances is not NULL:
             fc_limiter_reset(limit.allowances, key, fc_monotonic_ns())
         if limit.windows is not NULL:
             return fc_windows_reset(limit.windows, key, fc_monotonic_ns())
+        # If the table of token buckets was full, the key was counted in a sliding window instead.
         had_overflow_usage = limit.overflow is not NULL and fc_windows_reset(limit.overflow, key, fc_monotonic_ns())
         return fc_limiter_reset(limit.table, key, fc_monotonic_ns()) or had_overflow_usage
 
@@ -472,14 +477,15 @@ cdef class Limits:
             is not distributed.
         """
         cdef fc_limit *limit = &self.limits[<uint32_t>self.indexes[name]]
-        if limit.allowances is NULL:
+        if limit.allowances is NULL:  # Only a distributed limit has allowances.
             return None
         spec = self.specs[self.indexes[name]]
         key = b""
         for value in self._values(limit, spec, values):  # Each part is prefixed with its length.
             key += struct.pack("=I", len(value)) + value
         shared_name = limit.shared_name.p[:limit.shared_name.n]
-        replenish_ns = limit.window.period_ns or limit.quota.span  # Only a sliding window has the first.
+        # A sliding window replenishes in its period. For a token bucket that is 0, and `span` is its refill time.
+        replenish_ns = limit.window.period_ns or limit.quota.span
         return shared_name, key, replenish_ns
 
     cdef list _values(self, const fc_limit *limit, spec, values):

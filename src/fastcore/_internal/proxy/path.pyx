@@ -35,7 +35,7 @@ def normalise(bytes path not None, *, bint merge_slashes=False, bint refuse_enco
         flags |= FC_PATH_MERGE_SLASHES
     if refuse_encoded_slash:
         flags |= FC_PATH_REFUSE_ENCODED_SLASH
-    cdef char *out = <char *>malloc(n + 1)
+    cdef char *out = <char *>malloc(n + 1)  # The extra byte avoids an allocation of 0 bytes, which may return NULL.
     if out == NULL:
         raise MemoryError
     try:

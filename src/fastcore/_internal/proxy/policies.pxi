@@ -28,7 +28,7 @@ cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) 
     """Return the C form of a list of header or query transforms, or NULL if it is empty."""
     if not spec:
         return NULL
-    if len(spec) > FC_EDITS_MAX:  # Validation counts only the route's own transforms.
+    if len(spec) > FC_EDITS_MAX:  # The settings' validation does not count the transforms that the gateway adds.
         raise ValueError(
             f"a route's list of header or query transforms must have at most {FC_EDITS_MAX} entries, not {len(spec)}"
         )
@@ -120,7 +120,7 @@ cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) 
     cdef fc_cache_policy *policy = <fc_cache_policy *>memory.allocate(sizeof(fc_cache_policy))
     cdef fc_status_ttl *ttls = <fc_status_ttl *>memory.allocate(len(spec.default_ttl) * sizeof(fc_status_ttl))
     memcpy(policy.route_id, PyBytes_AS_STRING(route_id), min(<size_t>len(route_id), sizeof(policy.route_id)))
-    for i, status in enumerate(sorted(spec.default_ttl)):  # A code sorts before its class.
+    for i, status in enumerate(sorted(spec.default_ttl)):  # A code such as "404" sorts before its class, "4xx".
         ttls[i].statuses = _status_range(status)
         ttls[i].seconds = _count(spec.default_ttl[status] // 1000, "default_ttl")
     policy.ttls = ttls
@@ -162,7 +162,8 @@ cdef int _cookie_edits(_Memory memory, fc_route *out, dict spec) except -1:
     cdef size_t count = sum(map(len, spec.values()))
     cdef fc_cookie_edit *edits = <fc_cookie_edit *>memory.allocate(count * sizeof(fc_cookie_edit))
     out.cookie_edits = edits
-    for cookie in sorted(spec, key=lambda name: (not name.endswith("*"), len(name))):  # The most specific is last.
+    # Sort from the least to the most specific: wildcards from the shortest to the longest, and then exact names.
+    for cookie in sorted(spec, key=lambda name: (not name.endswith("*"), len(name))):
         for attribute, value in spec[cookie].items():
             if value is True:
                 text = attribute
@@ -177,7 +178,7 @@ cdef int _cookie_edits(_Memory memory, fc_route *out, dict spec) except -1:
 
 cdef const fc_error_page *_error_pages(_Memory memory, dict spec) except NULL:
     cdef fc_error_page *pages = <fc_error_page *>memory.allocate(len(spec) * sizeof(fc_error_page))
-    for i, status in enumerate(sorted(spec)):  # A code sorts before its class.
+    for i, status in enumerate(sorted(spec)):  # A code such as "404" sorts before its class, "4xx".
         pages[i].statuses = _status_range(status)
         pages[i].uri = memory.slice(spec[status])
     return pages

@@ -47,11 +47,13 @@ cdef void record_debt(tables *held, const fc_quota_request *request, uint64_t no
     cdef uint64_t tat = now + debt  # GCRA's theoretical arrival time.
     cdef uint64_t key = request.fingerprint
     cdef uint64_t interval = request.quota.interval
+    # Both handles refer to one table. When it is full, handle 0 admits new keys and handle 1 rejects them.
     cdef fc_limiter *table = &held.rates[1 if request.reject_when_full else 0]
     cdef fc_window_usage usage
     if fc_limiter_update(table, key, now, _later, &tat) or request.reject_when_full or not debt:
         return
-    # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow.
+    # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow. The debt becomes one
+    # unit per `interval`, rounded up, and the oldest unit expires after the remainder.
     usage.used = (debt - 1) // interval + 1
     usage.oldest_units = 1
     usage.oldest_ns = (debt - 1) % interval + 1
@@ -137,6 +139,7 @@ cdef class Batch:
     cdef script_call *add_call(self, const fc_quota_wait *wait, const fc_quota_request *request) except NULL:
         """Append a call for `request`. The sliding window table is opened when the first call may need it."""
         cdef script_call *call = &self.calls[self.count]
+        # A token bucket needs that table too, for keys that do not fit in its own, unless it rejects them.
         if self.queue.held.windows.head is NULL and (request.window_ns or not request.reject_when_full):
             self.queue.pinned += open_windows(&self.queue.held, self.queue.region)
         call.request = request
@@ -149,7 +152,7 @@ cdef class Batch:
 
         Each has one key, which consists of `prefix`, the limit's `shared_name()`, a colon and the `redis_digest`.
         """
-        cdef fc_resp_out out = fc_resp_out_growing(1 << 30, 3)
+        cdef fc_resp_out out = fc_resp_out_growing(max=1 << 30, protocol=3)
         cdef double arguments[12]
         cdef script_call *call
         cdef const fc_quota_request *request
@@ -168,14 +171,15 @@ cdef class Batch:
                 if recent.fingerprint != request.fingerprint:
                     digits = redis_digest(call.text[request.text_at:request.text_at + request.text_len])
                     memcpy(recent.digits, <char *>digits, 32)
-                    # An internal redirect may have changed the text since a refunded request got its fingerprint.
+                    # Do not cache the digest of a refund. An internal redirect may have changed its key's text since
+                    # the fingerprint was computed, so the two may not belong together.
                     recent.fingerprint = 0 if request.refund else request.fingerprint
                     recent.lease_until = 0
                     recent.leased = 0
                 fc_resp_put_raw(&out, b"*5\r\n$7\r\nEVALSHA\r\n", 17)
                 script = window_script if request.window_ns else bucket_script
                 fc_resp_put_blob(&out, script, len(script))
-                fc_resp_put_blob(&out, b"1", 1)
+                fc_resp_put_blob(&out, b"1", 1)  # This is the number of keys.
                 fc_resp_put_aggregate(&out, c"$", len(prefix) + request.name_len + 33)  # With a colon and 32 digits.
                 fc_resp_put_raw(&out, prefix, len(prefix))
                 fc_resp_put_raw(&out, call.text + request.name_at, request.name_len)
@@ -197,10 +201,12 @@ cdef class Batch:
         """Return for how many future requests to reserve quota."""
         # Reserve at most a quarter of the burst, so that other gateways still get quota.
         cdef uint64_t maximum = min(LEASE_UNITS_MAX, call.request.quota.burst // 4) // call.request.cost
+        # Only a token bucket with a lease time reserves quota in advance.
         if call.request.window_ns or not call.request.lease_ns:
             return 0
+        # A new call before the previous lease has expired means that its units ran out. The lease then doubles, and
+        # otherwise it halves.
         cdef bint is_used_up = self.started < recent.lease_until
-        # The lease doubles while it is used up in time, and halves otherwise.
         cdef uint64_t wanted = 2 * recent.leased + call.waiting if is_used_up else recent.leased // 2
         recent.leased = min(wanted, maximum)
         recent.lease_until = self.started + call.request.lease_ns
@@ -214,12 +220,13 @@ cdef class Batch:
         cdef tables *held = &self.queue.held
         cdef fc_gcra_result known
         cdef fc_window_usage usage
-        if request.window_ns:
+        if request.window_ns:  # The limit is a sliding window, not a token bucket.
             fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
             arguments[2] = request.window_limit
             arguments[3] = usage.used
             arguments[4] = usage.charged
-            # The key outlives this machine's summary of it, so that it is missing only if Redis has lost it.
+            # Redis keeps the key for these extra seconds, so that it outlives this machine's record of the usage. If
+            # the key is missing nevertheless, Redis must have lost it.
             arguments[5] = self.timeout // NS + 2
             put_time(arguments + 6, request.window_ns)
             put_time(arguments + 8, usage.newest_ns)
@@ -244,6 +251,7 @@ cdef class Batch:
         cdef uint64_t now = fc_monotonic_ns()
         cdef uint32_t i
         for i, reply in enumerate(replies[:self.count]):
+            # A sliding window's reply has 11 doubles, and a token bucket's has 5; see `record_reply`.
             expected_doubles = 11 if self.calls[i].request.window_ns else 5
             if len(reply) != 8 * expected_doubles:
                 raise ValueError(f"the rate limit script must not reply with {len(reply)} bytes")
@@ -255,12 +263,14 @@ cdef class Batch:
         cdef tables *held = &self.queue.held
         cdef const fc_quota_request *request = call.request
         cdef uint64_t key = request.fingerprint
+        # The reply is an array of doubles, in which a time takes two: its seconds and its nanoseconds. It has the
+        # granted units and the wait, and then either the usage of a sliding window or the debt of a token bucket.
         cdef uint64_t granted_units = <uint64_t>reply[0]
         cdef uint64_t wait_ns = get_time(reply + 1)
         cdef uint64_t valid_until = self.started + validity_ns(wait_ns, request.lease_ns, self.timeout)
         cdef fc_window_usage usage
         call.admitted = min(granted_units // request.cost, call.waiting)
-        if request.window_ns:
+        if request.window_ns:  # The limit is a sliding window, not a token bucket.
             usage.used = <uint64_t>reply[3]
             usage.oldest_units = <uint64_t>reply[4]
             call.charged_ns = get_time(reply + 5)
@@ -324,11 +334,11 @@ cdef class QuotaQueue:
         self.region = region
         self.reactor = reactor
         self.wake = wake
-        self.pinned = open_tables(&self.held, region, capacity, True, os.urandom(16))
+        self.pinned = open_tables(&self.held, region, capacity, has_shared=True, seed=os.urandom(16))
         self.owned = <owned_queue *>calloc(1, sizeof(owned_queue))
         if self.owned is NULL:
             raise MemoryError
-        base = region.address("limits.epoch", sizeof(uint64_t), 0)
+        base = region.address("limits.epoch", sizeof(uint64_t), align=0)
         self.pinned += 1
         fc_quota_queue_init(&self.owned.queue, reactor.loop, max_pending, <uint64_t *>base)
         self.owned.queue.retry_ns = <uint64_t>(retry * 1e9)

@@ -83,7 +83,7 @@ cdef int _fill_breaker(fc_breaker_settings *settings, object breaker) except -1:
     settings.volume = _number(breaker.volume, "volume", 1, 1 << 19)
     settings.window_ms = _ms(breaker.window, "window")
     settings.open_ms = _ms(breaker.open, "open")
-    settings.trial_ms = 10_000
+    settings.trial_ms = 10_000  # Trial requests expire after this time, in case their worker has crashed.
     if settings.percent and settings.window_ms < 100:
         raise ValueError(f"the circuit breaker's window must be at least 0.1 seconds, not {breaker.window!r}")
     return 0
@@ -124,7 +124,7 @@ cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, u
     `check` is the health check result, and `ejected_for` the seconds until an ejected endpoint's next trial.
     """
     view = {"ejected_for": fc_outlier_wait_ms(cell.eject, now_ms) / 1000.0}
-    if s.probe.unhealthy:
+    if s.probe.unhealthy:  # This threshold is 0 if health checks are disabled.
         view["check"] = probe_name(fc_probe_state_of(cell.probe))
     return view
 
@@ -138,6 +138,6 @@ cdef dict upstream_view(const fc_upstream_health *h, uint64_t now_ms):
     view = {"opened": h.opened, "stopped": h.breaker_rejections, "denied": h.retries_denied}
     if fc_breaker_enabled(&h.settings.upstream_breaker):
         view["breaker"] = _breaker_name(h.cell.breaker, now_ms)
-    if h.settings.probe.unhealthy:
+    if h.settings.probe.unhealthy:  # This threshold is 0 if health checks are disabled.
         view["checker_pid"] = fc_leader_pid(h.cell.lead)
     return view

@@ -52,7 +52,7 @@ cdef int _fill_route(_Memory memory, fc_route *out, object route, object source)
 
 cdef int _fill_forwarding(_Memory memory, fc_route *out, object route, object upstream, object source) except -1:
     """Fill in the settings of a route that forwards requests. `upstream` is the model of its upstream."""
-    if route.rewrite.location is not False:
+    if route.rewrite.location is not False:  # False disables it. An empty list still reverses the prefix rewrite.
         _location(memory, &out.location, route.rewrite, upstream.tls is not None)
     kind, _, name = (upstream.hash_on or "client_ip").partition(":")
     out.hash_on = <fc_hash_on><int>HASH_ON[kind]
@@ -69,6 +69,7 @@ cdef int _fill_forwarding(_Memory memory, fc_route *out, object route, object up
     out.retry.any_method = route.retry_any_method
     if upstream.grpc:
         out.grpc.enabled = True
+        # The default body limit does not apply to gRPC calls. Only one that the route sets explicitly does.
         out.grpc.unlimited_body = "body_bytes" not in route.limits.model_fields_set
         out.grpc.first_byte_ms = _timeout(source, route, "first_byte", grpc=True)
         out.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", grpc=True)

@@ -42,15 +42,15 @@ cdef class _RouteMetrics:
         self.prefix = prefix
         self.routes = weakref.WeakValueDictionary()
         self.other = _RouteSeries("#other")
-        self.other.owned.cells.duration_us = self.other.keep(self.histogram("#other"), 0)
+        self.other.owned.cells.duration_us = self.other.keep(self.histogram("#other"), fallback=0)
         # All statuses of a class share one counter of "#other". Class 0 means that no response was sent.
         for status_class in range(6):
             code = f"{status_class}xx" if status_class else "none"
-            cell = self.other.keep(self.counter("#other", code), 0)
+            cell = self.other.keep(self.counter("#other", code), fallback=0)
             for status in range(status_class * 100, (status_class + 1) * 100):
                 self.other.owned.cells.requests[status] = cell
         self.add_counters(self.other, has_cache=True, has_limits=True)
-        self.unrouted = self.series("", 404)
+        self.unrouted = self.series("", usual_status=404)  # These count the requests that match no route.
 
     cdef Histogram histogram(self, str route):
         return self.metrics.histogram(
@@ -72,7 +72,7 @@ cdef class _RouteMetrics:
                 return self.other
             series = _RouteSeries(route)
             self.routes[route] = series
-            series.owned.cells.duration_us = series.keep(histogram, 0)
+            series.owned.cells.duration_us = series.keep(histogram, fallback=0)
             self.add_status(series, usual_status)
         return series
 
@@ -97,7 +97,7 @@ cdef class _RouteMetrics:
         return 0
 
     cdef int register(self, _Table table, fc_route *out) except -1:
-        cdef _RouteSeries series = self.series(out.name.p[:out.name.n].decode(), 200)
+        cdef _RouteSeries series = self.series(out.name.p[:out.name.n].decode(), usual_status=200)
         if series is not self.other:
             self.add_counters(series, out.cache is not NULL, out.limits is not NULL)
             table.series.add(series)
@@ -113,7 +113,7 @@ cdef class _RouteMetrics:
         return 0
 
     cdef int retry(self, _Table table) except -1:
-        """Let whatever did not fit ask for its series again."""
+        """Reset the metrics of the routes and upstreams in `table`, so that series that did not fit are tried again."""
         cdef _RouteSeries series
         cdef uint32_t i
         for i in range(table.table.routes_len):

@@ -332,6 +332,7 @@ cdef class _Request:
         self.references += [encoded(scheme), encoded(listener or b"")]
         pairs = [(encoded(name), encoded(value)) for name, value in headers]
         self.buf = b"".join(name + value for name, value in pairs)
+        # The extra item avoids an allocation of 0 bytes, which may return NULL.
         self.fields = <fc_http1_field *>calloc(len(pairs) + 1, sizeof(fc_http1_field))
         if self.fields == NULL:
             raise MemoryError
@@ -391,6 +392,7 @@ cdef class Router:
         if outcome == FC_ROUTER_NONE:
             return Match("none", path=normalized)
         if outcome == FC_ROUTER_METHOD:
+            # `out.allowed` has one bit for each well-known method.
             allowed = [name.decode() for name, number in METHOD_IDS.items() if out.allowed >> number & 1]
             for i in range(out.other_methods_len):
                 allowed.append(out.other_methods[i].p[:out.other_methods[i].n].decode("utf-8", "replace"))
@@ -398,6 +400,7 @@ cdef class Router:
         params = {}
         for i in range(out.params_len):
             param = &out.params[i]
+            # An unnamed parameter goes by its position, counted from 1.
             name = param.name.p[:param.name.n].decode() if param.name.n else str(i + 1)
             is_set = param.value.off != FC_ROUTER_UNSET
             params[name] = normalized[param.value.off:param.value.off + param.value.len] if is_set else None

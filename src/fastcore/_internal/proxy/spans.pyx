@@ -75,6 +75,7 @@ cdef str text(const char *p):
 
 
 cdef object span_of(const fc_trace_span *span):
+    """Convert a C span to a Span. `tuple.__new__` skips the named tuple's slower Python constructor."""
     return tuple.__new__(Span, (
         int.from_bytes((<const char *>span.trace)[:16], "big"),
         span.span,
@@ -128,6 +129,7 @@ cdef int fill_span(fc_trace_span *s, object span) except -1:
     s.tries = span.tries
     s.secure = span.scheme == "https"
     s.cached = span.cached
+    # C adds 1, so that 0 can mean that there is none.
     s.grpc_status = 0 if span.grpc_status is None else span.grpc_status + 1
     copy_text(s.method, sizeof(s.method), span.method)
     copy_text(s.error, sizeof(s.error), span.error)
@@ -153,7 +155,7 @@ cdef size_t put_varint(char *out, uint64_t number) noexcept:
 
 cpdef bytes encode_field(uint8_t number, bytes content):
     """Return a length-delimited field of Protocol Buffers. Its `number` must be below 16."""
-    cdef char head[11]
+    cdef char head[11]  # A tag byte and a varint of up to 10 bytes.
     head[0] = number << 3 | 2  # Wire type 2 means length-delimited.
     cdef size_t head_size = 1 + put_varint(head + 1, len(content))
     cdef bytes field = PyBytes_FromStringAndSize(NULL, head_size + len(content))
@@ -164,11 +166,11 @@ cpdef bytes encode_field(uint8_t number, bytes content):
 
 cdef bytes encode_value(value):
     """Return the AnyValue message for a str, a bool or an int that is not negative."""
-    cdef char number[11]
+    cdef char number[11]  # A tag byte and a varint of up to 10 bytes.
     if isinstance(value, str):
-        return encode_field(1, (<str>value).encode())
+        return encode_field(1, (<str>value).encode())  # Field 1 is string_value.
     cdef int field = 2 if isinstance(value, bool) else 3  # These are bool_value and int_value.
-    number[0] = field << 3
+    number[0] = field << 3  # This is the tag. Its wire type is 0, a varint.
     return number[:1 + put_varint(number + 1, value)]
 
 
@@ -202,7 +204,7 @@ def encode_span(span, str name not None, dict attributes not None, *, bint is_cl
             key_value = encode_field(1, (<str?>key).encode()) + encode_field(2, encode_value(value))
             fields.append(encode_field(9, key_value))
     fields.append(encode_field(15, STATUS_ERROR if failed else b""))
-    return encode_field(2, b"".join(fields))
+    return encode_field(2, b"".join(fields))  # Field 2 of ScopeSpans is `spans`.
 
 
 cdef class SpanQueue:
@@ -221,7 +223,7 @@ cdef class SpanQueue:
             raise ValueError(f"slots must be a power of two up to {FC_RECORDS_SLOTS_MAX}, not {slots!r}")
         size = fc_records_size(slots, sizeof(fc_trace_span))
         self.region = region
-        error = fc_records_open(&self.q, region.address(section, size, 64), slots, sizeof(fc_trace_span))
+        error = fc_records_open(&self.q, region.address(section, size, align=64), slots, sizeof(fc_trace_span))
         if error == FC_RECORDS_EBUSY:
             raise RegionError(f"cannot open the span queue in section {section!r}: another process holds its lock")
         if error:

@@ -106,7 +106,8 @@ cdef class _Table:
             branches[i].route = branch
             branches[i].weight = share.weight
             split.total += branches[i].weight
-        # The phases that run before a branch is chosen need the same policies.
+        # The phases that run before a branch is chosen need the route's policies, which all branches have in common.
+        # Copy them from the first branch, but without what depends on its upstream.
         out[0] = branches[0].route[0]
         out.upstream = NULL
         out.location.enabled = False

@@ -54,7 +54,9 @@ class TlsSocket:
         self._connection = connection
         self._cipher: tuple[str, str, int] = connection.cipher()
         self._tcp = PlainSocket.of(connection)
+        # The application uses one end. Greenlets relay between the other end and the TLS connection.
         self._application_end, self._relay_end = socket.socketpair()
+        # As in gunicorn, `socket.setdefaulttimeout` does not apply to clients.
         self._application_end.settimeout(None)
         self._relay_end.settimeout(None)
         self._relays: list[Any] = []

@@ -163,6 +163,7 @@ cdef class WSGIServer:
         self.run_callback = self.hub.loop.run_callback
         self.greenlet = greenlet.greenlet
         self.getcurrent = greenlet.getcurrent
+        # Bind greenlet's own `switch` to the hub, which bypasses the override in gevent's Hub class.
         self.switch_to_hub = greenlet.greenlet.switch.__get__(self.hub)
         self.connection_greenlets = connection_greenlets
         self.waiter = gevent.hub.Waiter
@@ -195,7 +196,7 @@ cdef class WSGIServer:
             "SCRIPT_NAME": script_name, **environ, **dict.fromkeys(REQUEST_KEYS),
         }
         cdef fc_http_settings settings = fc_http_settings_default()
-        settings.app_bytes = sizeof(void *)
+        settings.app_bytes = sizeof(void *)  # Each C request has space for a pointer to its Request.
         settings.fields_max = min(limit_request_fields, FIELDS_MAX) if limit_request_fields > 0 else FIELDS_MAX
         settings.parse.target_bytes_max = limit_request_line if limit_request_line > 0 else HEAD_MAX
         line_bytes = settings.parse.target_bytes_max + 32  # The method, the version and the separators need the rest.
@@ -234,7 +235,8 @@ cdef class WSGIServer:
         listener.template = dict(self.base)
         if tls is not None:
             listener.template["wsgi.url_scheme"] = "https"
-        listener.by_host = isinstance(name, (str, bytes))  # The address of a Unix socket is a path.
+        # The address of a Unix socket is a path, so its requests take the server's name from their Host header.
+        listener.by_host = isinstance(name, (str, bytes))
         if listener.by_host:
             listener.template["SERVER_NAME"] = name if isinstance(name, str) else os.fsdecode(name)
             listener.template["SERVER_PORT"] = ""
@@ -362,8 +364,8 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
     cdef bint may_take_connection
     request.server = server
     request.req = req
-    request.length = -1
-    (<void **>fc_http_app(req))[0] = <void *>request
+    request.length = -1  # The response has no Content-Length yet.
+    (<void **>fc_http_app(req))[0] = <void *>request  # `request_of` finds the Request through this pointer.
     Py_INCREF(request)  # The C request owns this reference until `Request.detach` releases it.
     try:
         request.secure = listener.tls is not None
@@ -398,7 +400,7 @@ cdef void on_refuse(fc_http_req *req, int status, const char *reason) noexcept w
         refuse(server, req, status, reason.decode())
     except BaseException:
         server.hub.handle_error(server, *sys.exc_info())
-    fc_http_end(req, False)
+    fc_http_end(req, keep=False)
 
 
 cdef void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n) noexcept with gil:
@@ -443,13 +445,14 @@ cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
     cdef Request request = request_of(req)
     if request is None:
         return
+    # A status of 0 means that no response is sent.
     status, request.failure = FAILURES.get(cause, (0, "the client closed the connection"))
     try:
         if status and not request.head_sent and not req.ended:
             request.error_status = status
             refuse(request.server, req, status, request.failure)
             request.detach()  # Ending the response releases `req`.
-            fc_http_end(req, False)
+            fc_http_end(req, keep=False)
     except BaseException:
         request.server.hub.handle_error(request, *sys.exc_info())
     request.detach()

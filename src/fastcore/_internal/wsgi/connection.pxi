@@ -49,10 +49,10 @@ cdef class ConnectionState:
         while server.active >= <uint64_t>server.settings.connections_max * len(server.listeners):
             if request.req is NULL:
                 return False
-            server.queued[request] = None
+            server.queued[request] = None  # The dict serves as an ordered set.
             try:
                 request.park()
-            except BaseException:   # See `await_request`.
+            except BaseException:   # A timeout or kill that the application has left behind must not reach the hub.
                 request.abort()
                 return False
             finally:

@@ -66,7 +66,7 @@ cdef class NameTable:
             i += 1
         upper = p[:n].decode("latin-1").upper()
         key, kind[0] = self.translate(upper)
-        if self.used < NAME_SLOTS // 2 and n <= 128:
+        if self.used < NAME_SLOTS // 2 and n <= 128:  # Long names are not cached, which bounds the memory.
             entry.name = <char *>malloc(n)
             if entry.name is not NULL:
                 memcpy(entry.name, p, n)
@@ -149,6 +149,7 @@ cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
         # Treat a Unix socket client as a trusted proxy, because file permissions already control who can connect.
         server.last_peer_trusted = True
         return 0
+    # The text and the trust of the last address are cached, because requests often come from the same one.
     if server.last_peer_text is None or memcmp(server.last_peer.ip, peer.ip, 16) != 0:
         server.last_peer_text = ip_text(peer)
         server.last_peer = peer[0]
@@ -160,7 +161,7 @@ cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
 
 cdef int merge_repeated_header(dict env, key, str value, int kind) except -1:
     """Append the value of a repeated header, separated by a semicolon for Cookie and a comma otherwise."""
-    if kind == NAME_CONTENT_TYPE or kind == NAME_HOST:
+    if kind == NAME_CONTENT_TYPE or kind == NAME_HOST:  # These two must not be repeated.
         name = "CONTENT-TYPE" if kind == NAME_CONTENT_TYPE else "HOST"
         raise InvalidRequestError(400, f"Invalid HTTP Header: {name!r}")
     separator = "; " if kind == NAME_COOKIE else ","
@@ -217,6 +218,7 @@ cdef dict build_environ(Listener listener, Request request, fc_http_req *req):
     else:
         method = latin1(base, head.method)
         env["REQUEST_METHOD"] = method
+        # gunicorn refuses the same unconventional methods.
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
             raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
     set_peer_keys(server, env, &req.conn.peer)

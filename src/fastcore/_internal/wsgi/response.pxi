@@ -32,6 +32,7 @@ cdef object plain_file(filelike):
     A `fileno` method does not prove that, because objects such as `gzip.GzipFile` transform the data that they read.
     Proxies that only forward `read`, such as Django's `File` and named temporary files, are resolved.
     """
+    # Find the object to which the `read` method is bound, after removing any wrappers from the method.
     file = getattr(inspect.unwrap(getattr(filelike, "read", None)), "__self__", None)
     raw = file.raw if type(file) in (io.BufferedReader, io.BufferedRandom) else file
     return file if type(raw) is io.FileIO else None
@@ -78,7 +79,7 @@ cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
     """Classify a response header name. FIELD_HOP marks those to drop: hop-by-hop headers, Server and Date."""
     cdef uint8_t lowercase[20]
     cdef Py_ssize_t i
-    if n > 19 or n < 2:
+    if n > 19 or n < 2:  # The names below have 2 to 19 characters.
         return FIELD_PLAIN
     for i in range(n):
         lowercase[i] = p[i] | 32  # This lowercases a letter, and leaves "-" unchanged.
@@ -295,7 +296,7 @@ cdef class Request:
                 self.sync_clock()
             server.count()
             result = server.application(environ, self.start_response)
-            if result is not None and result is server.already_handled:
+            if result is not None and result is server.already_handled:  # The application has sent the response itself.
                 raise StopIteration
             self.respond(result, observer)
         except StopIteration:   # This is how WebSocket libraries tell gunicorn that they have used the connection.
@@ -343,6 +344,7 @@ cdef class Request:
 
     cdef int respond(self, result, observer) except -1:
         """Send the application's result, and then close it."""
+        # A list has no `close`, so skip the lookup.
         close = None if type(result) is list else getattr(result, "close", None)
         try:
             if not self.hijacked:
@@ -412,13 +414,14 @@ cdef class Request:
             raise TypeError(f"status must be a str, not {status!r}")
         status_length = PyUnicode_GET_LENGTH(status)
         status_text = <const uint8_t *>PyUnicode_DATA(status)
+        # Kind 1 has one byte per character, which means that the text is Latin-1.
         if PyUnicode_KIND(status) != 1 or not is_status(status_text, status_length):
             raise ValueError(
                 f"Invalid status {status!r}: it must be three digits and an optional reason, such as '200 OK'"
             )
         self.headers = []
         self.headers_bytes = 0
-        self.length = -1
+        self.length = -1  # There is no Content-Length unless `add_header` finds one.
         self.upgrade = False
         for name, value in headers:
             self.add_header(name, value)
@@ -429,7 +432,7 @@ cdef class Request:
         if self.length >= 0 and forbids_length:
             self.headers = [(name, value) for name, value in self.headers if name.lower() != "content-length"]
             self.length = -1
-        self.chunked = self.length < 0 and self.minor > 0 and not self.no_body
+        self.chunked = self.length < 0 and self.minor > 0 and not self.no_body  # HTTP/1.0 has no chunks.
         return self.write
 
     cdef int add_header(self, name, value) except -1:
@@ -440,6 +443,7 @@ cdef class Request:
         check_field(name, value)
         value_length = PyUnicode_GET_LENGTH(value)
         value_text = <const uint8_t *>PyUnicode_DATA(value)
+        # Call `strip` only if the value begins or ends with a space (32) or a tab.
         if value_length and (value_text[0] <= 32 or value_text[value_length - 1] <= 32):
             value = value.strip(" \t")
         kind = field_kind(<const uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name))
@@ -448,7 +452,7 @@ cdef class Request:
             if not 0 <= length < 1 << 62:
                 raise ValueError(f"the response's Content-Length must be from 0 to 2**62 - 1, not {length}")
             self.length = length
-        elif kind == FIELD_CONNECTION:
+        elif kind == FIELD_CONNECTION:  # `send_head` writes this header, and keeps only the wish to upgrade.
             self.upgrade = value.lower() == "upgrade"
             return 0
         elif kind == FIELD_HOP or (kind == FIELD_UPGRADE and value.lower() != "websocket"):
@@ -511,7 +515,7 @@ cdef class Request:
         self.req = NULL
         self.release_buffer()
         Py_DECREF(self)
-        self.status = self.status or "101 Switching Protocols"
+        self.status = self.status or "101 Switching Protocols"  # The access log shows this status.
         unparsed = PyBytes_FromStringAndSize(rest.p, rest.len)
         fc_grow_reset(&rest, 0)
         return fd, unparsed
@@ -609,6 +613,7 @@ cdef class Request:
         """Return whether the connection may serve another request after this response."""
         if not self.server.keepalive or self.must_close or not fc_http_can_keep_alive(self.req):
             return False
+        # Close the connection if enough others are already idle.
         if self.server.idle_max and self.req.server.stats.idle >= self.server.idle_max:
             return False
         if self.req.head.method_id == FC_METHOD_CONNECT:
@@ -639,8 +644,9 @@ cdef class Request:
             start = PyBytes_AS_STRING(large_head)
             at = start
         self.keep = self.can_keep_alive()
-        at = put(at, PROTOCOL[self.minor], 9)
+        at = put(at, PROTOCOL[self.minor], 9)  # This is "HTTP/1.0 " or "HTTP/1.1 ".
         at = put_str(at, self.status)
+        # It ends with "Date: ".
         at = put(at, PyBytes_AS_STRING(server.server_field), PyBytes_GET_SIZE(server.server_field))
         at = put(at, fc_date_now(&server.date), FC_DATE_LEN)
         if self.upgrade:
