@@ -47,7 +47,6 @@ typedef struct forward_message {
     fc_slice payload;
 } forward_message;
 
-#define ENTRY_SEED_AT 8u        /* Offset of the random seed in a log entry. */
 #define MATCH_INDEX_BYTES 8u    /* Size of one match index in FORWARD_READ_INDEX. */
 #define RESULTS_OFFSET_BYTES 4u /* An entry with the results of scripts ends with the offset at which they start. */
 

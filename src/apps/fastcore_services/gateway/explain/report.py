@@ -83,8 +83,8 @@ def _explain(settings: Gateway, request: Request, is_secret: Callable[[str], boo
     with DryRun(settings, request) as dry_run:
         outcome = dry_run.run()
         selected = names.index(outcome.route) if outcome.route in names else None
-        # `origins[index][()]`, with the empty path, is the position of the route itself in the config file.
         reasons = _other_routes(dry_run, routes, selected, _closest_routes(routes, request))
+        # `origins[index][()]`, with the empty path, is the position of the route itself in the config file.
         passed_over = [f"{names[index]} ({origins[index][()]}): {reason}" for index, reason in reasons]
     if passed_over and len(routes) > EXAMINED_ROUTES_MAX:
         passed_over.append(
