@@ -31,6 +31,8 @@ typedef struct access_role {
     const char *(*authorize)(client *c, const fc_slice *args, uint32_t argc, acl_context context);
     /* Like `authorize`, without a record. */
     bool (*permits)(const client *c, const fc_slice *args, uint32_t argc);
+    /* Returns whether some rule of the client's user lets it read the key, with whatever command. */
+    bool (*may_read_key)(const client *c, fc_slice key);
     /* Returns whether a queued command is no longer permitted. Overwrites server.args. */
     bool (*is_outdated)(server *s, const batch *b, const item *it);
     /* Ends whatever the client's user may no longer do. This may close the client. */

@@ -123,9 +123,15 @@ static void send_invalidation(client *c, fc_slice key)
 /* `writer` is the client that changed the key, or NULL. */
 static void notify_clients(const registry_entry *entry, fc_slice key, const client *writer)
 {
-    for (const membership *m = entry->first; m; m = m->next)
-        if (m->client != writer || !tracking_of(writer)->no_loop)
-            send_invalidation(m->client, key);
+    for (const membership *m = entry->first; m; m = m->next) {
+        client *c = m->client;
+        if (c == writer && tracking_of(c)->no_loop)
+            continue;
+        /* A prefix needs no permission, so it must not reveal the names of other users' keys. */
+        if (tracking_of(c)->mode == TRACK_BROADCAST && !c->s->access->may_read_key(c, key))
+            continue;
+        send_invalidation(c, key);
+    }
 }
 
 /* A tracked key is reported once, and is tracked again when the client next reads it. */

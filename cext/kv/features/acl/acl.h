@@ -121,6 +121,8 @@ typedef struct denial {
 
 void kvs_acl_compile(const acl_selector *sel, command_set *set);
 denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc);
+/* Implements access_role.may_read_key. */
+bool kvs_acl_may_read_key(const client *c, fc_slice key);
 /* Returns whether the user may receive the messages of a channel or, if `is_pattern`, subscribe to that pattern. */
 bool kvs_acl_allows_channel(const acl_user *u, fc_slice name, bool is_pattern);
 /* Returns NULL if the client may send the request. Otherwise records the denial in ACL LOG, and returns the error

@@ -75,6 +75,7 @@ static void add_stats(server *s, fc_kv_stats *stats)
 static const access_role role = {
     .authorize = kvs_acl_error,
     .permits = permits,
+    .may_read_key = kvs_acl_may_read_key,
     .is_outdated = kvs_acl_is_outdated,
     .enforce = kvs_acl_enforce,
     .trust = kvs_acl_trust_client,

@@ -118,6 +118,20 @@ static bool reads_all_keys(const acl_selector *sel)
     return false;
 }
 
+bool kvs_acl_may_read_key(const client *c, fc_slice key)
+{
+    if (!c->user->restricted)
+        return true;
+    const acl_rules *rules = &user_of(c)->rules;
+    for (uint32_t i = 0; i < rules->count; i++) {
+        key_check check = {.sel = &rules->selectors[i]};
+        check_key(&check.visitor, &key, KEY_ACCESS);
+        if (!check.denied)
+            return true;
+    }
+    return false;
+}
+
 /* As in Redis, the pattern of a PSUBSCRIBE is allowed only if the selector has that very pattern. */
 static bool allows_channel(const acl_selector *sel, fc_slice name, bool is_pattern)
 {

@@ -125,3 +125,14 @@ def test_client_kill_matches_the_local_address(kv: KvProcess) -> None:
         assert exchange(killer, f"CLIENT KILL LADDR 127.0.0.2:{kv.port}").startswith(b":0")
         exchange(killer, f"CLIENT KILL LADDR 127.0.0.1:{kv.port}")
         assert victim.recv(1) == b""
+
+
+def test_broadcast_reports_only_the_keys_that_the_user_may_read(kv: KvProcess) -> None:
+    steps = [
+        "b: ACL SETUSER tenant reset on >secret +@all ~own:* %W~drop:* (%R~shared:*)",
+        "a: AUTH tenant secret; CLIENT TRACKING ON BCAST",
+        "b: MSET own:1 x session:1 x drop:1 x shared:1 x",
+        "a: PING",
+    ]
+    invalidations = transcript(kv.port, steps)[-1]
+    assert re.findall(rb"\w+:1", invalidations) == [b"own:1", b"shared:1"]
