@@ -43,12 +43,12 @@ class Machine:
         command = [self._tools / "system-packages", "dev"]
         return subprocess.run(command, stdin=stdin, stderr=stderr, env=environment, timeout=SECONDS)
 
-    def run_on_terminal(self, typed: str, **variables: str) -> tuple[int, str]:
+    def run_on_terminal(self, typed: str, stderr: int | None = None, **variables: str) -> tuple[int, str]:
         """Return the exit status, and the text on the terminal."""
         keyboard, terminal = pty.openpty()
         try:
             os.write(keyboard, typed.encode())
-            status = self.run(terminal, terminal, **variables).returncode
+            status = self.run(terminal, stderr or terminal, **variables).returncode
             os.write(terminal, b"\0")  # This marks the end of the output.
             shown = b""
             while not shown.endswith(b"\0"):
@@ -75,6 +75,11 @@ def test_refusal_changes_nothing_and_prints_the_command(machine: Machine, typed:
     status, shown = machine.run_on_terminal(typed)
     assert status == 1 and QUESTION in shown and f"sudo {COMMAND}" in shown
     assert not machine.has_changed
+
+
+def test_user_is_asked_even_if_the_output_is_redirected(machine: Machine) -> None:
+    status, shown = machine.run_on_terminal("n\n", stderr=subprocess.DEVNULL)
+    assert status == 1 and QUESTION in shown and not machine.has_changed
 
 
 def test_ci_is_not_asked_even_on_a_terminal(machine: Machine) -> None:
