@@ -30,6 +30,7 @@ def check(root: Path, source: str, header: str, line: str = "") -> subprocess.Co
         ("kv/features/monitor.c", "kv/topology/cluster/peers.h"),
         ("kv/features/monitor.c", "kv/features/slowlog.h"),
         ("kv/features/scripting/a.c", "kv/features/acl/acl.h"),
+        ("kv/unlisted/a.c", "kv/features/acl/acl.h"),
         ("proxy/cache/a.c", "proxy/auth/auth.h"),
         ("proxy/new_policy/a.c", "proxy/cache/cache.h"),
         ("proxy/exchange/a.c", "proxy/limits/limits.h"),
@@ -42,7 +43,10 @@ def test_an_include_that_points_up_or_sideways_is_rejected(tmp_path: Path, sourc
     assert result.stdout.startswith(f"{tmp_path / source}:1: ")
 
 
-@pytest.mark.parametrize("line", ['#include "../features/monitor.h"', "# include <kv/features/monitor.h>"])
+@pytest.mark.parametrize(
+    "line",
+    ['#include "../features/monitor.h"', '#include "../kv/features/monitor.h"', "# include <kv/features/monitor.h>"],
+)
 def test_another_spelling_of_the_include_is_rejected_too(tmp_path: Path, line: str) -> None:
     result = check(tmp_path, "kv/core/a.c", "kv/features/monitor.h", line)
     assert "kv/core must not include kv/features/monitor" in result.stdout
@@ -61,3 +65,8 @@ def test_another_spelling_of_the_include_is_rejected_too(tmp_path: Path, line: s
 def test_an_include_that_points_down_is_accepted(tmp_path: Path, source: str, header: str) -> None:
     result = check(tmp_path, source, header)
     assert (result.returncode, result.stdout) == (0, "")
+
+
+def test_a_declaration_of_another_parts_feature_is_rejected(tmp_path: Path) -> None:
+    result = check(tmp_path, "kv/core/a.c", "kv/features/monitor.c", "extern feature kvs_monitor_feature;")
+    assert "kv/core must not declare kvs_monitor_feature" in result.stdout

@@ -19,6 +19,7 @@ def check(path: Path, statement: str) -> subprocess.CompletedProcess[str]:
     [
         ("a.py", "count, size = 0, len(jobs)"),
         ("a.py", "count = size = 0"),
+        ("a.py", "[count, size] = [0, 1]"),
         ("a.py", "old, self.jobs = self.jobs, []"),
         ("a.pyx", "p, n = <char *>view.buf, &view.len"),
         ("a.pyx", "cdef size_t at = min(a, b), end = 0"),
