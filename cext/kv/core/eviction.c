@@ -312,7 +312,6 @@ static void update_exhausted_on_follower(shard *sh)
 
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
 {
-    /* A follower evicts nothing, but it admits writes too, so it must know whether any key can be evicted. */
     if (!shard_can_propose(sh) && background)
         update_exhausted_on_follower(sh);
     if (!shard_can_propose(sh) || sh->is_metadata)

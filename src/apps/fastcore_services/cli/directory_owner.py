@@ -99,7 +99,7 @@ def acting_as_owner(path: str | Path) -> Iterator[None]:
 
 def _switch_user(path: str | Path, owner: tuple[int, int], saved_uid: int) -> str:
     """Switch to the `owner` of `path`, and return that user's name. The process can later return to `saved_uid`."""
-    # `gid or ...` below replaces root's group, which is 0, so that no privilege of root remains.
+    # `gid or ...` below keeps the process from taking root's group, which is 0, merely because `path` has it.
     uid, gid = owner
     try:
         entry = pwd.getpwuid(uid)
