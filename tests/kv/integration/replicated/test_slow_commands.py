@@ -47,7 +47,11 @@ def make_slow_command(node: KvProcess, name: str) -> list[object]:
 def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role: str, name: str) -> None:
     """One node is down, so the leader also depends on the other follower for its quorum."""
     leader = cluster.leader()
-    (follower, absent) = cluster.followers()
+    follower, absent = cluster.followers()
+    # Killing the leader of the cluster metadata would cause elections of its own during the command.
+    metadata_leader = eventually(lambda: leader.get("/cluster")["leader"], "a leader of the metadata")
+    if absent is cluster.nodes[metadata_leader]:
+        follower, absent = absent, follower
     absent.kill()
     busy, other = (leader, follower) if role == "leader" else (follower, leader)
     command = make_slow_command(busy, name)
