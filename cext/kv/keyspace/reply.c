@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/keyspace/internal.h"
+#include "internal.h"
 
 bool ks_read_integer(fc_slice text, int64_t *v)
 {
