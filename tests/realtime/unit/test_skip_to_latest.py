@@ -18,7 +18,7 @@ def test_revoked_subscription_receives_no_further_publication(revoked: str) -> N
     session.subscription.return_value = subscription
     session.node.engine.broker.subscribe.return_value = Cursor(1, 0, Position(1, "epoch"), None)
 
-    def read_history(*arguments: object) -> tuple[list[bytes], Position]:
+    def read_history(*arguments: object, **options: object) -> tuple[list[bytes], Position]:
         if revoked == "while reading the history":
             subscription_handlers.revoke(session, "news")
         return [b'{"data":1,"offset":1}'], Position(1, "epoch")
