@@ -4,7 +4,7 @@ import math
 import os
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Literal
 
 from msgspec import Struct
 
@@ -26,6 +26,10 @@ DEAD_LETTER_TASK = "fastcore.dead_letter"
 """The type of the job that the broker enqueues to report another job's death. Its one argument is the dead job."""
 DEAD_LETTER_SUFFIX = "+dead-letters"
 """The suffix of a worker id that requests such a job for each job that dies while it is leased to the worker."""
+NoticeEnding = Literal["dead", "cancelled", "interrupted"]
+"""The `custom.ending` of such a notice. Only a job with `custom.notify` gets one if it is cancelled while it waits,
+or interrupted by a cancellation while it runs.
+"""
 _VARIANTS = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 
 

@@ -34,6 +34,8 @@ class Failed(Struct, omit_defaults=True):
     """Whether the job's next attempt must have a process to itself."""
     shared: bool = False
     """Whether other jobs were running in the process that crashed. The broker then does not count the crash."""
+    notified: bool = False
+    """Whether the application has been told of this failure, so that it needs no dead-letter notice."""
 
 
 class Released(Struct, omit_defaults=True):

@@ -175,7 +175,8 @@ def test_sdk_can_set_each_option() -> None:
         sent = {option for job in eager.jobs for option in job.custom}
     only_for_workflows = {"takes_result"}
     only_for_faktory = {"bid"}
-    assert set(Custom.__struct_fields__) - sent == only_for_workflows | only_for_faktory
+    only_for_celery = {"notify"}
+    assert set(Custom.__struct_fields__) - sent == only_for_workflows | only_for_faktory | only_for_celery
 
 
 def test_grpc_job_has_a_field_for_each_option(grpc_client: rpc.Client, commands: Commands) -> None:
@@ -195,6 +196,6 @@ def test_grpc_job_has_a_field_for_each_option(grpc_client: rpc.Client, commands:
         fairness_key="k",
     )
     sent = json.loads(commands.call("TRACK", b"JOB a") or b"")["custom"].keys()
-    only_in_custom = {"arg_names", "enqueue_token", "enqueue_token_ttl"}
+    only_in_custom = {"arg_names", "enqueue_token", "enqueue_token_ttl", "notify"}
     assert set(Custom.__struct_fields__) - sent <= only_in_custom
     assert sent - set(Custom.__struct_fields__) == {"fencing_token"}

@@ -100,6 +100,8 @@ def attempt(app: "App", context: Context) -> Outcome:
     job = context.job
     # Such a job is the broker's notice that another job is dead.
     if job.jobtype == DEAD_LETTER_TASK:
+        if job.custom.get("ending", "dead") != "dead":  # The SDK has no hook for a cancellation.
+            return Done(job.jid, job.token)
         dead_job = msgspec.convert(job.args[0], ReceivedJob)
         if not app.hooks.dead_letter:  # The notice is retried, so that a worker with the hook can receive it.
             raise UnknownTaskError(

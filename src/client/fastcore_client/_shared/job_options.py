@@ -51,6 +51,8 @@ class Custom(Struct, omit_defaults=True):
     dedupe_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
     enqueue_token: Annotated[str, Meta(pattern=r"^[!-~]{1,64}\Z")] | None = None
     enqueue_token_ttl: Annotated[int, Meta(ge=1, le=YEAR)] = 60
+    notify: bool = False
+    """Whether the broker enqueues a notice if the job is cancelled or dies, so that the application learns of it."""
 
     @property
     def uses_receipts(self) -> bool:
@@ -74,4 +76,4 @@ class Custom(Struct, omit_defaults=True):
 
         Those options are uniqueness, rate or concurrency limits, status tracking, batches and deduplication.
         """
-        return bool(self.unique_for or self.limit or self.track or self.bid or self.uses_receipts)
+        return bool(self.unique_for or self.limit or self.track or self.bid or self.uses_receipts or self.notify)

@@ -24,6 +24,7 @@ from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
 from tests.support.contracts.task_store.pending_callbacks import PendingCallbacks
 from tests.support.contracts.task_store.purge import Purge
 from tests.support.contracts.task_store.redelivery import Redelivery
+from tests.support.contracts.task_store.revocation import Revocation
 from tests.support.contracts.task_store.trace_log import TraceLog
 from tests.support.contracts.task_store.unreadable import Unreadable
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs, submit
@@ -461,6 +462,7 @@ class Lifecycle(Contract):
 class StoreContract(
     Lifecycle,
     Redelivery,
+    Revocation,
     Checkpoints,
     Unreadable,
     Workflows,

@@ -204,6 +204,9 @@ class Broker(Target):
             b"told",
         )
         yield steps("w", push, 'CANCEL ["a"]', command("WATCH", jids=["a", "b"], wait=0), 'UNWATCH ["b"]'), b"unknown"
+        notifying = command("PUSH", job(custom={"notify": True}))
+        listings = "WORKERS", command("JOBS", state="ready", queue="default", limit=5)
+        yield steps("w", notifying, *listings, command("REVOKE", jids=["a", "b"], seconds=1)), b"blocked"
         limit = command("QUEUE LIMIT default", concurrency=1, rate=5, per=1)
         queue = "QUEUE PAUSE *", "QUEUE LATENCY default", "QUEUE RESUME default", "QUEUE REMOVE default"
         yield steps("w", limit, push, *queue, command("SCALE", queues=["default"], wait=5, slots=2)), b"backlog"

@@ -154,6 +154,10 @@ class Job(Struct, array_like=True, gc=False):
         return self.options.limit if may_have_limit else None
 
     @property
+    def wants_notice(self) -> bool:
+        return self.linked and self.options.notify
+
+    @property
     def is_unique_until_start(self) -> bool:
         return bool(self.unique) and self.options.unique_until == "start"
 

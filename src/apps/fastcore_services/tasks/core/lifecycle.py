@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from fastcore_client._shared.job_options import Custom
 from fastcore_client._shared.retry_backoff import Random
-from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, TIMEOUT_ERRORS, new_jid
+from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, TIMEOUT_ERRORS, NoticeEnding, new_jid
 from fastcore_services.tasks.core import duplicates, unreadable
 from fastcore_services.tasks.core.errors import RejectedError
 from fastcore_services.tasks.core.finished import TRACK_STATES, DetailsBudget, Ending, Outcome, Tracked, trimmed
@@ -265,7 +265,8 @@ class Lifecycle(ABC, Generic[S]):
             self._drop(stored, "failed")  # As in Faktory, `retry: 0` discards a failed job instead of keeping it.
         else:
             self.kill(stored)
-            self._notify_of_death(job, stored.worker)
+            if not report.notified:
+                self._notify_of_death(job, stored.worker)
 
     def _count_crash(self, job: Job, report: Failed, failure: Failure, previous: Failure | None) -> int | None:
         """Return when a job that has lost its process is due again, or None if it must not be retried.
@@ -314,18 +315,24 @@ class Lifecycle(ABC, Generic[S]):
         return run_at if is_retried and not is_too_old else None
 
     def _notify_of_death(self, job: Job, wid: str) -> None:
-        """Enqueue a dead-letter notice, which tells the application about the death of `job`, if `wid` asks for one.
+        """Tell the application about the death of `job`, if the job or its worker `wid` asks for that.
 
-        The request is part of the worker's id, because the id is stored with the lease. It is therefore still known
-        when the worker is lost, also after a restart of the broker.
+        A worker's request is part of its id, because the id is stored with the lease. It is therefore still known when
+        the worker is lost, also after a restart of the broker.
         """
-        # The death of a notice causes no further notice, which could repeat forever.
-        if wid.endswith(DEAD_LETTER_SUFFIX) and job.jobtype != DEAD_LETTER_TASK:
-            custom = {"priority": 255}  # The highest priority.
-            fields = {"jid": new_jid(), "jobtype": DEAD_LETTER_TASK, "queue": job.queue, "custom": custom}
-            # The dead job is the only argument. Its JSON is spliced in before the closing brace, so it stays unchanged.
-            text = b'%b,"args":[%b]}' % (to_json(fields)[:-1], job.to_wire(token=0))
-            self.enqueue_own(build_job(text, self.now, is_notice=True))
+        if wid.endswith(DEAD_LETTER_SUFFIX) or job.wants_notice:
+            self._enqueue_notice(job, "dead")
+
+    def _enqueue_notice(self, job: Job, ending: NoticeEnding) -> None:
+        """Enqueue the job that tells a worker of the same queue how `job` has ended."""
+        if job.jobtype == DEAD_LETTER_TASK:  # Notices about notices could repeat forever.
+            return
+        custom = {"priority": 255, "ending": ending}  # The highest priority.
+        fields = {"jid": new_jid(), "jobtype": DEAD_LETTER_TASK, "queue": job.queue, "custom": custom}
+        notice = build_job(to_json({**fields, "args": []}), self.now, is_notice=True)
+        # The job is the only argument. It is spliced in afterwards, so it is neither parsed nor changed.
+        notice.members = b"%b[%b]" % (notice.members.removesuffix(b"[]"), job.to_wire(token=0))
+        self.enqueue_own(notice)
 
     # --- requests of producers and operators ---
 
@@ -340,6 +347,28 @@ class Lifecycle(ABC, Generic[S]):
             return "unknown"
         self._drop(stored, "cancelled")
         return "cancelled"
+
+    def revoke(self, jids: list[str], stored_jobs: dict[str, S], seconds: int) -> dict[str, str]:
+        """Cancel the waiting jobs among `stored_jobs`, and block the other ids of `jids`. See `JobStore.revoke`."""
+        outcomes = {}
+        until = self.now + seconds * 1000
+        for jid in dict.fromkeys(jids):
+            stored = stored_jobs.get(jid)
+            if stored is not None and stored.is_leased:
+                outcomes[jid] = "running"
+            elif stored is not None:
+                outcomes[jid] = self.cancel(stored)
+            else:
+                outcomes[jid] = "blocked"
+                self._save_receipt(jid, duplicates.Receipt(token="", blocks_until=until, until=until))
+                self._save_status(jid, Tracked(self.now, "cancelled"), seconds)
+        return outcomes
+
+    def abandon(self, stored: S) -> None:
+        """Move a waiting job to the dead set at an operator's request. To the application, that is a cancellation."""
+        if not stored.job.died and stored.job.wants_notice:
+            self._enqueue_notice(stored.job, "cancelled")
+        self.kill(stored)
 
     def discard(self, stored: S) -> None:
         """Delete a waiting or dead job."""
@@ -429,6 +458,8 @@ class Lifecycle(ABC, Generic[S]):
         options = job.options
         succeeded = outcome == "success"
         self._unlink(stored, options, result, succeeded)
+        if outcome == "cancelled" and options.notify:
+            self._enqueue_notice(job, "interrupted" if has_run else "cancelled")
         if job.workflow:
             self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
         receipt = duplicates.make_receipt(options, succeeded, self.now)

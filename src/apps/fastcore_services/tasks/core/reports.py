@@ -39,6 +39,8 @@ class Failed(Struct):
     """Whether the job's next attempt must have a process to itself."""
     shared: bool = False
     """Whether other jobs were running in the process that crashed, so that the crash may not be this job's fault."""
+    notified: bool = False
+    """Whether the worker has told the application of this failure, so that it needs no dead-letter notice."""
 
 
 class Released(Struct):

@@ -6,6 +6,8 @@ from typing import Any
 
 # Maximum number of queue names in one FETCH command. It also caps the queue names remembered for each worker.
 QUEUES_MAX = 1000
+DESCRIPTION_FIELDS = ("hostname", "pid", "labels", "slots")
+"""The fields of HELLO with which a worker describes itself. They are not validated."""
 
 
 def cancellation_topic(wid: str) -> str:

@@ -9,7 +9,7 @@ from fastcore.cache import LRUCache
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.timestamps import TIME_MAX
-from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, protocol, watches
+from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, listings, protocol, watches
 from fastcore_services.tasks.data.batching import Requests
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, Hello, JsonReader
 from fastcore_services.tasks.data.replies import Reply, error_reply
@@ -28,7 +28,7 @@ S = TypeVar("S", bound=JobStore)
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
 ROTATION_QUEUES_MAX = 100_000  # Maximum total number of queues in the remembered round-robin rotations.
-HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS, **watches.HANDLERS}
+HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS, **listings.HANDLERS, **watches.HANDLERS}
 # Handlers that combine many requests of the same type, such as PUSH, into one store call. They run in this order.
 BATCH_HANDLERS: dict[bytes, Callable[[LocalStore, Requests, int], list[Reply]]] = {
     b"PUSH": batching.push,

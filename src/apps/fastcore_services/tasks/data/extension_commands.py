@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from fastcore_client._shared.job_options import Name
+from fastcore_client._shared.job_options import NAME_MAX, YEAR, Name
 from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core import callbacks
 from fastcore_services.tasks.core.cron import Schedule
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from fastcore_services.tasks.data.dispatch import Dispatcher
 
 FETCH_JOBS_MAX = 10_000
+REVOKED_MAX = 1000
 TRACK_SECONDS = 2.0
 TRACK_GET = b"TRACK GET "
 
@@ -48,6 +49,13 @@ class CancellationPoll(Struct):
 
     known: frozenset[str] = frozenset()
     wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
+
+
+class Revocation(Struct):
+    """The payload of the REVOKE command: the ids of jobs that must not start, and for how long that is remembered."""
+
+    jids: Annotated[list[Name], Meta(max_length=REVOKED_MAX)]
+    seconds: Annotated[int, Meta(ge=1, le=YEAR)]
 
 
 class Progress(Struct):
@@ -102,6 +110,7 @@ read_progress = JsonReader(Progress)
 read_step = JsonReader(Step)
 read_workflow_query = JsonReader(WorkflowQuery)
 read_cancellation_poll = JsonReader(CancellationPoll)
+read_revocation = JsonReader(Revocation)
 read_jids = JsonReader(list[str])
 read_manifest = JsonReader(Manifest)
 read_members = JsonReader(dict[str, Raw])
@@ -186,6 +195,14 @@ def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     """Handle the CANCEL command: cancel the jobs whose ids are in `rest`, as a JSON array or separated by spaces."""
     jids = read_jids(rest) if rest.startswith(b"[") else protocol.utf8(rest).decode().split()
     return protocol.bulk(to_json(context.store.cancel(jids, now)))
+
+
+def revoke(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle REVOKE: cancel the jobs that wait, and block the ids that are free."""
+    request = read_revocation(rest)
+    if not all(jid.isprintable() and len(jid.encode()) <= NAME_MAX for jid in request.jids):
+        raise BadRequestError(f"each id in `jids` must be printable text of at most {NAME_MAX} bytes")
+    return protocol.bulk(to_json(context.store.revoke(request.jids, request.seconds, now)))
 
 
 def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
@@ -411,6 +428,7 @@ HANDLERS: dict[bytes, CommandHandler] = {
     b"BYE": bye,
     b"CANCEL": cancel,
     b"CANCELLED": cancelled,
+    b"REVOKE": revoke,
     b"CHECKPOINT": checkpoint,
     b"TRACK": track,
     b"BATCH": batch,

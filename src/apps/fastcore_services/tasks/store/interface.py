@@ -316,6 +316,15 @@ class JobStore(Protocol):
         An id may also be that of a workflow, or of a step that is not enqueued yet.
         """
 
+    def revoke(self, jids: list[str], seconds: int, now: int) -> dict[str, str]:
+        """Keep jobs from starting, also if they have yet to be enqueued. Return one of these outcomes for each id.
+
+        - "cancelled": The job was waiting and has been removed.
+        - "running": The job is leased, and is not affected.
+        - "unknown": The job is dead, and is not affected.
+        - "blocked": No job has the id. For `seconds`, it has the state "cancelled", and a deduplication record.
+        """
+
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:

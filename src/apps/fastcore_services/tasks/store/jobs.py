@@ -77,7 +77,7 @@ class JobsMixin(HistoryMixin):
         return self._change_job(jid, now, Lifecycle.retry)
 
     def kill(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, Lifecycle.kill)
+        return self._change_job(jid, now, Lifecycle.abandon)
 
     def discard(self, jid: str, now: int) -> bool:
         return self._change_job(jid, now, Lifecycle.discard)

@@ -183,6 +183,12 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         txn.commit()
         return self._cancel_in_workflows(outcomes, now)
 
+    def revoke(self, jids: list[str], seconds: int, now: int) -> dict[str, str]:
+        txn = self._begin(now)
+        outcomes = txn.revoke(jids, txn.load(jids), seconds)
+        txn.commit()
+        return outcomes
+
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.tasks.core.nesting import is_too_deep
-from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.core.workers import DESCRIPTION_FIELDS, Worker
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import CallBatcher, isolate_rejected
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -85,7 +85,7 @@ class Sessions:
             timeout: Milliseconds without a heartbeat after which the worker is considered dead.
         """
         worker = self._connected.setdefault(wid, Worker(wid, timeout, now, started=now))
-        described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
+        described: dict[str, Any] = {name: hello[name] for name in DESCRIPTION_FIELDS if name in hello}
         worker.hello = described if _is_small(described) else {}
         worker.timeout = timeout
         worker.recorded = 0  # The next fetch must first write the session.

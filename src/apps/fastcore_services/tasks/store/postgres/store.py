@@ -305,6 +305,15 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._cancellations.forget(wanted)
         return outcomes
 
+    def revoke(self, jids: list[str], seconds: int, now: int) -> dict[str, str]:
+        self._inbox.import_jobs(jids, now)
+        while True:
+            rows = self._lookup(jids)
+            txn = self._committer.begin(now)
+            outcomes = txn.revoke(jids, rows, seconds)
+            if self._committer.try_commit(txn):
+                return outcomes
+
     def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
         self._inbox.import_jobs([id], now)
         return super().workflow(id, now, start, limit)
