@@ -7,12 +7,12 @@ import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 from uuid import UUID
 
 from fastcore_client._internal import django_project, transactional
 from fastcore_client._internal.hooks import Hooks
-from fastcore_client._internal.loading import find_application, is_celery_application
+from fastcore_client._internal.loading import find_application, is_celery_application, names_celery_module
 from fastcore_client._internal.middleware import (
     AsyncMiddleware,
     ContextFactory,
@@ -77,8 +77,6 @@ class App:
         defaults: Options for all of the App's tasks, such as `{"retry": 0}`. A task's decorator overrides them.
     """
 
-    retries_unknown_tasks = True
-    """Whether a job may use its retries if its task is not registered, in case another release knows it."""
     _owns_shared_tasks = False
     """Whether shared tasks are enqueued through this App even if another is created later."""
 
@@ -115,38 +113,48 @@ class App:
         """The classes that `register_type` has allowed in the arguments and results of all tasks."""
         self.declared_schedules: dict[str, Schedule] = {}
         """The schedules that the code declares, by name."""
+        self._adopt_shared_tasks()
+
+    def _adopt_shared_tasks(self) -> None:
         add_shared_tasks(self, self._owns_shared_tasks)
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("cannot pickle 'App' object: it holds connections to the broker")
 
     @staticmethod
-    def load(target: str) -> "App":
+    def load(target: str, urls: str | None = None) -> "App":
         """Import an App, with the working directory on `sys.path`. Errors during the import propagate.
 
         In a Django project, also set up Django and import the `tasks` module of each installed application.
 
         Args:
-            target: `module:attribute`. The attribute defaults to `app`. It may also be an application of
-                `fastcore_client.celery`, which is found as `celery -A` would find it.
+            target: `module:attribute`. The attribute defaults to `app`. It may also be a Celery application,
+                which is found as `celery -A` would find it.
+            urls: Broker URLs, separated by commas, that replace those of the application.
 
         Raises:
-            ValueError: The attribute is missing or is not an App.
+            ValueError: The attribute is missing or is not an App, or a URL is invalid.
         """
         if (cwd := str(Path.cwd())) not in sys.path:
             # Let the module be imported from the working directory. `python -m` adds that directory to sys.path, but an
             # installed command such as `fastcore` does not.
             sys.path.insert(0, cwd)
-        django_project.set_up_django()
+        if not names_celery_module(target):  # That module may prepare what Django's settings need.
+            django_project.set_up_django()
         found = find_application(target, App)
         if is_celery_application(found):
-            return cast(App, found.load_for_worker())
+            from fastcore_client.celery.worker_app import CeleryApp
+
+            return CeleryApp(found, urls)
         django_project.discover_tasks()  # The module itself may have chosen the settings.
         if not isinstance(found, App):
             module, _, name = target.partition(":")
             raise ValueError(
                 f"cannot load the task application: module {module} has no fastcore_client.App called {name or 'app'!r}"
             )
+        if urls and isinstance(found.broker, Client):
+            found.close()
+            found.broker = Client(urls, timeout=found.broker.timeout, tls=found.broker.tls)
         return found
 
     # --- tasks ---

@@ -157,6 +157,12 @@ class Context:
             await arun(steps.store_op(name))
         return steps.result(name)
 
+    def finished_steps(self) -> dict[str, Any]:
+        """Return the encoded results of the steps that this attempt and earlier ones have finished, by name."""
+        if self._steps is None:
+            return {checkpoint.name: checkpoint.result for checkpoint in self.job.checkpoints}
+        return self._steps.results()
+
     def _get_steps(self) -> Steps | None:
         if self._steps is None and self._app is not None:
             self._steps = Steps(self._app, self.job)

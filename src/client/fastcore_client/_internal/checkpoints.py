@@ -69,6 +69,9 @@ class Steps:
                 raise StepError(f"the result of step {name!r} cannot be stored: {error}") from None
             raise
 
+    def results(self) -> dict[str, Any]:
+        return dict(self._results)
+
     def result(self, name: str) -> Any:
         """Decode a step's result. The attempt that ran the step thus gets the same value as later ones."""
         return Decoder(self._task.signature.types, self._app.codec).decode(self._results[name])[0]

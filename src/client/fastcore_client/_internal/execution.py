@@ -97,6 +97,8 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
 
 def attempt(app: "App", context: Context) -> Outcome:
     """Run the job of an entered context, and return its outcome if it succeeds. Exceptions propagate."""
+    if app.hooks.executor is not None:
+        return app.hooks.executor.attempt(context)
     job = context.job
     # Such a job is the broker's notice that another job is dead.
     if job.jobtype == DEAD_LETTER_TASK:
@@ -138,8 +140,6 @@ def _outcome_of_attempt(app: "App", job: ReceivedJob, error: BaseException) -> O
     """Return the outcome of an attempt that raised `error`. It is final if `retry_for` excludes the error."""
     outcome = outcome_from_error(job, error)
     if isinstance(outcome, Failed) and not isinstance(error, Retry):
-        if isinstance(error, UnknownTaskError) and not app.retries_unknown_tasks:
-            return msgspec.structs.replace(outcome, final=True)
         # If this app lacks the task, the failure is not final, because a worker of another release may know it.
         with suppress(KeyError):
             if not isinstance(error, app.tasks[job.jobtype].retry_for):

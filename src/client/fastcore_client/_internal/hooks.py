@@ -4,22 +4,44 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from fastcore_client._internal import eventloop, sentry
 from fastcore_client._internal.forks import ForkBoundary
 from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
 from fastcore_client.context import Context, current
 from fastcore_client.job import DEAD_LETTER_SUFFIX
+from fastcore_client.outcome import Outcome
 from fastcore_client.received_job import ReceivedJob
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 
+class TimeLimit(NamedTuple):
+    """After `seconds`, `error` is raised in a job. After `cleanup` more seconds, its process is killed."""
+
+    seconds: float
+    error: type[BaseException]
+    cleanup: float
+
+
+class Executor(Protocol):
+    """Runs the jobs of another framework, in place of the App's tasks and middleware."""
+
+    def attempt(self, context: Context) -> Outcome:
+        """Run a job and return its outcome. An exception is handled like that of a task."""
+
+    def time_limit(self, job: ReceivedJob) -> TimeLimit | None:
+        """Return the framework's time limit for a job. It applies if it is shorter than the job's timeout."""
+
+
 class Hooks:
     def __init__(self) -> None:
-        self.loaded: list[Callable[[], object]] = []
-        """Called in a worker's process that has imported the application and configured logging, before it forks."""
+        self.executor: Executor | None = None
+        self.labels = ["python"]
+        """The labels with which the worker describes itself to the broker."""
+        self.loaded: list[Callable[[str], object]] = []
+        """Called with the pool's name in a worker's process that has loaded the application, before it forks."""
         self.start: list[Callable[[], object]] = []
         self.stop: list[Callable[[], object]] = []
         self.failure: list[Callable[[ReceivedJob, BaseException], object]] = []

@@ -3,6 +3,8 @@
 import importlib
 import importlib.util
 import pkgutil
+import sys
+from pathlib import Path
 from typing import Any
 
 
@@ -42,4 +44,17 @@ def _first(candidates: list[Any], kind: type) -> Any:
 
 
 def is_celery_application(candidate: object) -> bool:
-    return hasattr(type(candidate), "load_for_worker")
+    base = sys.modules.get("celery.app.base")
+    return base is not None and issubclass(type(candidate), base.Celery)
+
+
+def names_celery_module(target: str) -> bool:
+    """Return whether `target` follows Celery's conventions for names, without importing anything."""
+    if "celery" in target:
+        return True
+    package = target.partition(":")[0]
+    if "." in package:  # Finding it would import its parent.
+        return False
+    spec = importlib.util.find_spec(package)
+    directories = (spec and spec.submodule_search_locations) or ()
+    return any(Path(directory, "celery.py").exists() for directory in directories)

@@ -5,12 +5,13 @@ import re
 import ssl
 from collections.abc import Sequence
 from typing import NamedTuple
-from urllib.parse import unquote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from fastcore_client._shared import urls
 
 PORT = 7419
-SCHEMES = ("tcp", "tls", "tcp+tls", "unix")
+SCHEMES = ("tcp", "tls", "tcp+tls", "unix", "fastcore")
+"""Celery's settings name the broker as fastcore://, or with the prefix "fastcore+" before another scheme."""
 # Split only at commas that precede a URL scheme. Other commas may be part of a password or a path.
 _SEPARATOR = re.compile(r",\s*(?=[a-zA-Z+]+://)")
 
@@ -29,6 +30,16 @@ class Address(NamedTuple):
             return f"unix://{self.path}"
         scheme = "tls" if self.tls else "tcp"
         return f"{scheme}://{self.host}:{self.port}"
+
+    @property
+    def url(self) -> str:
+        """The complete URL, with the password."""
+        credentials = f":{quote(self.password, safe='')}@" if self.password else ""
+        if self.path:
+            return f"unix://{credentials}{quote(self.path)}"
+        scheme = "tls" if self.tls else "tcp"
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{scheme}://{credentials}{host}:{self.port}"
 
 
 Brokers = str | Address | Sequence[str | Address] | None
@@ -67,7 +78,7 @@ def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
     """Parse one broker URL. `tls` is the context to use, if one was given. Raises ValueError, without the password."""
     if not urls.is_well_formed(url):
         raise ValueError(f"the broker's URL {urls.mask_url(url)!r} is invalid; {urls.ENCODING_ADVICE}")
-    parts = urlsplit(url)
+    parts = urlsplit(url.removeprefix("fastcore+"))
     location = parts.path if parts.scheme == "unix" else parts.hostname
     if parts.scheme not in SCHEMES or not location:
         raise ValueError(

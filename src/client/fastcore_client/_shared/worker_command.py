@@ -36,6 +36,8 @@ examples:
       list the App's tasks and test the broker connection
   %(prog)s shop.jobs:app
       a process for each CPU, one job at a time in each
+  %(prog)s proj
+      instead of `celery -A proj worker`, if its broker_url is fastcore://HOST:7419
   %(prog)s shop.jobs:app --pool threads --concurrency 16
       for I/O-bound tasks; use greenlets or asyncio for hundreds of jobs
   %(prog)s shop.jobs:app --queue urgent --queue default --queue mail=threads:8
@@ -60,7 +62,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", summa
         epilog=f"{EXAMPLES}\n\n{EXIT_STATUSES}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("app", metavar="MODULE:APP", help="import path of the App, such as shop.jobs:app")
+    parser.add_argument(
+        "app", metavar="MODULE:APP", help="import path of the App, such as shop.jobs:app, or of a Celery application"
+    )
     parser.add_argument(
         "--check", action="store_true", help="load the App, list its tasks, test the broker connection and exit"
     )
@@ -331,11 +335,11 @@ def check(target: str, urls: str | None) -> int:
     from fastcore_client import App, TasksError
     from fastcore_client._internal.annotations import signature_of
     from fastcore_client._internal.schedules import build_manifest
-    from fastcore_client._worker.loading import select_brokers
+    from fastcore_client._worker.loading import network_client
 
     try:
-        app = App.load(target)
-        client = select_brokers(app, urls)
+        app = App.load(target, urls)
+        client = network_client(app)
         schedules = build_manifest(app)["schedules"]
     except Exception as error:
         traceback.print_exc()
@@ -350,7 +354,8 @@ def check(target: str, urls: str | None) -> int:
         defaults = structs.asdict(type(task.job_options)())
         options = structs.asdict(task.job_options)
         overrides = [f"{key}={value!r}" for key, value in options.items() if value != defaults[key]]
-        print(f"{name}{signature_of(task.function)}  {' '.join(overrides)}".rstrip())
+        parameters = "" if app.hooks.executor else signature_of(task.function)
+        print(f"{name}{parameters}  {' '.join(overrides)}".rstrip())
     for schedule in sorted(schedules, key=lambda schedule: schedule["name"]):
         timing = f"{schedule['cron']} ({schedule['tz']})" if "cron" in schedule else f"every {schedule['every']} s"
         print(f"schedule {schedule['name']}: {timing}")

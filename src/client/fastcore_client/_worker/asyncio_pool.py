@@ -57,7 +57,7 @@ class AsyncioPool(Pool):
         for index, task in self._running.items():
             if index in self._in_threads:
                 self._in_threads[index].interrupt()
-            elif index not in self._interrupted and self._inflight.table.interruption(index):
+            elif index not in self._interrupted and self._inflight.interruption(index):
                 self._interrupted.add(index)
                 task.cancel()
 
@@ -106,7 +106,7 @@ class AsyncioPool(Pool):
         except BaseException as error:
             if isinstance(error, asyncio.CancelledError):
                 # If `_interrupt` has cancelled the task, report the real cause, such as the time limit.
-                cause = self._inflight.table.interruption(index)
+                cause = self._inflight.interruption(index)
                 if cause:
                     error = cause().with_traceback(error.__traceback__)
             with Context(self._app, job) as context:

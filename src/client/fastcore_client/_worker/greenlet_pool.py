@@ -80,7 +80,7 @@ class GreenletPool(Pool):
         for index, greenlet in self._running.items():
             if index in self._interrupted:
                 continue
-            if error := self._inflight.table.interruption(index):
+            if error := self._inflight.interruption(index):
                 self._interrupted.add(index)
                 greenlet.kill(error(), block=False)
 

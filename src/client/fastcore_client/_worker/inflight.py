@@ -5,8 +5,10 @@ import time
 from collections.abc import Callable, Sequence
 
 from fastcore_client._internal.durations import YEAR
+from fastcore_client._internal.hooks import Executor, TimeLimit
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, ISOLATED, OVERDUE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore_client.context import RESERVE_SECONDS
+from fastcore_client.errors import SoftTimeLimitError
 from fastcore_client.received_job import ReceivedJob
 
 LEASE_SECONDS_MIN = 60.0  # The broker's minimum lease duration, regardless of the job's timeout.
@@ -22,13 +24,18 @@ class InFlightJobs:
         pipe: Carries the table indexes of jobs that are ready to run.
         slots: Maximum number of jobs that run concurrently.
         idle: Called when the pool could run another job, but none is queued.
+        executor: The App's executor, which has time limits of its own.
     """
 
-    def __init__(self, table: JobTable, pipe: JobPipe, slots: int, idle: Callable[[], None]):
+    def __init__(
+        self, table: JobTable, pipe: JobPipe, slots: int, idle: Callable[[], None], executor: Executor | None = None
+    ):
         self.table = table
         self.pipe = pipe
         self.slots = slots
         self._idle = idle
+        self._executor = executor
+        self._timeout_errors: list[type[BaseException]] = [SoftTimeLimitError] * CAPACITY
         self.next = functools.partial(pipe.next, idle)
         """Blocks until a job is queued, claims it, and returns its index. Returns END at shutdown."""
         self.jobs: list[ReceivedJob | None] = [None] * CAPACITY
@@ -72,13 +79,23 @@ class InFlightJobs:
         # least LEASE_SECONDS_MIN, so a short timeout has that margin already.
         if timeout_seconds >= LEASE_SECONDS_MIN - LEASE_MARGIN:
             timeout_seconds -= LEASE_MARGIN
-        self.table.deadlines[index] = now + timeout_seconds
         cleanup_seconds = job.custom.get("cleanup_for")
         if type(cleanup_seconds) is not int or not 0 < cleanup_seconds <= YEAR:
             cleanup_seconds = 0  # The worker's own cleanup timeout applies.
+        if self._executor is not None:
+            limit = self._executor.time_limit(job)
+            if limit is None or limit.seconds > timeout_seconds:
+                limit = TimeLimit(timeout_seconds, SoftTimeLimitError, cleanup_seconds)
+            timeout_seconds, self._timeout_errors[index], cleanup_seconds = limit
+        self.table.deadlines[index] = now + timeout_seconds
         self.table.cleanups[index] = cleanup_seconds
         self.table.states[index] = RUNNING
         return job
+
+    def interruption(self, index: int) -> type[BaseException] | None:
+        """Return the exception that is due in a running job, if any."""
+        error = self.table.interruption(index)
+        return self._timeout_errors[index] if error is SoftTimeLimitError else error
 
     @property
     def lent(self) -> int:

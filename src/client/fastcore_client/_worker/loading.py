@@ -30,9 +30,9 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
     logformat.set_format(settings.log_format)
     try:
         instrument_if_requested(serves_requests=False)
-        app = App.load(settings.app)
+        app = App.load(settings.app, settings.broker)
         manifest = to_json(build_manifest(app)).decode()
-        broker = select_brokers(app, settings.broker)
+        broker = network_client(app)
     except Exception:
         logformat.set_format(settings.log_format)
         # Write directly to standard error, because the partly imported application may have disabled this logger.
@@ -49,7 +49,8 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
     if is_django_project():
         _prepare_django(app, group)
     for hook in app.hooks.loaded:
-        hook()
+        hook(group.pool)
+    _enable_own_loggers()
     if not app.tasks:
         log.warning("%s has no tasks, so it cannot run jobs; import the modules that define them", settings.app)
     unknown_queues = set(group.weights or ()) - set(app.queues)
@@ -68,7 +69,10 @@ def _prepare_django(app: App, group: GroupConfig) -> None:
 
     app.run_middleware.insert(0, RunMiddleware(restore_locale))
     ConnectionCleanup(reuses_threads=group.pool != "greenlets").install(app)
-    # Unless LOGGING sets disable_existing_loggers to False, it disables the loggers that the worker has created.
+
+
+def _enable_own_loggers() -> None:
+    """Undo the default of `logging.config.dictConfig`, which disables the loggers that the worker has created."""
     for name, logger in list(logging.root.manager.loggerDict.items()):
         if name.startswith("fastcore.") and isinstance(logger, logging.Logger):
             logger.disabled = False
@@ -80,14 +84,8 @@ def _job_log_fields() -> dict[str, object]:
     return {"job_id": context.job.jid, "trace_id": logformat.parse_trace_id(traceparent())}
 
 
-def select_brokers(app: App, urls: str | None) -> Client:
-    """Return the App's broker client. If `urls` is given, first replace it with a client for those brokers.
-
-    Raises ValueError if a URL is invalid or the App does not use a network broker.
-    """
+def network_client(app: App) -> Client:
+    """Return the App's broker client. Raises ValueError if the App does not use a network broker."""
     if not isinstance(app.broker, Client):
         raise ValueError("the App's broker must be a network client to run a worker, not an in-process test broker")
-    if urls:
-        app.close()
-        app.broker = Client(urls, timeout=app.broker.timeout, tls=app.broker.tls)
     return app.broker

@@ -34,7 +34,7 @@ class Runner:
     ):
         own_queues = tuple(queue for queue in app.queues if queue not in group.excluded_queues)
         self.queues = group.queues or own_queues or ("default",)
-        inflight = InFlightJobs(table, pipe, group.slots, self._wake_fetcher)
+        inflight = InFlightJobs(table, pipe, group.slots, self._wake_fetcher, app.hooks.executor)
         self.inflight = inflight
         prefetch = Prefetch(group.slots)
         self._prefetch = prefetch

@@ -69,7 +69,7 @@ class Slot:
         index = self._index
         if self._interrupted or index == END:  # Here, END means that no job is running.
             return None
-        error = self._inflight.table.interruption(index)
+        error = self._inflight.interruption(index)
         self._interrupted = error is not None
         return error
 

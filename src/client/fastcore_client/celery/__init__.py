@@ -1,28 +1,20 @@
-"""Celery's API on top of the task SDK, so that a project moves by changing its imports. See docs/tasks/celery.md."""
+"""A bridge to the installed Celery: its broker URL may be `fastcore://host:7419`. See docs/tasks/celery.md.
 
-from fastcore_client.celery import exceptions, result, schedules, signals, states
-from fastcore_client.celery.app import Celery, shared_task
-from fastcore_client.celery.app.task import Task
-from fastcore_client.celery.canvas import Signature, chain, chord, group, signature, subtask
-from fastcore_client.celery.local import current_app, current_task
-from fastcore_client.celery.utils import uuid
+Importing this module registers the transport with kombu. An installed client needs no such import, because kombu loads
+the module through an entry point.
 
-__all__ = [
-    "Celery",
-    "Signature",
-    "Task",
-    "chain",
-    "chord",
-    "current_app",
-    "current_task",
-    "exceptions",
-    "group",
-    "result",
-    "schedules",
-    "shared_task",
-    "signals",
-    "signature",
-    "states",
-    "subtask",
-    "uuid",
-]
+    brokers       from Celery's settings to a client of the broker
+    messages      from kombu's messages to jobs, and back
+    transport     what producers use: kombu's transport and channel, with `remote_control` and `revocation`
+    worker_app    what our worker loads: start-up and the worker's signals, with `executor` and `task_bodies`
+"""
+
+from fastcore_client._compat import celery as internals
+
+SCHEMES = ("fastcore", "fastcore+tcp", "fastcore+tls", "fastcore+unix")
+
+UNUSED_SERIALIZER = (None, None, "application/x-fastcore-unused")
+"""The target of the entry point. kombu loads no entry points for transports, but it does load those of serializers."""
+
+for _scheme in SCHEMES:
+    internals.register_transport(_scheme, "fastcore_client.celery.transport:Transport")

@@ -1,0 +1,100 @@
+"""Uses of the internals of Celery and kombu. The tests run them on Celery 5.3 and on the newest release.
+
+kombu imports this module while it is being imported itself, so each function imports what it needs.
+"""
+
+import multiprocessing.util
+from collections.abc import Callable
+from typing import Any
+
+
+def register_transport(scheme: str, path: str) -> None:
+    """Make kombu use the class at `path` for URLs with this scheme. It refuses a class's path in the URL itself."""
+    from kombu.transport import TRANSPORT_ALIASES
+
+    TRANSPORT_ALIASES[scheme] = path
+
+
+def set_up_worker(app: Any, hostname: str) -> None:
+    """Make `app` the default application, and keep a task's own `__call__` from hiding its request."""
+    from celery.app import trace
+
+    trace.setup_worker_optimizations(app, hostname)
+
+
+def set_up_process(blocks_on_results: bool) -> None:
+    """Prepare a process that was forked to run tasks. If `blocks_on_results`, a task may not wait for another."""
+    from celery import _state
+
+    # Celery, kombu and some result backends drop their inherited connections through these callbacks.
+    multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
+    _state._set_task_join_will_block(blocks_on_results)
+
+
+def build_tracer(task: Any, app: Any, hostname: str) -> Callable[[Any], tuple[Any, Any, Any]]:
+    """Return a function that runs a Request of `task`, with its signals, hooks, result and canvas.
+
+    That function returns the task's result or ExceptionInfo, the run time, and the exception that ended it, if any.
+    """
+    from celery.app import trace
+
+    # The function is looked up in its module now, because Sentry's integration replaces it there.
+    trace_task = trace.build_tracer(task.name, task, app.loader, hostname, app=app)
+    task.__trace__ = trace_task
+
+    def run(request: Any) -> tuple[Any, Any, Any]:
+        result, info, seconds, _ = trace_task(request.id, request.args, request.kwargs, _context_fields(request))
+        return result, seconds, None if info is None else info.retval
+
+    return run
+
+
+def _context_fields(request: Any) -> dict[str, Any]:
+    """Return the attributes of `task.request` for a worker's Request."""
+    _, _, canvas = request.message.payload
+    fields: dict[str, Any] = request.request_dict
+    fields["is_eager"] = False
+    fields.update(canvas or {})
+    return fields
+
+
+def report_failure(request: Any, error: Exception) -> Any:
+    """Report a failure as the tracer does: to the backend, the error callbacks, the hooks and the signal.
+
+    Call it while `error` is being handled. Returns its ExceptionInfo.
+    """
+    from celery import states
+    from celery.app import trace
+
+    task = request.task
+    task.push_request(_context_fields(request), called_directly=False)
+    try:
+        exception_info = trace.TraceInfo(states.FAILURE, error).handle_error_state(task, task.request)
+        task.after_return(states.FAILURE, error, request.id, request.args, request.kwargs, exception_info)
+    finally:
+        task.pop_request()
+    return exception_info
+
+
+def report_revocation(request: Any, is_terminated: bool, signal_number: int | None) -> None:
+    """Store the state REVOKED, end the task's part in a chord, and send the signal `task_revoked`."""
+    reason = "terminated" if is_terminated else "revoked"
+    request._announce_revoked(reason, is_terminated, signal_number, False)
+
+
+def wrap_body(task: Any, wrap: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+    """Replace the task's own function with `wrap` of it. That happens inside `autoretry_for`, which thus sees it."""
+    name = "_orig_run" if hasattr(task, "_orig_run") else "run"
+    setattr(task, name, wrap(getattr(task, name)))
+
+
+def has_own_call(task: Any) -> bool:
+    """Return whether the task's class overrides `__call__`, which the tracer then calls instead of `run`."""
+    from celery.app import trace
+
+    return bool(trace.task_has_custom(task, "__call__"))
+
+
+def allow_another_call(task: Any) -> None:
+    """Let the next `Task.__call__` use the current request, as the first one in each attempt does."""
+    task.request._protected = 0

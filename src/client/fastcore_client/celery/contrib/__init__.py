@@ -1,1 +1,0 @@
-"""Integrations, under the names that they have in Celery."""

@@ -1,1 +1,0 @@
-"""The integration with Django."""

@@ -1,0 +1,25 @@
+"""The bridge's refusals."""
+
+from typing import Any
+
+from celery.exceptions import ImproperlyConfigured
+
+USE_OUR_WORKER = (
+    "Celery's own worker and other consumers, such as Flower, cannot read from a fastcore:// broker; run "
+    "`fastcore-client worker MODULE` instead of `celery -A MODULE worker`, and watch tasks in fastcore's web console"
+)
+USE_ANOTHER_BACKEND = (
+    "set result_backend to a store of results, such as django-db, or a redis:// URL of Redis or of `fastcore kv`"
+)
+NO_RPC_BACKEND = f"the result backend rpc:// does not work with a fastcore:// broker; {USE_ANOTHER_BACKEND}"
+
+
+class UnsupportedError(ImproperlyConfigured):  # type: ignore[misc]
+    """Celery was asked for something that fastcore's broker cannot do. The message names the alternative."""
+
+
+class RefusedBackend:
+    """The result backend of `fastcore://` URLs, which projects get by using one URL for the broker and the results."""
+
+    def __init__(self, *_: Any, **__: Any):
+        raise UnsupportedError(f"fastcore:// is a broker, not a result backend; {USE_ANOTHER_BACKEND}")
