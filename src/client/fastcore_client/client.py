@@ -15,6 +15,7 @@ from typing import Any, NoReturn, TypeVar
 
 from fastcore_client._internal.async_connection import AsyncConnection
 from fastcore_client._internal.connection import Connection
+from fastcore_client._internal.failover import failover_for
 from fastcore_client._internal.forks import after_fork
 from fastcore_client._internal.handshake import RESPONSIVE_SECONDS, BaseConnection, ConnectionLostError
 from fastcore_client._internal.operation import Operation, arun, run, step
@@ -47,6 +48,7 @@ _LINE_FEED = ord("\n")
 
 AsyncConnections = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], AsyncConnection]
 T = TypeVar("T")
+C = TypeVar("C", Connection, AsyncConnection)
 
 _deadline: ContextVar[float | None] = ContextVar("fastcore_client.deadline", default=None)
 """The monotonic time at which blocking calls raise TimeoutError, inside `Client.within_op`."""
@@ -57,7 +59,8 @@ class Client(Commands):
 
     Concurrent calls share the connection and get their replies in order. A blocking fetch therefore delays all later
     calls, so use a separate client for fetching. A forked child opens its own connection. So does each
-    event loop; its connections are closed with it.
+    event loop; its connections are closed with it. All clients of a process that have the same addresses fail over
+    together.
 
     Args:
         url: One broker URL or a list of them, such as `tcp://:password@host:7419`. Defaults to FASTCORE_TASKS_URL, then
@@ -78,7 +81,8 @@ class Client(Commands):
         tls: ssl.SSLContext | None = None,
     ):
         self.addresses = read_addresses(url, tls)
-        """The broker addresses in failover order, starting with the one in use."""
+        """The broker addresses in failover order."""
+        self._failover = failover_for(self.addresses)
         self.wid = wid
         self.timeout = timeout
         self.tls = tls
@@ -97,8 +101,17 @@ class Client(Commands):
     def __reduce__(self) -> NoReturn:
         raise TypeError("cannot pickle 'Client' object: it holds connections to the broker")
 
-    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+    @property
+    def address(self) -> Address:
+        """The address of the broker in use."""
+        return self.addresses[self._failover.index]
+
+    def call(self, command: str, argument: bytes = b"", *, wait: float | None = None) -> bytes | None:
         """Send a command and return its reply. If the broker or its database is down, retry until the timeout.
+
+        Args:
+            wait: The seconds for which a long poll lets the broker delay its reply. The default is the command's
+                maximum.
 
         Raises:
             RejectedError: The broker rejected the command.
@@ -107,7 +120,8 @@ class Client(Commands):
         request = _encode_request(command, argument)
         started = time.monotonic()
         retries = None
-        wait = BLOCKING_SECONDS.get(command, 0.0)
+        if wait is None:
+            wait = BLOCKING_SECONDS.get(command, 0.0)
         deadline = _deadline.get()
         while True:
             connection = self._get_connection()
@@ -116,11 +130,11 @@ class Client(Commands):
             except (ConnectionLostError, UnavailableError) as error:
                 reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
             except TimeoutError:
-                self._fail_over(connection)
+                self._fail_over(connection, "no response before the caller's deadline")
                 raise
             if not isinstance(reply, Exception):
                 return reply
-            retries = retries or _Retries(self, command, started, connection.was_opened)
+            retries = retries or _Retries(self, command, started, wait if connection.was_opened else 0.0)
             pause = retries.after(connection, reply)
             if deadline is not None:
                 remaining = deadline - time.monotonic()
@@ -140,22 +154,23 @@ class Client(Commands):
         """Send a command with retries. `argument_for` builds its argument for the connection of each attempt."""
         started = time.monotonic()
         retries = None
+        wait = BLOCKING_SECONDS.get(command, 0.0)
         while True:
             connection = self._get_async_connection(command)
             request = _encode_request(command, argument_for(connection))
             try:
-                reply: bytes | Exception | None = await connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
+                reply: bytes | Exception | None = await connection.request(request, wait)
             except (ConnectionLostError, UnavailableError) as error:
                 reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
             except asyncio.CancelledError:
                 # The caller has given up on a broker that has not completed the handshake. Let the next call try
                 # another one.
                 if not connection.was_opened and time.monotonic() - started >= STALLED_SECONDS:
-                    self._fail_over(connection)
+                    self._fail_over(connection, "no response before the caller was cancelled")
                 raise
             if not isinstance(reply, Exception):
                 return reply
-            retries = retries or _Retries(self, command, started, connection.was_opened)
+            retries = retries or _Retries(self, command, started, wait if connection.was_opened else 0.0)
             await asyncio.sleep(retries.after(connection, reply))
 
     def within_op(self, seconds: float, operation: Operation[T]) -> Operation[T]:
@@ -187,24 +202,23 @@ class Client(Commands):
             finally:
                 timer.cancel()
 
-    def _fail_over(self, connection: BaseConnection) -> None:
-        """Switch to the next broker after `connection` has failed, unless another caller has already switched.
+    def _fail_over(self, connection: BaseConnection, reason: object) -> None:
+        """Stop using a connection that has failed, and switch to the next broker unless another caller has done so.
 
-        Calls that are pending on the old connection can still get their replies.
+        Calls that are pending on the old connection can still get their replies, except for long polls.
         """
         with self._mutex:
-            if self._connection is connection:
+            # A connection that `close` has dropped says nothing about its broker.
+            was_in_use = self._connection is connection
+            if was_in_use:
                 self._connection = None
-                self._advance(connection)
             for key, current in list(self._async_connections.items()):
                 if current is connection:
+                    was_in_use = True
                     del self._async_connections[key]
-                    self._advance(current)
                     current.retire()
-
-    def _advance(self, failed: BaseConnection) -> None:
-        if self.addresses[0] is failed.address:
-            self.addresses = (*self.addresses[1:], self.addresses[0])
+        if was_in_use:
+            self._failover.report_failure(connection, reason)
 
     def beat(self, state: str = "", rss_kb: int = 0) -> tuple[str, list[str]]:
         """Send a worker heartbeat.
@@ -307,33 +321,33 @@ class Client(Commands):
 
     def _get_connection(self) -> Connection:
         """Return the shared blocking connection. If it has failed, replace it with one to the next broker."""
+        connection = self._connection
+        if connection is not None and connection.error is not None:
+            self._fail_over(connection, connection.error)
         with self._mutex:
-            if self._connection is not None and self._connection.error is not None:
-                self._advance(self._connection)
-                self._connection = None
-            if self._connection is None:
-                self._connection = Connection(*self._connection_settings())
+            if self._connection is None or self._connection.is_retired:
+                self._connection = self._create_connection(Connection)
             return self._connection
 
     def _get_async_connection(self, command: str) -> AsyncConnection:
         """Return this event loop's connection for `command`. Each of SEPARATE_COMMANDS has one of its own."""
         purpose = command if command in SEPARATE_COMMANDS else ""
         key = asyncio.get_running_loop(), purpose
+        connection = self._async_connections.get(key)
+        if connection is not None and connection.error is not None:
+            self._fail_over(connection, connection.error)
+        elif connection is not None and not connection.is_retired:
+            return connection
         with self._mutex:
-            connection = self._async_connections.get(key)
-            if connection is not None and connection.error is not None:
-                self._advance(connection)
-                connection = None
-            if connection is None:
-                # Before opening another connection, close those whose event loops have been closed.
-                for other in list(self._async_connections.values()):
-                    other.close_if_abandoned()
-                connection = AsyncConnection(*self._connection_settings())
-                self._async_connections[key] = connection
+            # Before opening another connection, close those whose event loops have been closed.
+            for other in list(self._async_connections.values()):
+                other.close_if_abandoned()
+            connection = self._create_connection(AsyncConnection)
+            self._async_connections[key] = connection
             return connection
 
-    def _connection_settings(self) -> tuple[Address, dict[str, Any], float]:
-        """Return the arguments of a new connection: the current broker's address, the HELLO fields and the timeout."""
+    def _create_connection(self, connection_class: type[C]) -> C:
+        """Return an unopened connection to the broker in use."""
         hello = {
             "v": 2,  # The version of Faktory's protocol.
             "fastcore": 1,  # The client uses fastcore's extensions of that protocol.
@@ -349,7 +363,7 @@ class Client(Commands):
         # With many brokers, a share may be too short to connect. The minimum still leaves time for a second attempt.
         shortest_attempt = min(self.timeout / 2, ATTEMPT_SECONDS_MIN)
         timeout = max(equal_share, shortest_attempt)
-        return self.addresses[0], hello, timeout
+        return self._failover.connect(lambda index: connection_class(self.addresses[index], hello, timeout))
 
     def _after_fork(self) -> None:
         """Drop the connections that a forked child has inherited, so that it opens its own."""
@@ -371,12 +385,11 @@ class _Retries:
 
     Args:
         started: The monotonic time of the first attempt.
-        was_sent: Whether that attempt reached a broker.
+        wait: The seconds for which a healthy broker may have held that attempt. They do not count against the timeout.
     """
 
-    def __init__(self, client: Client, command: str, started: float, was_sent: bool):
-        if was_sent:  # The time for which a healthy broker may hold the request does not count against the timeout.
-            started = min(time.monotonic(), started + BLOCKING_SECONDS.get(command, 0.0))
+    def __init__(self, client: Client, command: str, started: float, wait: float):
+        started = min(time.monotonic(), started + wait)
         self._client = client
         self._command = command
         self._deadline = started + client.timeout
@@ -390,7 +403,7 @@ class _Retries:
             raise error
         client = self._client
         pause = self._pause
-        client._fail_over(connection)
+        client._fail_over(connection, error)
         self._failures += 1
         if isinstance(error, UnavailableError):
             # This broker's TLS certificate is invalid. Try the remaining brokers once each, and then give up.

@@ -20,6 +20,7 @@ from tests.tasks.support.drills import Celery, Fastcore, Queue, resident_megabyt
 pytestmark = pytest.mark.timeout(600)
 
 MILLION = 50_000 if IS_SHORT else 1_000_000
+FAILOVER_SECONDS = 10  # The longest time for which a frozen broker may stop jobs.
 OLD_RELEASE = """
 @app.task(name="report")
 def report(number):
@@ -47,8 +48,8 @@ def postgres(stack: contextlib.ExitStack) -> PostgresServer:
     return stack.enter_context(contextlib.closing(PostgresServer()))
 
 
-def on_postgres(server: PostgresServer, directory: Path, stack: contextlib.ExitStack) -> Fastcore:
-    return Fastcore(directory, stack, f"store: postgresql://tester@127.0.0.1:{server.port}/postgres\n")
+def on_postgres(server: PostgresServer, directory: Path, stack: contextlib.ExitStack, brokers: int = 1) -> Fastcore:
+    return Fastcore(directory, stack, f"store: postgresql://tester@127.0.0.1:{server.port}/postgres\n", brokers)
 
 
 @contextlib.contextmanager
@@ -123,6 +124,41 @@ def test_database_that_pauses_for_longer_fails_only_the_calls_that_time_out(
     counts = ours.recover(f"database pauses for {seconds:.0f} s", report)
     assert counts.lost == 0 and counts.failed <= seconds / ours.client.timeout
     assert "database" in ours.broker.log_text() and "may have stalled" in ours.log
+
+
+def test_frozen_broker_under_traffic(
+    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
+) -> None:
+    ours = on_postgres(postgres, tmp_path, stack, brokers=2)
+    ours.start_worker()
+    with ours.traffic():
+        time.sleep(runs(8))
+        ours.send("work", seconds=1)  # The frozen broker has leased this job, and another must record its end.
+        ours.wait_for(ours.send("work"))
+        began = time.monotonic()
+        with paused(ours.broker.process.pid):
+            time.sleep(20)  # This exceeds the workers' heartbeat timeout.
+        time.sleep(runs(20))  # The broker returns, and executes the requests that it had received.
+        pause = ours.longest_pause(began)
+    counts = ours.recover(f"frozen broker, jobs pause for {pause:.1f} s", report)
+    assert (counts.failed, counts.lost) == (0, 0) and pause <= FAILOVER_SECONDS
+    assert counts.duplicated <= 1, "only the job whose enqueue call was resent may run twice"
+    assert f"failing over from the broker at tcp://127.0.0.1:{ours.broker.port} " in ours.log
+
+
+def test_frozen_leader_with_idle_workers(
+    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
+) -> None:
+    """The workers only wait for jobs, and only a new leader can import a job that is enqueued in SQL."""
+    ours = on_postgres(postgres, tmp_path, stack, brokers=2)
+    ours.start_worker()
+    eventually(ours.is_idle, "the worker to become idle")
+    began = time.monotonic()
+    with paused(ours.broker.process.pid), psycopg.connect(postgres.dsn, autocommit=True) as database:
+        database.execute("SELECT fastcore.push(ARRAY[%s])", ['{"jid":"from-sql","jobtype":"work","args":[-1]}'])
+        pause = eventually(lambda: dict(ours.finished()).get(-1), "the job", 3 * SECONDS) - began
+    counts = ours.recover(f"frozen leader, jobs pause for {pause:.1f} s", report)
+    assert (counts.failed, counts.lost, counts.duplicated) == (0, 0, 0) and pause <= FAILOVER_SECONDS
 
 
 def test_long_transaction_that_holds_a_snapshot(

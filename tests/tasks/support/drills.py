@@ -12,6 +12,7 @@ import uuid
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -141,6 +142,11 @@ class Queue(ABC):
         rows = (line.split() for line in (self.directory / "finished").read_text().split("\n")[:-1])
         return [(int(number), float(at)) for number, at in rows]
 
+    def longest_pause(self, since: float) -> float:
+        """Return the most seconds in which no job has finished, from a monotonic time until now."""
+        ends = sorted(at for _, at in self.finished() if at > since)
+        return max(later - earlier for earlier, later in pairwise([since, *ends, time.monotonic()]))
+
     def wait_for(self, number: int) -> None:
         assert number in self._sent, "the job could not be enqueued"
         eventually(lambda: number in dict(self.finished()), f"job {number} on {self.name}", 3 * SECONDS)
@@ -161,13 +167,19 @@ class Queue(ABC):
 
 
 class Fastcore(Queue):
+    """Clients get the addresses of all `brokers`, which need a shared store in `settings` if there are several."""
+
     name = "fastcore"
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: str = ""):
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: str = "", brokers: int = 1):
         super().__init__(directory, stack)
-        self.broker = BrokerProcess(self.directory / "data", settings)
-        stack.callback(self.broker.kill)
-        self._url = f"tcp://127.0.0.1:{self.broker.port}"
+        self.brokers: list[BrokerProcess] = []
+        for _ in range(brokers):
+            self.brokers.append(BrokerProcess(self.directory / "data", settings))
+            stack.callback(self.brokers[-1].kill)
+        self.broker = self.brokers[0]
+        """The broker that is the leader at first, and that clients use until it fails."""
+        self._url = ",".join(f"tcp://127.0.0.1:{broker.port}" for broker in self.brokers)
         self.client = stack.enter_context(Client(self._url))
         self._health_ports: list[int] = []
 

@@ -139,7 +139,7 @@ def lacks_database(connection: ServerConnection) -> None:
 class AsyncioClient(Client):
     """A client whose blocking calls go through the asyncio connection."""
 
-    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+    def call(self, command: str, argument: bytes = b"", *, wait: float | None = None) -> bytes | None:
         return asyncio.run(self.acall(command, argument))
 
 

@@ -23,6 +23,7 @@ from typing import Any
 from fastcore_client._internal.handshake import (
     CHUNK,
     RESPONSIVE_SECONDS,
+    SWITCHED,
     BaseConnection,
     ConnectionLostError,
     describe_error,
@@ -40,7 +41,10 @@ class _Socket(socket.socket):
 
 
 class AsyncConnection(BaseConnection):
-    """A connection for the running event loop. Other threads may call `shut_down` and `close_if_abandoned`."""
+    """A connection for the running event loop.
+
+    Other threads may call `leave_broker`, `shut_down` and `close_if_abandoned`.
+    """
 
     def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
         super().__init__(address, hello, timeout)
@@ -52,7 +56,6 @@ class AsyncConnection(BaseConnection):
         self._out = bytearray()
         self._is_flush_scheduled = False
         self._is_check_scheduled = False
-        self._is_retired = False
         self._progress_at = 0.0
 
     async def request(self, request: bytes, wait: float = 0.0) -> Any:
@@ -91,13 +94,23 @@ class AsyncConnection(BaseConnection):
 
     def retire(self) -> None:
         """Close the connection once its pending calls have their replies."""
-        self._is_retired = True
+        self.is_retired = True
         if self._sock is not None and not self._calls:
             self.close("the client closed the connection")
 
+    def leave_broker(self) -> None:
+        self.is_retired = True
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self._close_unless_calls_must_finish)
+
+    def _close_unless_calls_must_finish(self) -> None:
+        has_long_poll = any(blocking_seconds for _, blocking_seconds in self._calls)
+        if has_long_poll or not self._calls:
+            self.close(SWITCHED)
+
     def shut_down(self) -> None:
         """Disconnect from any thread. The event loop then fails the pending calls and closes the socket."""
-        self._is_retired = True
+        self.is_retired = True
         if self._sock is not None:
             with contextlib.suppress(OSError):  # The socket may already be disconnected.
                 self._sock.shutdown(socket.SHUT_RDWR)
@@ -220,7 +233,7 @@ class AsyncConnection(BaseConnection):
             self.close(f"cannot parse the broker's reply: {error!r}")
         except OSError as error:
             self.close(describe_error(error))
-        if self._is_retired:
+        if self.is_retired:
             self.retire()  # This closes the connection if that was the last reply.
 
     def _deliver(self, reply: Any) -> None:

@@ -27,6 +27,7 @@ from typing import Any
 from fastcore_client._internal.handshake import (
     CHUNK,
     RESPONSIVE_SECONDS,
+    SWITCHED,
     BaseConnection,
     ConnectionLostError,
     describe_error,
@@ -39,9 +40,10 @@ from fastcore_client._shared.replies import PENDING, ProtocolError
 class _Call:
     """A request that awaits its reply."""
 
-    __slots__ = ("abandoned", "is_leader", "reply", "wakeup")
+    __slots__ = ("abandoned", "is_leader", "is_long_poll", "reply", "wakeup")
 
-    def __init__(self) -> None:
+    def __init__(self, is_long_poll: bool) -> None:
+        self.is_long_poll = is_long_poll
         self.reply: Any = PENDING
         self.is_leader = False
         self.wakeup: threading.Lock | None = None
@@ -86,7 +88,7 @@ class Connection(BaseConnection):
             self._open(deadline)
         if len(request) > self._line_bytes + 1:  # The broker does not count the line feed.
             self._check_long_request(request)
-        call = _Call()
+        call = _Call(wait > 0)
         with self._mutex:
             if self.error is not None:
                 raise self.error
@@ -124,6 +126,13 @@ class Connection(BaseConnection):
         if self._sock is not None:
             with contextlib.suppress(OSError):  # The socket may already be disconnected.
                 self._sock.shutdown(socket.SHUT_RDWR)
+
+    def leave_broker(self) -> None:
+        self.is_retired = True
+        with self._mutex:
+            must_stay_open = bool(self._calls) and not any(call.is_long_poll for call in self._calls)
+        if not must_stay_open:
+            self.close(SWITCHED)
 
     # --- opening ---
 

@@ -9,6 +9,7 @@ import socket
 import ssl
 import sys
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -29,6 +30,7 @@ TCP_NOTSENT_LOWAT = 25  # From <linux/tcp.h>. The socket module lacks it in buil
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
 KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 RESPONSIVE_SECONDS = 1.0  # A broker counts as responsive for this long after it has sent data.
+SWITCHED = "the process has switched to another broker"
 
 
 class ConnectionLostError(Exception):
@@ -41,12 +43,14 @@ def describe_error(error: Exception) -> str:
     return getattr(error, "strerror", None) or str(error) or "timed out"
 
 
-class BaseConnection:
+class BaseConnection(ABC):
     """A connection that opens on first use and never reopens. It fails if the broker stalls for `timeout` seconds."""
 
     def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
         self.address = address
         self.error: Exception | None = None
+        self.is_retired = False
+        """Whether new calls must use another connection."""
         self.greeting: dict[str, Any] = {}
         """The fields of HI, the greeting that the broker sends when a client connects."""
         self.responsive_until = -math.inf
@@ -65,6 +69,14 @@ class BaseConnection:
     def was_opened(self) -> bool:
         """Whether the handshake succeeded. If not, no request has been sent."""
         return self._sock is not None
+
+    @abstractmethod
+    def leave_broker(self) -> None:
+        """Retire the connection, because the process has switched brokers. Any thread may call this; it does not block.
+
+        A pending long poll fails at once. Other calls keep waiting for their replies: their timeouts are short, and a
+        request that is resent may be executed twice.
+        """
 
     def close_after_fork(self) -> None:
         """Close the socket that a forked child has inherited.

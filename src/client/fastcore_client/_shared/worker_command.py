@@ -363,5 +363,5 @@ def check(target: str, urls: str | None) -> int:
         client.call("INFO")
     except TasksError as error:
         raise CommandError(str(error), UNAVAILABLE) from None
-    print(f"{target}: ok ({len(app.tasks)} tasks; the broker at {client.addresses[0]} is reachable)")
+    print(f"{target}: ok ({len(app.tasks)} tasks; the broker at {client.address} is reachable)")
     return OK

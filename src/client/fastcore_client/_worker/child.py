@@ -12,6 +12,7 @@ import time
 from msgspec.structs import replace
 
 from fastcore_client._internal import sentry
+from fastcore_client._internal.failover import failover_for
 from fastcore_client._internal.forks import exit_process
 from fastcore_client._worker import messages, process_tree, signals, slots
 from fastcore_client._worker.critical_thread import critical_thread
@@ -27,6 +28,7 @@ from fastcore_client._worker.messages import (
     Start,
     Stop,
     TemplateConfig,
+    UseBroker,
 )
 from fastcore_client._worker.runner import Runner
 from fastcore_client._worker.thread_pools import Pool
@@ -144,6 +146,7 @@ class Child:
         self._suspect = None if request.owner is None else read_suspect(isolation_fds[0])
         settings = config.settings
         brokers = broker.addresses
+        self._failover = failover_for(brokers)
         group = config.group if self._suspect is None else replace(config.group, slots=1)
         hello = {"beat_timeout": settings.heartbeat_timeout, "pid": request.owner or os.getpid()}
         self._memory_file = None if settings.max_memory is None else os.open("/proc/self/statm", os.O_RDONLY)
@@ -230,6 +233,8 @@ class Child:
                 case Crash(errtype, message, jid, jobtype, stderr):
                     sentry.capture_crash(errtype, message, jid, jobtype, stderr)
                     has_crash_events = True
+                case UseBroker(url):
+                    self._failover.switch_to(url)
                 case Start():
                     if has_crash_events:  # Send them first, because the retried job may kill this process too.
                         sentry.flush()

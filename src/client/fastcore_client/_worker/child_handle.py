@@ -8,7 +8,7 @@ import time
 
 from msgspec import Struct
 
-from fastcore_client._shared.broker_address import Brokers
+from fastcore_client._shared.broker_address import Address, Brokers
 from fastcore_client._shared.masking import mask_secrets
 from fastcore_client._worker import crash_report, messages
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
@@ -36,6 +36,7 @@ from fastcore_client._worker.messages import (
     Fork,
     Start,
     Stop,
+    UseBroker,
 )
 from fastcore_client._worker.process_handle import STOPPED, ExitCause, ProcessHandle
 from fastcore_client._worker.settings import Settings
@@ -111,6 +112,8 @@ class ChildHandle(ProcessHandle):
         self.is_over_memory = False
         self.stop_requested = isolation is not None  # An isolated child exits by itself after its only job.
         self.heartbeat: Heartbeat | None = None
+        self._broker: Address | None = None
+        """The broker that the child was last told to use."""
         self._timeout = settings.heartbeat_timeout
         table_fd = JobTable.create()
         pipe_read_fd, self._write = os.pipe()
@@ -183,13 +186,18 @@ class ChildHandle(ProcessHandle):
     def poll(self, now: float) -> None:
         """Run the periodic checks on the child process at monotonic time `now`.
 
-        Lets it start fetching after its first successful heartbeat, requeues fetched jobs that have waited too long to
-        start, and ends jobs that must end.
+        Tells it which broker to use, lets it start fetching after its first successful heartbeat, requeues fetched jobs
+        that have waited too long to start, and ends jobs that must end.
         """
         if self.killed is not None or self.heartbeat is None:
             return
+        is_ready = self.is_ready  # Read this first, so that the broker below is not older than the first reply.
+        broker = self.heartbeat.broker
+        if is_ready and broker != self._broker:
+            self._broker = broker
+            messages.send(self.control, UseBroker(str(broker)))
         # `lent[0]` counts the slots that the child's predecessor still uses. The child starts once one is free.
-        if not self.is_active and self.is_ready and self.table.lent[0] < self.group.slots:
+        if not self.is_active and is_ready and self.table.lent[0] < self.group.slots:
             self.is_active = True
             self.table.times[FETCHED] = now
             messages.send(self.control, Start())

@@ -25,7 +25,8 @@ log = logging.getLogger("fastcore.tasks.worker")
 # Maximum jobs per fetch. Each job is handed to the pool as a 2-byte index through a pipe, and a pipe write is atomic
 # only up to 4096 bytes.
 FETCHED_MAX = 2000
-WAIT = 10.0  # Long-poll timeout of a fetch, in seconds.
+# Long-poll timeout of a fetch, in seconds. It is short, because only a missing reply shows that a broker is frozen.
+WAIT = 2.0
 RECOUNT_SECONDS = 0.1
 RETRY_DELAYS = 0.05, 2.0  # Initial and maximum delay after a failed fetch, in seconds.
 
@@ -153,7 +154,7 @@ class Fetcher:
         """Long-poll the broker for up to `count` jobs, and queue them for the pool."""
         started = time.monotonic()
         request = {"n": count, "queues": self._queues, "weights": self._weights, "wait": WAIT}
-        reply = self._client.call("FETCHB", to_json(request))
+        reply = self._client.call("FETCHB", to_json(request), wait=WAIT)
         jobs = self._read(reply or b"[]")
         now = time.monotonic()
         self._inflight.table.times[FETCHED] = now

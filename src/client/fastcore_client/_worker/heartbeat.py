@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 from fastcore_client._internal.failures import CANCELLED, DEAD, RETRIED
-from fastcore_client._shared.broker_address import Brokers
+from fastcore_client._shared.broker_address import Address, Brokers
 from fastcore_client._shared.requests import to_json
 from fastcore_client.client import Client
 from fastcore_client.errors import RejectedError, TasksError, UnavailableError
@@ -93,6 +93,11 @@ class Heartbeat(threading.Thread):
         """The numbers of queued and sent reports that have jobs. Each counter is written by only one thread."""
         self._started_at = time.monotonic()
         self.start()
+
+    @property
+    def broker(self) -> Address:
+        """The broker that this process uses."""
+        return self._client.address
 
     @property
     def must_flush(self) -> bool:

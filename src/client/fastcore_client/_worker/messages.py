@@ -82,6 +82,13 @@ class Suspect(Struct, tag=True):
     """The job's timeout, in seconds."""
 
 
+class UseBroker(Struct, tag=True):
+    """The supervisor uses this broker, and so must the child. It is sent before Start, and after each failover."""
+
+    url: str
+    """The URL without its password."""
+
+
 class Start(Struct, tag=True):
     """The child is registered with the broker and may start fetching."""
 
@@ -109,7 +116,7 @@ class Crash(Struct, tag=True):
 
 
 FromChild = Loaded | Forked | Ready | ManifestPart | Retiring | Suspect
-ToChild = Fork | Adopted | Start | Stop | Cancelled | Crash
+ToChild = Fork | Adopted | UseBroker | Start | Stop | Cancelled | Crash
 
 _encode = msgspec.json.Encoder().encode
 from_child = msgspec.json.Decoder(FromChild).decode

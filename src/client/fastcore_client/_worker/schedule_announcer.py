@@ -17,6 +17,7 @@ from fastcore_client.errors import RejectedError, UnavailableError
 log = logging.getLogger("fastcore.tasks.worker")
 
 ANNOUNCE_SECONDS = 2.0  # The interval that PROTOCOL.md requires.
+TIMEOUT_SECONDS = 5.0  # A shorter timeout would make the whole worker leave a broker that is merely slow.
 
 
 class ScheduleAnnouncer:
@@ -32,7 +33,7 @@ class ScheduleAnnouncer:
         """Announce `manifest`, the JSON from the child that loaded the App last, for a worker that serves `queues`."""
         self._manifest = from_json(manifest) | {"entry": self._entry, "queues": sorted(set(queues))}
         previous = self._client
-        self._client = Client(brokers, timeout=ANNOUNCE_SECONDS)
+        self._client = Client(brokers, timeout=TIMEOUT_SECONDS)
         if previous is None:
             threading.Thread(target=self._run, name="schedules", daemon=True).start()
 

@@ -1,9 +1,11 @@
 """Failover between brokers, and retries while their database is down."""
 
+import contextlib
 import gc
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -67,7 +69,7 @@ def test_call_fails_over_to_the_next_broker_and_stays_there(
     healthy = serve(echo).url
     with client_class([serve(FAULTS[fault]).url, healthy], timeout=6) as client:
         assert client.call("PUSH", b"a") == b"PUSH a"
-        assert str(client.addresses[0]) == healthy
+        assert str(client.address) == healthy
 
 
 @pytest.mark.full
@@ -126,3 +128,71 @@ def test_fetch_that_was_sent_is_not_repeated_on_another_broker(serve: Callable[.
         with pytest.raises(UnavailableError):
             client.call("FETCH", b"q")
         assert client.call("FETCH", b"q") == b"FETCH q"
+
+
+def holds_long_polls(is_polling: threading.Event) -> Callable[[ServerConnection], None]:
+    """Return a script that never answers a long poll, and closes a connection that sends PUSH."""
+
+    def script(connection: ServerConnection) -> None:
+        connection.greet()
+        if not connection.line().startswith(b"PUSH"):
+            is_polling.set()
+            connection.sock.settimeout(None)
+            connection.line()
+
+    return script
+
+
+@with_both_clients
+@pytest.mark.parametrize("command", ["CANCELLED", "TRACK", "WATCH", "FETCHB"])
+def test_long_poll_moves_when_another_client_of_the_process_fails_over(
+    serve: Callable[..., FakeBroker], client_class: type[Client], command: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    is_polling = threading.Event()
+    urls = [serve(holds_long_polls(is_polling)).url, serve(echo).url]
+
+    def poll() -> bytes | None:
+        with contextlib.suppress(UnavailableError):
+            return waiter.call(command, b"a")
+        assert command == "FETCHB", "only a fetch must be repeated by its caller"
+        return waiter.call(command, b"a")
+
+    with ThreadPoolExecutor() as threads, client_class(urls, timeout=3600) as waiter, Client(urls) as producer:
+        reply = threads.submit(poll)
+        assert is_polling.wait(SECONDS)
+        assert producer.call("PUSH", b"a") == b"PUSH a"
+        assert reply.result(SECONDS) == f"{command} a".encode()
+    assert caplog.messages == [
+        f"failing over from the broker at {urls[0]} to {urls[1]}: the broker closed the connection"
+    ]
+
+
+def test_new_client_starts_with_the_broker_that_the_process_uses(serve: Callable[..., FakeBroker]) -> None:
+    urls = [serve(FAULTS["closes"]).url, serve(echo).url]
+    with Client(urls) as client:
+        client.call("PUSH", b"a")
+    assert str(Client(urls).address) == urls[1]
+
+
+@with_both_clients
+def test_failover_of_another_client_does_not_resend_a_pending_enqueue(
+    serve: Callable[..., FakeBroker], client_class: type[Client]
+) -> None:
+    has_arrived = threading.Event()
+    may_reply = threading.Event()
+
+    def is_slow(connection: ServerConnection) -> None:
+        connection.greet()
+        if connection.line() == b"PUSH slow":
+            has_arrived.set()
+            may_reply.wait(SECONDS)
+            connection.sock.sendall(b"+OK\r\n")
+
+    urls = [serve(is_slow).url, serve(echo).url]
+    with ThreadPoolExecutor() as threads, client_class(urls, timeout=2 * SECONDS) as patient, Client(urls) as other:
+        reply = threads.submit(patient.call, "PUSH", b"slow")
+        assert has_arrived.wait(SECONDS)
+        other.call("PUSH", b"a")
+        may_reply.set()
+        assert reply.result(SECONDS) == b"OK"
+        assert patient.call("PUSH", b"next") == b"PUSH next"

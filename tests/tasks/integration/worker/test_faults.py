@@ -1,5 +1,6 @@
 """Crashes, hangs and lost replies lose no jobs, and failures are attributed to the right job."""
 
+import contextlib
 import os
 import signal
 from collections import Counter
@@ -20,6 +21,7 @@ from tests.support.sanitizers.environment import expect_segfaults
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support import worker_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess
+from tests.tasks.support.fake_broker import FakeBroker, ServerConnection
 from tests.tasks.support.worker_fixtures import (
     SINGLE_PROCESS,
     Start,
@@ -180,9 +182,9 @@ def test_jobs_in_lost_fetch_reply_are_delivered_again(broker: BrokerProcess) -> 
         )
         call = fetcher._client.call
 
-        def lose(command: str, argument: bytes) -> bytes:
+        def lose(command: str, argument: bytes, wait: float) -> bytes:
             fetcher._client.call = call  # type: ignore[method-assign]
-            assert b"quick" in (call(command, argument) or b"")
+            assert b"quick" in (call(command, argument, wait=wait) or b"")
             raise UnavailableError("the reply was lost")
 
         fetcher._client.call = lose  # type: ignore[method-assign, assignment]
@@ -229,3 +231,16 @@ def test_worker_tries_each_broker_url_from_the_command_line_instead_of_the_apps_
     jobs.quick.enqueue(1)
     worker.wait_for_line("quick 1")
     wait_until_empty(broker)
+
+
+@pytest.mark.full
+def test_new_children_start_with_the_broker_that_the_supervisor_uses(broker: BrokerProcess, start: Start) -> None:
+    attempts: list[ServerConnection] = []
+    with contextlib.closing(FakeBroker(attempts.append)) as broken:
+        worker = start(*SINGLE_PROCESS, "--max-jobs", "1", "--broker", f"{broken.url},tcp://127.0.0.1:{broker.port}")
+        jobs.quick.enqueue(1)
+        worker.wait_for_line("quick 1")
+        attempts.clear()
+        jobs.quick.enqueue_many([(2,), (3,)])
+        worker.wait_for_line("quick 3")
+        assert not attempts and worker.text.count("failing over") == 1

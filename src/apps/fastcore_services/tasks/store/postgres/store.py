@@ -55,7 +55,7 @@ from fastcore_services.tasks.store.trace_log import log_pushed
 
 log = logging.getLogger("fastcore.tasks")
 
-LEASE_MS = 10_000
+LEASE_MS = 6000
 """Milliseconds without a heartbeat after which a broker is considered dead and can be replaced as the leader."""
 POLL_MS = 1000
 FAST_POLL_MS = 100
