@@ -84,7 +84,8 @@ def test_check_prints_every_error_with_its_line(tmp_path: Path, capsys: pytest.C
 @pytest.mark.parametrize(
     ("service", "wrong", "problem"),
     [
-        ("tasks", "data: var/tasks\ntarget_wail: 5s\n", ":2:1: target_wail: unknown key; did you mean target_wait?"),
+        ("tasks", "data: var/tasks\npasword: x\n", ":2:1: pasword: unknown key; did you mean password?"),
+        ("tasks", "target_wait: 5s\n", ":1:1: target_wait: this setting has been removed"),
         ("realtime", "namespaces:\n  chat: {presense: true}\n", ":2:10: namespaces.chat.presense: unknown key"),
         (
             "kv",

@@ -103,13 +103,9 @@ def test_out_of_range_duration_in_a_bulk_acknowledgement_does_not_affect_the_oth
         assert "leased" not in counts and sum(counts.values()) == 2
 
 
-def test_extreme_heartbeat_timeout_or_scaling_wait_target_gives_an_error_naming_the_field(
-    broker: BrokerProcess,
-) -> None:
+def test_extreme_heartbeat_timeout_gives_an_error_naming_the_field(broker: BrokerProcess) -> None:
     with pytest.raises(OSError, match="beat_timeout must be"):
         broker.connect("w", beat_timeout=1e308)
-    with broker.connect() as peer, pytest.raises(OSError, match=r"\$\.wait"):
-        peer.call("SCALE", {"wait": 5e-324})
 
 
 def test_fetch_blocks_until_job_is_ready_or_timeout(broker: BrokerProcess) -> None:

@@ -32,8 +32,8 @@ class ControlPlane:
         self.service.server = TaskServer(self.store, clock=lambda: self.now)
         self.server = self.service.server
         self.service.metrics = Metrics()
-        self.service.publisher = MetricsPublisher(self.store, self.server.demand, self.service.metrics, 5.0)
-        self.service.history = History(self.store, self.server.demand, self.server.executor.lock, self.server.clock)
+        self.service.publisher = MetricsPublisher(self.store, self.service.metrics)
+        self.service.history = History(self.store, self.server.executor.lock, self.server.clock)
         self.history = self.service.history
         self.client = falcon.testing.TestClient(create_app(self.service), headers={"Host": "localhost"})
 

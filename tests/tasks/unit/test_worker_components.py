@@ -19,7 +19,6 @@ from fastcore_client._shared.exits import CommandError
 from fastcore_client._shared.worker_command import settings
 from fastcore_client._worker import guardian, job_log, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool
-from fastcore_client._worker.autoscaler import ScaleReply
 from fastcore_client._worker.crash_report import Tail, describe_exit
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.file_watcher import FileWatcher
@@ -166,16 +165,6 @@ def pipe() -> Iterator[JobPipe]:
     job_pipe.close()
     for end in ends:
         os.close(end)
-
-
-def test_recommended_worker_count_is_split_between_machines_in_proportion_to_their_current_workers() -> None:
-    assert ScaleReply(workers=12, active=4).share(4) == 12
-    assert ScaleReply(workers=12, active=4).share(1) == 3
-    assert ScaleReply(workers=12, active=2).share(3) == 12, (
-        "a local worker that has not fetched yet must not inflate the share"
-    )
-    assert ScaleReply(workers=12, active=3).share(0) == 3
-    assert ScaleReply(workers=0, active=3).share(1) == 0
 
 
 class TestJobTable:

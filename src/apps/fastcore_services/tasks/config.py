@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path as FilePath
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 from pydantic import AfterValidator, Field, SecretStr
 
@@ -99,14 +99,12 @@ class Tasks(ProcessSettings):
     """Enables TLS on all TCP addresses in `listen`. Clients then connect with `tcp+tls://`."""
     grpc: Annotated[Grpc, short_for("listen")] = Grpc()
     """Settings of the gRPC server, which runs as a child process. A bare address is short for `listen`."""
-    target_wait: Timeout = 5_000
-    """Target for the 95th percentile of queue wait time. The metric `fastcore_tasks_wanted_slots` gives autoscalers the
-    concurrency that each queue needs to meet it.
-    """
     timeouts: Timeouts = Timeouts()
     """Handshake, heartbeat and shutdown timeouts."""
     limits: Limits = Limits()
     """Resource and retention limits."""
+
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {"target_wait": "autoscaling now counts the running and ready jobs"}
 
     def addresses(self) -> tuple[Address, ...]:
         """Return the addresses on which the broker serves its job protocol and its HTTP API."""

@@ -1,10 +1,8 @@
 """The broker's Prometheus metrics."""
 
-import math
 from collections import Counter
 
 from fastcore.metrics import Metrics
-from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.interface import STATES, JobStore, QueueStats
 
@@ -30,12 +28,9 @@ def workers_per_queue(workers: list[Worker]) -> Counter[str]:
 class MetricsPublisher:
     """Copies the store's statistics into the metrics registry on each scrape. Deleted queues report 0."""
 
-    def __init__(self, store: JobStore, demand: DemandEstimator, metrics: Metrics, wait: float):
-        """Register the metrics. `wait` is the target queue wait time, in seconds."""
+    def __init__(self, store: JobStore, metrics: Metrics):
         self._store = store
-        self._demand = demand
         self._metrics = metrics
-        self.wait = wait
         store.counters.use_registry(metrics)
         self._published: Counter[tuple[str, str]] = Counter()
         """The total that was last published for each (counter name, queue label)."""
@@ -93,8 +88,8 @@ class MetricsPublisher:
         help_text = "Time that the oldest ready job has waited"
         self._set("queue_oldest_seconds", help_text, max(0, now - oldest) // 1000, queue=label)
         self._set("queue_paused", "1 if the queue is paused", sum(queue.paused for queue in queues), queue=label)
-        wanted = math.ceil(self._demand.slots(queues, now, self.wait))
-        help_text = "Concurrency that the queue needs to meet target_wait"
+        wanted = sum(queue.leased + queue.startable for queue in queues)
+        help_text = "Number of running jobs, plus the ready ones that only wait for a worker"
         self._set("wanted_slots", help_text, wanted, queue=label)
         self._set("queue_workers", "Number of workers that fetch from the queue", workers, queue=label)
 

@@ -93,7 +93,7 @@ class TaskService:
         worker.tls = control_context(settings.control_tls, worker.region)
         self.metrics = worker.metrics
         failed_logins.export_to(worker.metrics)
-        self.publisher = MetricsPublisher(self._store, self.server.demand, worker.metrics, settings.target_wait / 1000)
+        self.publisher = MetricsPublisher(self._store, worker.metrics)
         assigned = assign_addresses(listeners, settings.addresses())
         data_listeners = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
@@ -102,7 +102,7 @@ class TaskService:
         if self.grpc is not None:  # The gRPC process reaches this broker as an ordinary client, through this socket.
             sockets.append(self.grpc.socket)
         self.server.start(reactor, sockets)
-        self.history = History(self._store, self.server.demand, self.server.executor.lock, self.server.clock)
+        self.history = History(self._store, self.server.executor.lock, self.server.clock)
         self.history.start()
         if isinstance(self._store, EmbeddedStore):
             self._disk_logger = background.spawn(log_disk_space, settings.data, self._store.is_disk_full)
@@ -128,7 +128,6 @@ class TaskService:
         server.line_bytes = settings.limits.line_bytes
         server.result_bytes = settings.limits.result_bytes
         server.hello_seconds = settings.timeouts.hello / 1000
-        self.publisher.wait = settings.target_wait / 1000
         server.set_passwords(accepted_values(settings, "password"))
         return True
 

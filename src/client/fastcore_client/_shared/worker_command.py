@@ -42,8 +42,8 @@ examples:
       for I/O-bound tasks; use greenlets or asyncio for hundreds of jobs
   %(prog)s shop.jobs:app --queue urgent --queue default --queue mail=threads:8
       urgent and default in turn; mail in a dedicated process
-  %(prog)s shop.jobs:app --autoscale 1:20 --target-wait 10s
-      scale so that 95%% of jobs start within 10 s
+  %(prog)s shop.jobs:app --autoscale 1:20
+      a process for each running or ready job, from 1 to 20
 
   kill -TERM <pid>    stop fetching, wait up to --grace for running jobs, and requeue the rest
   kill -HUP <pid>     reload the code in new processes; old ones exit when their jobs finish
@@ -124,7 +124,6 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", summa
         type=_range,
         metavar="MIN:MAX",
     )
-    duration_flag("--target-wait", "target 95th percentile of queue wait time for --autoscale", "5s")
     flag(
         "--log-level",
         "debug, info, warning, error or critical (default: info)",

@@ -164,11 +164,14 @@ class ChildHandle(ProcessHandle):
         return self.heartbeat is not None and self.heartbeat.last_reply_at is not None
 
     @property
+    def busy_slots(self) -> int:
+        """The number of slots that run a job or are about to."""
+        return min(self.group.slots, sum(map(self.table.count, (QUEUED, RUNNING, ISOLATED))))
+
+    @property
     def slots_in_use(self) -> int:
         """The number of jobs that the child may still run at once."""
-        if not self.stop_requested:
-            return self.group.slots
-        return min(self.group.slots, sum(map(self.table.count, (QUEUED, RUNNING, ISOLATED))))
+        return self.busy_slots if self.stop_requested else self.group.slots
 
     @property
     def is_busy(self) -> bool:

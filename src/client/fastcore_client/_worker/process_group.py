@@ -36,7 +36,8 @@ class ProcessGroup:
         self.size = max(1, group.min_children)
         self.queues = group.queues
         self.brokers: list[Address] = []
-        self.working = 0
+        self.busy_slots = 0
+        """The number of slots with a job, in the children that are not being replaced."""
         self.template: TemplateHandle | None = None
         """The template of new children."""
         self.loading: TemplateHandle | None = None
@@ -69,12 +70,13 @@ class ProcessGroup:
             current.sort(key=lambda child: child.table.count(FREE))
             while len(current) > self.size:
                 current.pop().retire_reason = "scaling down"
-        self.working = sum(child.is_ready for child in current)
+        self.busy_slots = sum(child.busy_slots for child in current)
+        ready_count = sum(child.is_ready for child in current)
         retiring = [child for child in members if child.retire_reason and not child.stop_requested]
         # A stopping child takes no new jobs, so one long job would keep all its other slots empty. A child with several
         # slots therefore stops only when its replacement is ready.
-        may_all_stop = self.working and self.group.slots == 1
-        surplus = len(retiring) if may_all_stop else self.working + len(retiring) - self.size
+        may_all_stop = ready_count and self.group.slots == 1
+        surplus = len(retiring) if may_all_stop else ready_count + len(retiring) - self.size
         for child in retiring[: max(0, surplus)]:
             child.stop()
         # While there is one process too many, the last child leaves as many slots empty as a predecessor still uses.

@@ -89,5 +89,5 @@ def _supervise(settings: Settings) -> int:
         health.serve(supervisor, *settings.health, settings.health_tls)
     for process_group in supervisor.process_groups:
         if process_group.group.min_children < process_group.group.max_children:
-            Autoscaler(process_group, settings.target_wait).start()
+            Autoscaler(process_group).start()
     return supervisor.run()

@@ -32,8 +32,6 @@ class Settings(Struct, frozen=True, kw_only=True):
     groups: tuple[GroupConfig, ...]
     broker: str | None = None
     """Broker URLs, separated by commas, that replace those of the App."""
-    target_wait: float = 5.0
-    """Autoscaling target for the 95th percentile of queue wait time, in seconds."""
     grace: float = 25.0
     """Seconds that running jobs get to finish at shutdown.
 

@@ -209,7 +209,7 @@ class Broker(Target):
         yield steps("w", notifying, *listings, command("REVOKE", jids=["a", "b"], seconds=1)), b"blocked"
         limit = command("QUEUE LIMIT default", concurrency=1, rate=5, per=1)
         queue = "QUEUE PAUSE *", "QUEUE LATENCY default", "QUEUE RESUME default", "QUEUE REMOVE default"
-        yield steps("w", limit, push, *queue, command("SCALE", queues=["default"], wait=5, slots=2)), b"backlog"
+        yield steps("w", limit, push, *queue, command("SCALE", queues=["default"])), b"startable"
         batch = (
             command("BATCH NEW", description="d", complete=STEP, success=STEP),
             command("PUSH", job(custom={"bid": "$ID"})),

@@ -1,4 +1,4 @@
-"""Operating `fastcore worker`: health endpoints, metrics, TLS, file limits, reloading and autoscaling."""
+"""Operating `fastcore worker`: health endpoints, metrics, TLS, file limits and reloading."""
 
 import contextlib
 import json
@@ -213,16 +213,6 @@ def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -
     bad = fastcore(broker, "worker", "--check", "tests.tasks.support.worker_jobs:none")
     assert bad.returncode == 78
     assert bad.stderr.endswith("worker_jobs has no fastcore_client.App called 'none'\n")
-
-
-def test_autoscaling_starts_more_child_processes_when_many_jobs_are_waiting(
-    broker: BrokerProcess, start: Start
-) -> None:
-    worker = start("--autoscale", "0:4", "--target-wait", "2s")
-    jobs.nap.enqueue_many([(0.05,)] * 300)
-    eventually(lambda: len(worker.children()) > 2, "more than two children")
-    wait_until_empty(broker)
-    assert len(set(worker.processes())) > 2
 
 
 def test_health_port_serves_tls_and_reloads_its_certificate(tmp_path: Path, start: Start) -> None:

@@ -10,7 +10,6 @@ from msgspec import Struct
 
 from fastcore.metrics import HistogramValue
 from fastcore_services.common.control.time_series import Recorder, Rows
-from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.store.counters import TASKS_MAX, QueueCounters
 from fastcore_services.tasks.store.interface import JobStore, QueueStats, StoreUnavailableError
 
@@ -130,21 +129,18 @@ class TaskHistory(Recorder[TaskTotals]):
 
 
 class History(Recorder[Sample]):
-    """Samples queue statistics about once per second, for the console's charts and for autoscaling recommendations."""
+    """Samples queue statistics about once per second, for the console's charts."""
 
-    def __init__(
-        self, store: JobStore, demand: DemandEstimator, lock: "AbstractContextManager[Any]", clock: Callable[[], int]
-    ):
+    def __init__(self, store: JobStore, lock: "AbstractContextManager[Any]", clock: Callable[[], int]):
         super().__init__(lambda: clock() / 1000)
         self._store = store
-        self._demand = demand
         self._lock = lock
         self._clock_ms = clock
         self._last_seen: dict[str, QueueSample] = {}
         self.tasks = TaskHistory(store.counters, self._clock)
 
     def sample(self) -> None:
-        """Read the queue statistics once, and update all time series and the demand estimate."""
+        """Read the queue statistics once, and update all time series."""
         self.tasks.sample()
         # Skip this sample if the store is unavailable. The /readyz endpoint already reports the outage.
         with suppress(StoreUnavailableError):
@@ -156,7 +152,6 @@ class History(Recorder[Sample]):
                 queue.name: QueueSample(queue, counts.waits[queue.name].value, counts.runs[queue.name].value)
                 for queue in queues
             }
-            self._demand.sample(now, queues)
             # Make a new dict, because earlier samples refer to the old one.
             self._last_seen = self._last_seen | samples
             self._record(now / 1000, Sample(now, samples, self._last_seen))

@@ -76,15 +76,10 @@ class Step(Struct):
     token: int = 0
 
 
-class Scale(Struct):
-    """The payload of the SCALE command, which requests a recommended number of workers.
-
-    It gives the queues, the target wait time in seconds, and the number of jobs that each worker runs at once.
-    """
+class Scale(Struct, forbid_unknown_fields=True):
+    """The payload of the SCALE command, with which an autoscaler asks how many jobs wait for a worker."""
 
     queues: Annotated[tuple[str, ...], Meta(min_length=1, max_length=QUEUES_MAX)] = ("default",)
-    wait: Annotated[float, Meta(ge=0.001, le=86_400)] = 5.0
-    slots: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
 
 
 class Batch(Struct):
@@ -412,14 +407,10 @@ def _listed(schedule: Schedule) -> dict[str, Raw | str]:
 
 
 def scale(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle SCALE: reply with the current and recommended number of workers."""
+    """Handle SCALE: reply with the number of jobs in the given queues that only wait for a worker."""
     request = read_scale(rest)
-    queues = [queue for queue in context.store.queues(now) if queue.name in request.queues]
-    workers = context.store.list_workers(now)
-    active_workers = sum(not worker.quiet and not worker.queues.isdisjoint(request.queues) for worker in workers)
-    recommendation = context.server.demand.scale_reply(queues, now, request.wait, request.slots)
-    # `there` is the protocol's name for the current number of workers.
-    return protocol.bulk(to_json({"there": active_workers, **recommendation}))
+    startable = sum(queue.startable for queue in context.store.queues(now) if queue.name in request.queues)
+    return protocol.bulk(to_json({"startable": startable}))
 
 
 HANDLERS: dict[bytes, CommandHandler] = {

@@ -8,7 +8,6 @@ from typing import cast
 from fastcore._internal.tls import ServerContext
 from fastcore.reactor import Reactor, Server
 from fastcore_services.common.runtime.budget import Budget, Permits
-from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.data.connection import REJECTION, ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
@@ -56,7 +55,6 @@ class TaskServer:
         """The connections that have not sent the password yet, and their input, by address."""
         self.hashing = Permits(1)
         """Limits password hashing to one connection per iteration of the event loop."""
-        self.demand = DemandEstimator()
         dispatcher = Dispatcher(store, self)
         self.executor: GreenletExecutor | InlineExecutor
         if store.is_remote:

@@ -7,6 +7,7 @@ The caller supplies `now` in Unix milliseconds. Changes are durable after the ne
 before replying to a client. Every method may be called from any greenlet, and may raise StoreUnavailableError.
 """
 
+import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
@@ -95,6 +96,20 @@ class QueueStats(Struct, kw_only=True):
     failed: int = 0
     service_seconds: float = 0.0
     """Moving average of job run time."""
+
+    @property
+    def startable(self) -> int:
+        """The number of ready jobs that could start within a second if there were enough workers."""
+        if self.paused:
+            return 0
+        count = self.ready
+        limit = self.limit
+        if limit is not None and limit.concurrency is not None:
+            count = min(count, max(0, limit.concurrency - self.leased))
+        if limit is not None and limit.rate is not None:
+            # Rounding up makes autoscalers keep a worker, which takes the next job as soon as the limit allows it.
+            count = min(count, math.ceil(limit.rate / limit.per))
+        return count
 
 
 def count_states(queues: Collection[QueueStats], dead: int) -> dict[State, int]:
