@@ -176,7 +176,6 @@ class Producer(Client):
             self._limited: 2,
             self._few_retries: 1,
             self._chain: 2,
-            self._batch: 1,
             self._cancelled: 1,
             self._with_result: 2,
         }
@@ -241,15 +240,6 @@ class Producer(Client):
             "PUSH",
             workflow,
             lambda: [self._recorder.sent("push", job["jid"], after=after[number]) for number, job in enumerate(jobs)],
-        )
-
-    def _batch(self) -> None:
-        callback = self._job()
-        bid = self.call_with_retry("BATCH", f"NEW {json.dumps({'success': callback})}").decode()
-        jobs = [self._job({"bid": bid}) for _ in range(self._rng.randrange(1, 5))]
-        members = [job["jid"] for job in jobs if self._push(job)]
-        self.call_with_retry(
-            "BATCH", f"COMMIT {bid}", lambda: [self._recorder.sent("push", callback["jid"], after=members)]
         )
 
     def _cancelled(self) -> None:

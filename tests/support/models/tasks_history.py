@@ -45,7 +45,7 @@ class Step(Struct, omit_defaults=True, kw_only=True):
     unique_at_end: bool = False
     """Whether the uniqueness key stays held after the job ends."""
     after: tuple[str, ...] = ()
-    """For a chain step or batch callback, the jobs that must complete first."""
+    """For a chain step, the jobs that must complete first."""
     may_fail: bool = False
     """Whether the pushed job may run out of retries."""
     tracked: bool = False

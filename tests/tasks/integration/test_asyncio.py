@@ -384,18 +384,10 @@ def test_result_of_several_megabytes_is_returned_and_a_larger_one_names_the_limi
 
 @pytest.mark.full
 @pytest.mark.parametrize("broker", ["embedded"], indirect=True)
-def test_batch_or_chord_whose_results_exceed_one_write_does_not_harm_the_broker(
+def test_chord_whose_results_exceed_one_write_does_not_harm_the_broker(
     app: App, worker: Client, broker: BrokerProcess
 ) -> None:
     make = app.task(name="make", track=True)(lambda size: "x" * size)
-    with broker.connect() as peer:
-        callback = {"jobtype": "count", "args": [], "custom": {"takes_result": True}}
-        bid = peer.call("BATCH", "NEW " + json.dumps({"success": callback})).decode()
-        handles = make.options(custom={"bid": bid}).enqueue_many([(5_000_000,)] * 4)
-        peer.call("BATCH", f"COMMIT {bid}")
-    work(app, worker, batch_size=1)
-    with pytest.raises(JobFailedError, match="at most 16 MB"):
-        handles.get(SECONDS)
     handle = chord([make.job(5_000_000)] * 4, app.task(name="count", track=True)(lambda texts: 0).job()).enqueue()
     work(app, worker, batch_size=1)
     with pytest.raises(JobFailedError, match="results of a group must have at most 8388608 bytes"):

@@ -101,12 +101,11 @@ def test_http_api_reports_a_workflow_and_its_later_steps_as_pending(broker: Brok
     broker.request("DELETE", "/queues/default")
 
 
-def test_http_api_reports_a_callback_as_pending_while_it_waits_for_its_batch(broker: BrokerProcess) -> None:
-    bid = broker.post("/batches", {"success": {"jid": "last", "jobtype": "t", "args": []}})["bid"]
-    assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": bid}
-    assert broker.get("/why?jid=last")["reasons"] == [f"the job is a workflow step that waits for {bid}"]
-    with pytest.raises(urllib.error.HTTPError, match="409"):
-        broker.post("/jobs/last/cancel", {})
+def test_http_api_reports_a_step_as_pending_while_it_waits_for_another(broker: BrokerProcess) -> None:
+    first, last = ({"jid": jid, "jobtype": "t", "args": [], "queue": "steps"} for jid in ("first", "last"))
+    broker.post("/jobs", {"jobtype": "fastcore.workflow", "args": [{"job": first}, {"job": last, "after": 0}]})
+    assert broker.get("/jobs/last").items() >= {"state": "pending", "waits_for": "first"}.items()
+    assert broker.get("/why?jid=last")["reasons"] == ["the job is a workflow step that waits for first"]
 
 
 def step(jid: str, **edges: int) -> dict[str, Any]:
@@ -231,22 +230,19 @@ def test_malicious_input_causes_no_internal_error_and_leaves_the_store_available
             "QUEUE PAUSE S",
             'QUEUE LIMIT S {"rate":1}',
             "QUEUE REMOVE S",
-            "BATCH COMMIT S",
-            "BATCH OPEN S",
             "CRON REMOVE S",
         ),
-        *('BEAT {"wid":"S"}', 'FETCHB {"queues":["S"],"wait":0}', 'BATCH NEW {"description":"S"}'),
+        *('BEAT {"wid":"S"}', 'FETCHB {"queues":["S"],"wait":0}'),
         f'PUSH {{"jid":"S",{job}}}',
         *(
             f'PUSH {{"jid":"J",{job},"custom":{{{custom}}}}}'
-            for custom in ('"bid":"S"', '"limit":{"key":"S","rate":1}')
+            for custom in ('"fairness_key":"S"', '"limit":{"key":"S","rate":1}')
         ),
     ]
     with_value = [
         *('BEAT {"wid":"w","rss_kb":V}', 'REPORT {"failed":[{"jid":"J","token":V,"retry_in":V}]}'),
         'PUSH {"jid":"J","jobtype":"t","queue":"hostile","args":[V],"custom":{"unique_for":1}}',
         *(f'PUSH {{"jid":"J",{job},{member}}}' for member in ('"other":V', '"reserve_for":V', '"custom":{"mine":V}')),
-        'BATCH NEW {"success":{"jobtype":"t","args":[V]}}',
         *(
             'CRON SET {"name":"s","every":86400,"job":V}',
             'CRON SET {"name":"s","every":86400,"job":{"jobtype":"t","args":[V]}}',

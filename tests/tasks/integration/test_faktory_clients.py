@@ -12,7 +12,7 @@ from typing import Any
 
 import faktory
 import pytest
-from pyfaktory import Batch, Client, Job, JobFilter, MutateOperation, Producer, TargetJob
+from pyfaktory import Client, Job, JobFilter, MutateOperation, Producer
 
 from tests.support import node
 from tests.support.processes import ROOT
@@ -155,28 +155,3 @@ def test_javascript_client_fetches_without_a_worker_id_and_reports_on_another_co
     assert broker.counts() == {"ready": 1, "dead": 1} and not broker.get("/workers")
     with Client(faktory_url=url, role="producer") as client:
         client._flush()
-
-
-@pytest.mark.parametrize("worker", ["faktory-worker"], indirect=True)
-def test_batch_callbacks_run_only_after_commit(
-    broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path
-) -> None:
-    out = tmp_path / "out"
-    out.touch()
-    complete, success = (TargetJob(jobtype="add", args=[str(out), n, 0]) for n in (100, 200))
-    with Client(faktory_url=url, role="producer") as client:
-        producer = Producer(client=client)
-
-        def status() -> dict[str, Any]:
-            return dict(json.loads(client._batch_status(bid).partition("\r\n")[2]))
-
-        reply = producer.batch_new(Batch(parent_bid=None, description="three sums", complete=complete, success=success))
-        bid = reply.split()[-1]
-        jobs = [Job(jobtype="add", args=[str(out), n, n], queue="slow", custom={"bid": bid}) for n in range(3)]
-        assert producer.push_bulk(jobs[:2]) == {} and producer.batch_open(bid) and producer.push(jobs[2])
-        eventually(lambda: status()["pending"] == 0)
-        assert sorted(out.read_text().splitlines()) == ["add 0", "add 2", "add 4"] and status()["complete_st"] == ""
-        assert producer.batch_commit(bid)
-        eventually(lambda: sorted(out.read_text().splitlines())[1:3] == ["add 100", "add 2"])
-        info = status()
-    assert (info["total"], info["failed"], info["complete_st"], info["success_st"]) == (3, 0, "1", "1")

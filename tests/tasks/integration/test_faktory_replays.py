@@ -81,20 +81,6 @@ def test_go_client_sends_zero_values_and_decodes_typed_replies(broker: BrokerPro
     assert broker.counts() == {}
 
 
-@pytest.mark.parametrize(
-    "definition",
-    [
-        '{"bid":"","success":{"jid":"done","queue":"default","jobtype":"t","args":[],"retry":25}}',
-        '{"parent_bid":null,"description":null,"success":{"jid":"done","jobtype":"t","args":[]},"complete":null}',
-    ],
-    ids=["go", "pyfaktory"],
-)
-def test_batch_accepts_empty_and_null_fields(peer: Peer, definition: str) -> None:
-    bid = peer.call("BATCH", f"NEW {definition}").decode()
-    assert peer.call("BATCH", f"COMMIT {bid}") == "OK"
-    assert json.loads(peer.call("FETCH", "default"))["jid"] == "done"
-
-
 def test_mutate_pattern_uses_redis_glob_syntax(broker: BrokerProcess, peer: Peer) -> None:
     for jid, text in {"a": "id[1]", "b": "id1", "c": "id2"}.items():
         peer.push(jid, args=[text], at=LATER)

@@ -174,14 +174,12 @@ def test_sdk_can_set_each_option() -> None:
         task.options(id="a", dedupe_for=60, unique_key="k", unique_until="end").enqueue(2)
         sent = {option for job in eager.jobs for option in job.custom}
     only_for_workflows = {"takes_result"}
-    only_for_faktory = {"bid"}
     only_for_celery = {"notify"}
-    assert set(Custom.__struct_fields__) - sent == only_for_workflows | only_for_faktory | only_for_celery
+    assert set(Custom.__struct_fields__) - sent == only_for_workflows | only_for_celery
 
 
 def test_grpc_job_has_a_field_for_each_option(grpc_client: rpc.Client, commands: Commands) -> None:
     minute = {"seconds": 60}
-    bid = (commands.call("BATCH", b'NEW {"success":{"jobtype":"t","args":[]}}') or b"").decode()
     grpc_client.enqueue(
         "a",
         priority=1,
@@ -191,7 +189,6 @@ def test_grpc_job_has_a_field_for_each_option(grpc_client: rpc.Client, commands:
         limit={"key": "k", "concurrency": 1},
         track=minute,
         takes_result=True,
-        batch=bid,
         dedupe_for=minute,
         fairness_key="k",
     )

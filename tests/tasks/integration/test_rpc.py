@@ -363,30 +363,6 @@ def test_grpc_worker_is_listed_and_receives_the_operators_directives(client: Cli
     assert "w" not in [worker["wid"] for worker in broker.get("/workers")]
 
 
-def test_batch_callback_receives_member_results(client: Client) -> None:
-    bid = client.call(
-        "Queue/CreateBatch", description="d", success={"job_type": "all", "queue": "after", "takes_result": True}
-    )["id"]
-    client.enqueue("a", batch=bid)
-    client.call("Queue/CommitBatch", id=bid)
-    client.call("Queue/OpenBatch", id=bid)
-    client.enqueue("b", batch=bid)
-    client.call("Queue/CommitBatch", id=bid)
-    response = client.call("Queue/GetBatch", id=bid)
-    assert (response["description"], response["total"], response["pending"]) == ("d", 2, 2)
-    work = client.work(queues=["default", "after"])
-    for result in (b"1", b"2"):
-        work.send(done=[{**lease(work.job()), "result": result}])
-    assert work.job()["args"] == b"[[1,2]]"
-    assert client.call("Queue/GetBatch", id=bid)["success_enqueued"]
-    with pytest.raises(RpcError, match="FAILED_PRECONDITION REASON_OVER"):
-        client.call("Queue/OpenBatch", id=bid)
-    for call in ("GetBatch", "OpenBatch", "CommitBatch"):
-        with pytest.raises(RpcError, match="NOT_FOUND"):
-            client.call(f"Queue/{call}", id="none")
-    work.end()
-
-
 def test_health_and_reflection_services_are_available(client: Client) -> None:
     assert eventually(lambda: client.result(client.submit("health")) == "SERVING")
     services, found = client.result(client.submit("reflection"))

@@ -335,19 +335,3 @@ def test_invalid_schedule_returns_400(api: ControlPlane, wrong: Any) -> None:
     response = api.request("PUT", "/schedules/s", wrong)
     assert response.status_code == 400 and response.json["detail"]
     assert api.get("/schedules") == []
-
-
-def test_committed_batch_enqueues_callback_after_its_jobs(api: ControlPlane) -> None:
-    bid = api.request("POST", "/batches", {"description": "d", "success": {"jobtype": "then", "args": []}}).json["bid"]
-    api.request("POST", "/jobs", {"jid": "a", "jobtype": "t", "args": [], "custom": {"bid": bid}})
-    assert api.request("POST", f"/batches/{bid}/commit", {}).json["pending"] == 1
-    api.done(api.claim())
-    body = api.get(f"/batches/{bid}")
-    assert (body["total"], body["pending"], body["success_st"]) == (1, 0, "1")
-    assert api.get("/jobs?state=ready")[0]["jobtype"] == "then"
-    assert api.request("POST", "/batches", {"success": {"args": []}}).status_code == 400
-    assert (
-        api.request("GET", "/batches/none").status_code
-        == api.request("POST", "/batches/none/commit", {}).status_code
-        == 404
-    )

@@ -250,16 +250,16 @@ def test_idempotency_key_replays_the_response_until_it_expires(api: ControlPlane
 
 def test_reusing_an_idempotency_key_for_a_different_request_returns_422(api: ControlPlane) -> None:
     post(api, JOB)
-    assert post(api, JOB | {"args": [1]}).status_code == post(api, JOB, path="/batches").status_code == 422
+    assert post(api, JOB | {"args": [1]}).status_code == post(api, JOB, path="/workflows").status_code == 422
     assert post(api, JOB | {"args": [1]}, "new key").json["created"] == 1
     assert [post(api, JOB, key).status_code for key in ("", '""', "x" * 256, "é")] == [400] * 4
     assert ready(api) == 2
 
 
-def test_idempotency_key_deduplicates_requests_that_create_a_batch_or_run_a_schedule(api: ControlPlane) -> None:
+def test_idempotency_key_deduplicates_requests_that_run_a_schedule(api: ControlPlane) -> None:
     api.request("PUT", "/schedules/s", {"every": 60, "job": JOB})
-    for path in ("/batches", "/schedules/s/run"):
-        assert post(api, {}, path, path).json == post(api, {}, path, path).json
+    path = "/schedules/s/run"
+    assert post(api, {}, path, path).json == post(api, {}, path, path).json
     assert ready(api) == 1
 
 

@@ -128,8 +128,6 @@ def test_http_api_rejects_unknown_job_fields(api: ControlPlane, member: str) -> 
         ("POST", "/jobs", job),
         ("POST", "/jobs", {"jobtype": "fastcore.workflow", "args": [{"job": job}]}),
         ("POST", f"/jobs?{member}=60", JOB),
-        ("POST", "/batches", {"success": job}),
-        ("POST", "/batches", {member: 60}),
         ("PUT", "/schedules/s", {"every": 60, "job": job}),
     ]:
         response = api.request(method, path, body)

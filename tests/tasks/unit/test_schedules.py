@@ -116,7 +116,6 @@ EXPIRING = JOB | {"custom": {"expires_at": "2099-01-01T00:00:00Z"}}
         (JOB | {"custom": {"expires_in": "soon"}}, "custom.expires_in"),
         ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": EXPIRING}]}, "custom.expires_at"),
         ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": JOB | {"jid": "fixed"}}]}, "`jid`"),
-        (JOB | {"custom": {"bid": "b"}}, "custom.bid"),
     ],
 )
 def test_broker_rejects_a_job_with_an_option_that_fits_only_one_run(job: dict[str, Any], message: str) -> None:

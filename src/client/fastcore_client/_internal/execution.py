@@ -255,7 +255,7 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
     Raises SerializationError if it cannot be encoded.
     """
     custom = job.custom
-    is_result_readable = "track" in custom or "workflow_id" in custom or "bid" in custom  # "bid" is a batch's id.
+    is_result_readable = "track" in custom or "workflow_id" in custom
     if not is_result_readable:
         return Done(job.jid, job.token)
     try:

@@ -47,7 +47,6 @@ class Custom(Struct, omit_defaults=True):
     fairness_key: Annotated[str, Meta(max_length=NAME_MAX)] | None = None
     track: Annotated[int, Meta(ge=0, le=YEAR)] | bool | None = None
     takes_result: bool = False
-    bid: Name | None = None
     dedupe_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
     enqueue_token: Annotated[str, Meta(pattern=r"^[!-~]{1,64}\Z")] | None = None
     enqueue_token_ttl: Annotated[int, Meta(ge=1, le=YEAR)] = 60
@@ -74,6 +73,6 @@ class Custom(Struct, omit_defaults=True):
     def is_linked(self) -> bool:
         """Whether the job uses an option that needs extra bookkeeping when the job ends.
 
-        Those options are uniqueness, rate or concurrency limits, status tracking, batches and deduplication.
+        Those options are uniqueness, rate or concurrency limits, status tracking and deduplication.
         """
-        return bool(self.unique_for or self.limit or self.track or self.bid or self.uses_receipts or self.notify)
+        return bool(self.unique_for or self.limit or self.track or self.uses_receipts or self.notify)

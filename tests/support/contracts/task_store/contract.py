@@ -21,7 +21,6 @@ from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore,
 from tests.support.contracts.task_store.history import History, JobCounts
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
-from tests.support.contracts.task_store.pending_callbacks import PendingCallbacks
 from tests.support.contracts.task_store.purge import Purge
 from tests.support.contracts.task_store.redelivery import Redelivery
 from tests.support.contracts.task_store.revocation import Revocation
@@ -468,7 +467,6 @@ class StoreContract(
     Workflows,
     WorkflowGraphs,
     NestedWorkflows,
-    PendingCallbacks,
     Limits,
     Admin,
     Purge,

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.harness import Contract, OpenStore, S, StoreHarness
 
@@ -128,28 +127,6 @@ class Duplicates(Contract):
         harness.push("a", custom={"dedupe_for": 100})
         harness.store.cancel(["a"], harness.now)
         assert outcomes(harness, job(dedupe_for=100)) == ["created"]
-
-    def test_adding_a_job_to_a_batch_fails_if_its_id_is_already_in_use(self, harness: StoreHarness) -> None:
-        harness.push("x")
-        harness.store.open_group(Group("g", harness.now), harness.now)
-        assert outcomes(harness, job("a", bid="g"), job("x", bid="g")) == ["created", "IDINUSE"]
-        assert outcomes(harness, job("a", bid="g")) == ["DUPLICATE"]
-
-    def test_callback_whose_id_is_in_use_is_dead_lettered(self, harness: StoreHarness) -> None:
-        harness.push("x", queue="elsewhere")
-        follower = {"jid": "x", "jobtype": "next", "args": [], "custom": {"takes_result": True}}
-        callback = json.dumps(follower).encode()
-        harness.store.open_group(Group("g", harness.now, success=callback, collects_results=True), harness.now)
-        harness.push("a", custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        harness.ack(harness.fetch_jid(), result=5)
-        [dead] = harness.jobs("dead")
-        assert dead.failure is not None and dead.failure.errtype == "IdInUse" and harness.fetch() is None
-        harness.store.requeue(dead.jid, harness.now)
-        fetched = harness.fetch()
-        assert fetched is not None and (fetched["jid"], fetched["args"]) == (dead.jid, [[5]])
-        harness.ack(dead.jid)
-        assert harness.fetch_jids() == []
 
     def test_idempotency_record_supports_compare_and_swap_survives_a_restart_and_expires(
         self, harness: StoreHarness

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import STATES
 from fastcore_services.tasks.store.jobs import PURGE_CHUNK
 from tests.support.contracts.task_store.harness import NOW, Contract, S, StoreHarness
+from tests.support.contracts.task_store.workflow_graphs import job, submit
 
 KINDS: dict[str, dict[str, Any]] = {
     "plain": {},
@@ -83,10 +83,8 @@ class Purge(Contract):
         assert harness.counts() == {}
 
     def test_purged_jobs_are_discarded_in_the_background(self, harness: StoreHarness) -> None:
-        callback = json.dumps({"jid": "complete", "jobtype": "t", "args": [], "queue": "other"}).encode()
-        harness.store.open_group(Group("g", harness.now, complete=callback), harness.now)
-        push_backlog(harness, custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
+        submit(harness, job("first"), job("complete", queue="other", on_end=0), job("second", 0))
+        push_backlog(harness)
         harness.store.remove_queues(["default"])
         assert harness.fetch("other") is None
         harness.restart()

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.postgres import PostgresStore
@@ -148,13 +147,6 @@ class Unreadable(Contract):
         harness.store.set_schedule(Schedule("good", msgspec.Raw(b'{"jobtype":"t","args":[]}'), every=60), harness.now)
         harness.advance(60)
         assert harness.counts() == {"ready": 1, "dead": 1}
-
-    def test_unreadable_callback_of_a_batch_is_dead_lettered(self, harness: StoreHarness) -> None:
-        harness.store.open_group(Group("g", harness.now, success=WRONG_JOB), harness.now)
-        harness.push("member", custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        harness.ack(harness.fetch_jid())
-        assert harness.counts() == {"dead": 1}
 
     @pytest.mark.parametrize("end", [lose_worker, outlast_lease], ids=["lost worker", "expired lease"])
     def test_leases_of_large_jobs_end_although_they_exceed_one_write(

@@ -10,7 +10,6 @@ from msgspec import Raw
 from fastcore_client.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.tasks.core import workflow_run
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
@@ -242,7 +241,6 @@ class WorkflowGraphs(Contract):
             ("ERR", [job("a")]),
             ("ERR", [job("b", 1)]),
             ("ERR", [job("b", priority=256)]),
-            ("ERR", [job("b", bid="batch")]),
             ("ERR", [job("b", on_end=0)]),
             ("ERR", [{"join": [0], "after": 0}]),
             ("ERR", [{"job": envelope(job("b"))}]),
@@ -392,14 +390,22 @@ class WorkflowGraphs(Contract):
         harness.push("w", custom={"unique_for": 60})
         assert list(run_all(harness)) == ["w"]
 
-    def test_step_or_callback_cannot_take_the_id_of_another_workflow(self, harness: StoreHarness) -> None:
+    @pytest.mark.parametrize(
+        "result", [b"1e999", b"[" * 600 + b"]" * 600, b'"\\ud800"'], ids=["huge", "deep", "surrogate"]
+    )
+    def test_malformed_result_in_a_bulk_acknowledgement_does_not_affect_unrelated_jobs(
+        self, harness: StoreHarness, result: bytes
+    ) -> None:
+        submit(harness, job("a"), job("b", 0, unique_for=60))
+        harness.push("c", custom={"track": 60})
+        harness.fetch_jids()
+        harness.report(done=[Done("a", result=Raw(result)), Done("c")])
+        assert [harness.store.track(jid, harness.now).state for jid in "abc"] == ["dead", "dead", "success"]
+        assert [dead.failure and dead.failure.errtype for dead in harness.jobs("dead")] == ["BadResult"]
+
+    def test_step_cannot_take_the_id_of_another_workflow(self, harness: StoreHarness) -> None:
         submit(harness, job("b", queue="b"))
         assert submit(harness, job("a"), job("w", 0), id="other") == "IDINUSE"
-        callback = b'{"jid":"w","jobtype":"t","args":[]}'
-        harness.store.open_group(Group("g", harness.now, success=callback), harness.now)
-        harness.store.commit_group("g", harness.now)
-        assert run_all(harness) == {}
-        assert [dead.failure and dead.failure.errtype for dead in harness.jobs("dead")] == ["IdInUse"]
         assert harness.store.track("w", harness.now).workflow == "w"
 
     def test_fan_out_that_exceeds_one_transaction_survives_an_interruption(

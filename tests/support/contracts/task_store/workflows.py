@@ -1,4 +1,4 @@
-"""Store contract: uniqueness, result tracking, batches and schedules."""
+"""Store contract: uniqueness, result tracking, chains and schedules."""
 
 import json
 from typing import Any
@@ -7,7 +7,6 @@ import msgspec
 import pytest
 
 from fastcore_services.tasks.core.cron import Schedule, run_id
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
@@ -184,133 +183,6 @@ class Workflows(Contract):
         assert harness.fetch_jids(n=2) == ["x", "a"]
         harness.ack("a")
         assert harness.counts() == {"leased": 1, "ready": 1, "dead": 1} and harness.fetch_jid() == "b"
-
-    # --- batches ---
-
-    def test_batch_callback_is_dead_lettered_if_another_job_holds_its_unique_key(self, harness: StoreHarness) -> None:
-        unique = {"unique_for": 60, "unique_key": "k"}
-        harness.push("x", jobtype="success", custom=unique)
-        success = job("success", custom=unique)  # The callback has no jid, so the store generates one.
-        harness.store.open_group(Group("g", harness.now, success=success), harness.now)
-        harness.store.commit_group("g", harness.now)
-        assert harness.counts() == {"ready": 1, "dead": 1}
-        [dead] = harness.jobs("dead")
-        assert dead.jobtype == "success" and dead.failure is not None and dead.failure.errtype == "NotUnique"
-
-    def test_callback_is_enqueued_even_if_its_parent_batch_is_closed_or_missing(self, harness: StoreHarness) -> None:
-        for bid, outer in (("closed", "closed"), ("g", "closed"), ("h", "none")):
-            success = job("success", jid=f"after {bid}", custom={"bid": outer})
-            harness.store.open_group(Group(bid, harness.now, success=success), harness.now)
-            harness.store.commit_group(bid, harness.now)
-            assert harness.fetch_jid() == f"after {bid}"
-            harness.ack(f"after {bid}")
-        info = harness.store.group("closed")
-        assert info is not None and (info.total, info.ended, info.done) == (2, 2, 2)
-
-    def test_batch_callbacks_are_enqueued_once_when_the_batch_is_committed_and_all_its_jobs_succeed(
-        self, harness: StoreHarness
-    ) -> None:
-        group = Group("g", harness.now, "two", job("complete", jid="complete"), job("success", jid="success"))
-        harness.store.open_group(group, harness.now)
-        for jid in "ab":
-            harness.push(jid, custom={"bid": "g"})
-        assert harness.fetch_jids() == ["a", "b"]
-        harness.ack("a")
-        harness.ack("b")
-        assert harness.counts() == {}  # The batch is not committed yet.
-        info = harness.store.group("g")
-        assert info is not None and info.status()["total"] == 2 and info.status()["pending"] == 0
-        harness.store.commit_group("g", harness.now)
-        assert sorted(harness.fetch_jids()) == ["complete", "success"]
-        with pytest.raises(RejectedError, match="its callbacks have been pushed"):
-            harness.store.open_group(group, harness.now)
-        with pytest.raises(RejectedError, match="there is no open batch g") as refused:
-            harness.push("late", custom={"bid": "g"})
-        assert refused.value.code == "ERR"
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch() is None
-
-    def test_batch_with_a_dead_job_runs_its_complete_callback_but_postpones_its_success_callback(
-        self, harness: StoreHarness
-    ) -> None:
-        group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
-        harness.store.open_group(group, harness.now)
-        harness.push("a", custom={"bid": "g"})
-        harness.push("b", retry=-1, custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch_jids() == ["a", "b"]
-        harness.fail("b")
-        assert harness.fetch() is None
-        harness.ack("a")
-        assert harness.fetch_jid() == "complete" and harness.fetch() is None
-        info = harness.store.group("g")
-        assert info is not None and info.status()["failed"] == 1
-        harness.restart()
-        harness.store.requeue("b", harness.now)
-        assert harness.fetch_jid() == "b"
-        harness.ack("b")
-        assert harness.fetch_jid() == "success" and harness.fetch() is None
-
-    def test_batch_collects_results_in_push_order(self, harness: StoreHarness) -> None:
-        last = job("sum", jid="sum", args=["and"], custom={"takes_result": True})
-        harness.store.open_group(Group("g", harness.now, success=last, collects_results=True), harness.now)
-        for jid in "abcd":
-            harness.push(jid, custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch_jids() == list("abcd")
-        for jid, result in (("c", 3), ("a", {"x": "\0"}), ("d", None)):
-            harness.ack(jid, result=result)
-        harness.restart()
-        harness.ack("b")
-        got = harness.fetch()
-        assert got is not None and got["args"] == [[{"x": "\0"}, None, 3, None], "and"]
-
-    def test_batch_completes_even_if_its_jobs_are_cancelled_expired_or_discarded(self, harness: StoreHarness) -> None:
-        harness.store.open_group(Group("g", harness.now, complete=job("complete", jid="complete")), harness.now)
-        harness.push("cancelled", custom={"bid": "g"})
-        harness.push("expired", custom={"bid": "g", "expires_at": format_time(NOW + S)})
-        harness.push("dropped", retry=0, custom={"bid": "g"})
-        harness.push("discarded", queue="q", custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        harness.store.cancel(["cancelled"], harness.now)
-        harness.store.remove_queues(["q"])
-        harness.now += S
-        assert harness.fetch_jid() == "dropped"
-        assert harness.fetch() is None
-        harness.fail("dropped")
-        assert harness.fetch_jid() == "complete"
-
-    def test_job_listed_twice_in_one_cancel_counts_once_in_its_batch(self, harness: StoreHarness) -> None:
-        harness.store.open_group(Group("g", harness.now, complete=job("complete", jid="complete")), harness.now)
-        for jid in "ab":
-            harness.push(jid, custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        assert harness.store.cancel(["a", "a"], harness.now) == {"a": "cancelled"}
-        assert harness.fetch_jids() == ["b"]
-        harness.ack("b")
-        assert harness.fetch_jids() == ["complete"]
-
-    def test_empty_batch_succeeds_on_commit(self, harness: StoreHarness) -> None:
-        harness.store.open_group(Group("g", harness.now, success=job("success", jid="success")), harness.now)
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch_jid() == "success"
-        with pytest.raises(RejectedError, match="no such batch: none"):
-            harness.store.commit_group("none", harness.now)
-        assert harness.store.group("none") is None
-
-    def test_reopened_batch_does_not_run_its_callback_until_it_is_committed_again(self, harness: StoreHarness) -> None:
-        group = Group("g", harness.now, success=job("success", jid="success"))
-        harness.store.open_group(group, harness.now)
-        harness.push("a", custom={"bid": "g"})
-        harness.store.commit_group("g", harness.now)
-        harness.fetch_jid()
-        harness.store.open_group(Group("g", harness.now), harness.now)
-        harness.push("b", custom={"bid": "g"})
-        harness.ack("a")
-        harness.ack(harness.fetch_jid())
-        assert harness.fetch() is None
-        harness.store.commit_group("g", harness.now)
-        assert harness.fetch_jid() == "success"
 
     # --- schedules ---
 

@@ -135,7 +135,6 @@ class Broker(Target):
             yield steps("g", head, frame(h2.DATA, "\xff", h2.END_STREAM)), b"parsing"
         many = call("EnqueueMany", {"jobs": [GRPC_JOB, GRPC_JOB, step]})
         yield many + call("GetJob", {"id": "a"}, stream=3) + call("Cancel", {"ids": ["a", "none"]}, stream=5), b"none"
-        yield call("CreateBatch", {"complete": step}) + call("GetBatch", {"id": "none"}, stream=3), b"none"
         graph = [{"job": GRPC_JOB | {"unique": None}}, {"job": step, "after": 0}, {"join": {"steps": [0, 1]}}]
         calls = (
             call(f"{verb}Workflow", {"id": "flow"}, stream=n) for n, verb in ((3, "Get"), (5, "Resume"), (7, "Cancel"))
@@ -150,7 +149,6 @@ class Broker(Target):
             ("PUT", "/queues/default/limit", {"concurrency": 1}),
             ("PUT", "/schedules/n", {"every": 60, "job": STEP}),
             ("POST", "/bulk/discard", {"state": "ready", "jobtype": "add"}),
-            ("POST", "/batches", {"complete": STEP}),
         ):
             yield steps("m", request(path, JSON, body=json.dumps(body), method=method)), b"1.1 20"
 
@@ -210,11 +208,7 @@ class Broker(Target):
         limit = command("QUEUE LIMIT default", concurrency=1, rate=5, per=1)
         queue = "QUEUE PAUSE *", "QUEUE LATENCY default", "QUEUE RESUME default", "QUEUE REMOVE default"
         yield steps("w", limit, push, *queue, command("SCALE", queues=["default"])), b"startable"
-        batch = (
-            command("BATCH NEW", description="d", complete=STEP, success=STEP),
-            command("PUSH", job(custom={"bid": "$ID"})),
-        )
-        yield steps("w", *batch, "BATCH COMMIT $ID", "FETCH", "BATCH OPEN $ID", "BATCH STATUS $ID", ack), b"pending"
+        yield steps("w", command("BATCH NEW", success=STEP)), b"workflow"
         graph = [{"job": job()}, {"job": STEP, "after": 0}, {"job": STEP, "on_failure": 0}, {"join": [0, 1]}]
         workflow = command(
             "WORKFLOW PUSH", job("f", jobtype="fastcore.workflow", args=graph, custom={"name": "n", "result": 3})

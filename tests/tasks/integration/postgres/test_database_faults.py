@@ -13,10 +13,10 @@ from psycopg.conninfo import make_conninfo
 
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.common.clients.postgres.pool import ConnectionPool
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
+from tests.support.contracts.task_store import workflow_graphs
 from tests.support.contracts.task_store.declared_schedules import undeclared
 from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import Pooler, PostgresServer
@@ -25,6 +25,8 @@ from tests.support.waiting import eventually
 from tests.tasks.support.broker_process import BrokerProcess
 
 WRITE = "CREATE TEMPORARY TABLE IF NOT EXISTS written ()"
+
+UNSTORABLE_LIMIT = {"limit": {"key": "日本", "concurrency": 1}}
 
 
 @pytest.fixture(scope="module")
@@ -145,40 +147,25 @@ def test_tracked_job_may_have_any_arguments_and_result(harness: StoreHarness) ->
 def test_unstorable_job_in_the_inbox_is_dead_lettered_alone(harness: StoreHarness, server: PostgresServer) -> None:
     jobs = [{"jid": jid, "jobtype": "t", "args": [], "custom": {}} for jid in "abc"]
     server.run("SELECT fastcore.push(%s)", [json.dumps(job) for job in jobs])
-    server.run("UPDATE fastcore.inbox SET job = replace(job, '{}', %s) WHERE jid = 'b'", json.dumps({"bid": "日本"}))
+    server.run("UPDATE fastcore.inbox SET job = replace(job, '{}', %s) WHERE jid = 'b'", json.dumps(UNSTORABLE_LIMIT))
     harness.advance(1)
     assert (sorted(harness.jids("ready")), harness.jids("dead")) == (["a", "c"], ["b"])
 
 
 def test_schedule_with_an_unstorable_job_does_not_stop_the_others(harness: StoreHarness) -> None:
-    for name, custom in (("batch", {"bid": "日本"}), ("fair", {"fairness_key": "日本"}), ("good", {})):
+    for name, custom in (("limit", UNSTORABLE_LIMIT), ("fair", {"fairness_key": "日本"}), ("good", {})):
         schedule = undeclared(name, 60)
         schedule.job = msgspec.Raw(json.dumps({"jobtype": name, "args": [], "custom": custom}).encode())
         harness.store.set_schedule(schedule, harness.now)
     harness.advance(60)
     assert [job.jobtype for job in harness.jobs("ready")] == ["good"]
-    assert sorted(job.jobtype for job in harness.jobs("dead")) == ["batch", "fair"]
+    assert sorted(job.jobtype for job in harness.jobs("dead")) == ["fair", "limit"]
 
 
-@pytest.mark.parametrize("option", ["fairness_key", "bid"])
-def test_unstorable_batch_callback_does_not_keep_any_lease(harness: StoreHarness, option: str) -> None:
-    callback = json.dumps({"jobtype": "t", "args": [], "custom": {option: "日本"}}).encode()
-    harness.store.open_group(Group("b", harness.now, complete=callback), harness.now)
-    harness.push("bad", retry=-1, reserve_for=60, custom={"bid": "b"})
-    harness.store.commit_group("b", harness.now)
-    harness.push("good", reserve_for=60)
-    harness.fetch_many(2)
-    for _ in range(3):
-        harness.store.beat(harness.worker, harness.now)
-        harness.advance(21)
-    assert (len(harness.jids("dead")), harness.jids("retries")) == (2, ["good"])
-
-
-@pytest.mark.parametrize("custom", [{"bid": "日本"}, {"limit": {"key": "日本", "concurrency": 1}}])
-def test_unstorable_callback_is_dead_lettered_and_can_be_retried(harness: StoreHarness, custom: Any) -> None:
-    callback = json.dumps({"jid": "b", "jobtype": "t", "args": [], "custom": custom}).encode()
-    harness.store.open_group(Group("g", harness.now, success=callback), harness.now)
-    harness.store.commit_group("g", harness.now)
+@pytest.mark.parametrize("custom", [{"fairness_key": "日本"}, UNSTORABLE_LIMIT])
+def test_unstorable_step_is_dead_lettered_and_can_be_retried(harness: StoreHarness, custom: Any) -> None:
+    assert workflow_graphs.submit(harness, workflow_graphs.job("a"), workflow_graphs.job("b", 0, **custom)) == "OK"
+    harness.ack(harness.fetch_jid())
     assert harness.jids("dead") == ["b"] and harness.store.requeue("b", harness.now)
     harness.ack(harness.fetch_jid())
     assert harness.counts() == {}
@@ -193,7 +180,7 @@ def lose_next_change(monkeypatch: pytest.MonkeyPatch, *, commits: bool = True, r
         raise psycopg.OperationalError("connection refused")
 
     def lose_result(connection: psycopg.Connection[Any], query: Any, *parameters: Any, **options: Any) -> Any:
-        if not (isinstance(query, bytes) and (b"delete_jobs" in query or b"fastcore.change(" in query)):
+        if not (isinstance(query, bytes) and (b"delete_jobs" in query or b"change(" in query)):
             return execute(connection, query, *parameters, **options)
         monkeypatch.undo()
         if commits:

@@ -11,7 +11,6 @@ import psycopg
 import pytest
 
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.store.interface import StoreUnavailableError, Track
 from fastcore_services.tasks.store.jobs import PURGE_CHUNK
 from fastcore_services.tasks.store.postgres import PostgresStore, inbox, lanes
@@ -151,19 +150,6 @@ def test_every_key_is_imported_in_turn_when_a_batch_cannot_hold_them_all(
         assert sorted(harness.fetch_jids()) == [f"{key}{number}" for key in "abcdef"]
 
 
-def test_backlog_keeps_the_order_of_a_batch_that_collects_results(
-    harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(inbox, "BATCH_JOBS", 2)
-    harness.store.open_group(Group("batch", harness.now, collects_results=True), harness.now)
-    connection = application.connect()
-    for jid in ("a0", "a1", "b0", "b1"):
-        application.push(connection, jid, custom={"fairness_key": jid[0], "bid": "batch"})
-    connection.commit()
-    harness.advance(1)
-    assert harness.fetch_jids() == ["a0", "a1"]
-
-
 def test_backlog_is_read_without_the_imported_rows_that_a_long_transaction_retains(
     server: PostgresServer, schema: str, harness: StoreHarness, application: Application
 ) -> None:
@@ -199,19 +185,16 @@ def test_invalid_job_enqueued_by_sql_is_dead_lettered_with_the_reason(
 ) -> None:
     application.skip_validation()
     connection = application.connect()
-    harness.store.open_group(Group("over", harness.now), harness.now)
-    harness.store.commit_group("over", harness.now)
     application.push(connection, "priority", custom={"priority": 1000})
     application.push(connection, "\x07")
-    application.push(connection, "group", custom={"bid": "over"})
     application.push(connection, "good", custom={"unique_for": 60})
     application.push(connection, "like it", custom={"unique_for": 60})
     connection.commit()
     harness.advance(1)
-    assert harness.counts() == {"ready": 1, "dead": 3} and harness.fetch_jid() == "good"
+    assert harness.counts() == {"ready": 1, "dead": 2} and harness.fetch_jid() == "good"
     reasons = {job.jid: job.failure and job.failure.message for job in harness.jobs("dead")}
-    assert "priority" in str(reasons["priority"]) and "no open batch" in str(reasons["group"])
-    [unnamed] = reasons.keys() - {"priority", "group"}
+    assert "priority" in str(reasons["priority"])
+    [unnamed] = reasons.keys() - {"priority"}
     assert str(UUID(unnamed)) == unnamed and "printable" in str(reasons[unnamed])
 
 
@@ -262,12 +245,10 @@ def test_invalid_inbox_job_is_dead_lettered_under_its_id_and_does_not_block_othe
     assert harness.jids("dead") == ["bad"] and harness.fetch_jids() == ["good"]
 
 
-def test_transactional_scheduled_and_callback_jobs_are_dead_lettered_if_too_many_queues_exist(
+def test_transactional_and_scheduled_jobs_are_dead_lettered_if_too_many_queues_exist(
     harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness.store.open_group(Group("g", harness.now, success=b'{"jobtype":"t","args":[],"queue":"new"}'), harness.now)
-    harness.push("first", queue="q", custom={"bid": "g"})
-    harness.store.commit_group("g", harness.now)
+    harness.push("first", queue="q")
     monkeypatch.setattr(lanes, "LANES_MAX", 1)
     connection = application.connect()
     application.push(connection, "inbox", queue="new")
@@ -276,8 +257,7 @@ def test_transactional_scheduled_and_callback_jobs_are_dead_lettered_if_too_many
         Schedule("s", msgspec.Raw(b'{"jobtype":"t","args":[],"queue":"new"}'), every=1), harness.now
     )
     harness.advance(1)
-    harness.ack(harness.fetch_jid("q"))
-    assert harness.counts() == {"dead": 3}
+    assert harness.counts() == {"ready": 1, "dead": 2}
 
 
 def test_job_is_reported_as_pending_right_after_the_transaction_commits(
@@ -346,16 +326,14 @@ def test_get_job_is_consistent_when_state_changes_during_request(
     assert (reply.status_code, reply.json.get("args")) == ((404, None) if event == "ends" else (200, [7]))
 
 
-@pytest.mark.parametrize("obstacle", ["closed batch", "dead job"])
 def test_rejected_job_enqueued_by_sql_is_dead_lettered_once_despite_a_broker_crash(
-    harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch, obstacle: str
+    harness: StoreHarness, application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connection = application.connect()
-    application.push(connection, "a", args=["mine"], custom={"bid": "over"} if obstacle == "closed batch" else {})
+    application.push(connection, "a", args=["mine"])
     application.push(connection, "good")
-    if obstacle == "dead job":
-        harness.push("a")
-        harness.fail(harness.fetch_jid(), final=True)
+    harness.push("a")
+    harness.fail(harness.fetch_jid(), final=True)
     connection.commit()
     commit = Committer.commit
 
@@ -398,40 +376,6 @@ def test_dead_lettered_job_is_retried_with_all_its_arguments(
     harness.store.requeue("a", harness.now)
     job = harness.fetch()
     assert job is not None and {name: job["custom"].get(name) for name in arguments} == arguments
-
-
-def test_batch_callback_waits_for_a_job_enqueued_by_sql_just_before_the_batch_is_committed(
-    harness: StoreHarness, application: Application
-) -> None:
-    harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)
-    connection = application.connect()
-    application.push(connection, "a", custom={"bid": "g"})
-    connection.commit()
-    harness.store.commit_group("g", harness.now)
-    harness.advance(1)
-    assert harness.fetch_jids() == ["a"]
-    harness.ack("a")
-    assert harness.fetch_jids() == ["end"]
-
-
-def test_success_of_a_job_enqueued_after_its_batch_closed_does_not_count_toward_the_batch(
-    harness: StoreHarness, application: Application
-) -> None:
-    harness.store.open_group(Group("g", harness.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), harness.now)
-    harness.push("a", custom={"bid": "g"})
-    harness.store.commit_group("g", harness.now)
-    connection = application.connect()
-    application.push(connection, "late", custom={"bid": "g"})
-    connection.commit()
-    harness.advance(1)
-    harness.store.requeue("late", harness.now)
-    assert harness.fetch_jids() == ["a", "late"]
-    harness.ack("late")
-    harness.fail("a", final=True)
-    assert harness.fetch_jids() == []
-    harness.store.requeue("a", harness.now)
-    harness.ack(harness.fetch_jid())
-    assert harness.fetch_jids() == ["end"]
 
 
 def test_id_generated_for_a_malformed_job_does_not_collide_with_a_user_supplied_id(

@@ -11,7 +11,6 @@ import pytest
 
 from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -411,27 +410,6 @@ def test_concurrency_limits_hold_across_brokers(brokers: Brokers) -> None:
             one.result()
     assert done == 120 and peak > 1
     assert harnesses[0].counts() == {}
-
-
-def test_batch_callback_runs_once_when_members_finish_on_different_brokers(brokers: Brokers) -> None:
-    """The final ACK must enqueue the callback itself, without a later tick."""
-    harnesses = [brokers.new(f"w{number}") for number in range(3)]
-    callback = b'{"jid":"%s","jobtype":"t","args":[],"queue":"after","custom":{"takes_result":true}}'
-    for number in range(10):
-        group = Group(
-            f"g{number}", harnesses[0].now, success=callback % f"after{number}".encode(), collects_results=True
-        )
-        harnesses[0].store.open_group(group, harnesses[0].now)
-        jobs = [{"jid": f"{number}-{member}", "custom": {"bid": group.bid}} for member in range(6)]
-        assert harnesses[0].push_all(*jobs) == [None] * 6
-        harnesses[0].store.commit_group(group.bid, harnesses[0].now)
-        shares = [(harness, wait_for_jid(harness)) for harness in harnesses * 2]
-        with ThreadPoolExecutor() as pool:
-            for one in [pool.submit(harness.ack, jid, None, jid) for harness, jid in shares]:
-                one.result(SECONDS)
-        got = wait_for_job(harnesses[0], "after")
-        assert got["jid"] == f"after{number}" and got["args"] == [[f"{number}-{member}" for member in range(6)]]
-    assert harnesses[0].fetch("after") is None
 
 
 @pytest.mark.full

@@ -69,7 +69,7 @@ class TestPostgresStore(StoreContract):
         with mock.patch.object(ConnectionPool, "run", autospec=True, side_effect=ConnectionPool.run) as run:
             while client.requests:
                 dispatcher.execute(client, client.requests.popleft(), harness.now)
-        assert sum("fastcore.track(" in call.args[1] for call in run.call_args_list) == 1
+        assert sum("fastcore.job_status(" in call.args[1] for call in run.call_args_list) == 1
 
     def test_pipelined_pushes_share_one_transaction(self, harness: StoreHarness, server: PostgresServer) -> None:
         requests = deque(b'PUSH {"jid":"%d","jobtype":"t","args":[]}' % number for number in range(5))

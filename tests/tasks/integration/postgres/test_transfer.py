@@ -13,7 +13,6 @@ import pytest
 from fastcore.disk import SimDisk
 from fastcore_client._shared.job_options import Limit
 from fastcore_services.cli.main import main
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.database import RESTORED, Database, Moved
@@ -28,7 +27,6 @@ from tests.support.contracts.task_store.contract import StoreContract
 from tests.support.contracts.task_store.declared_schedules import declared, undeclared, worker
 from tests.support.contracts.task_store.harness import NOW, OpenStore, S, StoreHarness
 from tests.support.contracts.task_store.purge import push_backlog
-from tests.support.contracts.task_store.workflows import job
 from tests.support.postgres_server import PostgresServer
 from tests.tasks.support.broker_process import BrokerProcess
 
@@ -128,14 +126,6 @@ def fill(harness: StoreHarness) -> None:
     store.swap_idempotency_record("key", None, b"record", harness.now + 60 * S, harness.now)
     store.set_schedule(msgspec.structs.replace(undeclared("manual", 10), paused=True), harness.now)
     store.declare_schedules(worker(declared("tick", 40)), harness.now)
-    callback = job("t", jid="callback", custom={"takes_result": True})
-    store.open_group(Group("batch", harness.now, success=callback, collects_results=True), harness.now)
-    for jid in ("no result", "result"):
-        harness.push(jid, queue="batch", custom={"bid": "batch"})
-    harness.push("waiting member", custom={"bid": "batch"})
-    harness.fetch_jids("batch")
-    harness.ack("no result")
-    harness.ack("result", result=2)
     workflow_graphs.submit(harness, workflow_graphs.job("w1", queue="setup2"), workflow_graphs.job("w2", 0))
     harness.ack(harness.fetch_jid("setup2"), result="from w1")
     workflow_graphs.submit(harness, workflow_graphs.job("finished", queue="setup2"), id="old")
@@ -148,10 +138,10 @@ def observe(harness: StoreHarness) -> list[Any]:
     """Return what clients see of a filled store, and then while its jobs run."""
     store = harness.store
     queues = ("default", "setup", "paused", "slow", "rated", "tenants")
-    ids = ["z", "retrying", "dead", "done", "running", "cancelled", "callback", "w", "w1", "w2", "old"]
+    ids = ["z", "retrying", "dead", "done", "running", "cancelled", "w", "w1", "w2", "old"]
     counts = harness.counts()
     counts["ready"] += counts.pop("held_back", 0)  # In PostgreSQL, jobs are ready until a fetch finds their limit.
-    seen: list[Any] = [counts, store.schedules(), store.group("batch"), store.workflow("w", harness.now)]
+    seen: list[Any] = [counts, store.schedules(), store.workflow("w", harness.now)]
     seen += [msgspec.json.decode(msgspec.json.encode(store.track(id, harness.now))) for id in ids]
     seen += [store.finished(store.track(id, harness.now), harness.now) for id in (*ids, "slow1")]
     seen += [store.beat(harness.worker, harness.now), store.swap_idempotency_record("key", None, b"", 0, harness.now)]
@@ -160,8 +150,6 @@ def observe(harness: StoreHarness) -> list[Any]:
         {"jid": "u", "queue": "paused", "custom": {"unique_for": 1}},
     )
     seen += [refused and refused.code for refused in harness.push_all(*repeats)]
-    harness.push("late member", custom={"bid": "batch"})
-    store.commit_group("batch", harness.now)
     for step in range(5):
         for queue in queues:
             while (fetched := harness.fetch(queue)) is not None:

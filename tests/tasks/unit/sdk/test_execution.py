@@ -44,13 +44,13 @@ def to_wire(outcome: Any) -> dict[str, Any]:
 # --- outcomes ---
 
 
-def test_result_is_sent_to_the_broker_only_with_result_tracking_or_in_a_batch_or_workflow(app: App) -> None:
+def test_result_is_sent_to_the_broker_only_with_result_tracking_or_in_a_workflow(app: App) -> None:
     @app.task(name="add")
     def add(a: int, b: int) -> int:
         return a + b
 
     assert to_wire(execute(app, received("add", 1, 2))) == {"jid": "j1", "token": 7}
-    for custom in ({"track": 60}, {"bid": "b"}, {"workflow_id": "w"}):
+    for custom in ({"track": 60}, {"workflow_id": "w"}):
         assert to_wire(execute(app, received("add", 1, 2, custom=custom))) == {"jid": "j1", "token": 7, "result": 3}
 
 

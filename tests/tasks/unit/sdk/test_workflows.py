@@ -297,6 +297,11 @@ def test_workflow_beyond_a_limit_is_rejected_with_that_limit(step: Any) -> None:
         chain(step, step.job())
 
 
-def test_nested_faktory_batch_is_rejected(broker: Broker) -> None:
-    with pytest.raises(RejectedError, match=r"nested batches \(parent_bid\) are not supported"):
-        broker.call("BATCH", b'NEW {"parent_bid":"b-1"}')
+def test_faktory_batch_is_refused_with_the_alternative(broker: Broker) -> None:
+    with pytest.raises(RejectedError, match=r"batches are not supported; .* push a workflow"):
+        broker.call("BATCH", b'NEW {"success":{"jobtype":"t","args":[]}}')
+
+
+def test_id_of_a_faktory_batch_is_ordinary_data(broker: Broker) -> None:
+    broker.call("PUSH", b'{"jid":"a","jobtype":"t","args":[],"custom":{"bid":"b-1"}}')
+    assert b'"bid":"b-1"' in (broker.call("TRACK", b"JOB a") or b"")

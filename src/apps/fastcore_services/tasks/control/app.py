@@ -14,7 +14,6 @@ from fastcore_services.common.control.guard import data_plane_auth
 from fastcore_services.common.ui import pages
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control.backup import BackupViews
-from fastcore_services.tasks.control.batches import BatchViews
 from fastcore_services.tasks.control.idempotency import Idempotency
 from fastcore_services.tasks.control.job_actions import JobActionViews
 from fastcore_services.tasks.control.job_history import JobHistoryViews
@@ -28,7 +27,7 @@ from fastcore_services.tasks.control.workers import WorkerViews
 from fastcore_services.tasks.control.workflows import WorkflowViews
 from fastcore_services.tasks.store.interface import DATABASE_BLOCKED
 
-PRODUCER_PATHS = ("/jobs", "/workflows", "/batches", "/batches/{bid}/commit")
+PRODUCER_PATHS = ("/jobs", "/workflows")
 """The endpoints that applications use to enqueue jobs. Requests to them are not written to the audit log."""
 
 
@@ -44,7 +43,6 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         *WorkflowViews(access).endpoints,
         *WorkerViews(access).endpoints,
         *ScheduleViews(access).endpoints,
-        *BatchViews(access).endpoints,
         *StatisticsViews(service).endpoints,
         *pages.endpoints("tasks"),
     ]

@@ -140,7 +140,7 @@ class JobDetails(Struct, kw_only=True):
     reserve_until: str | UnsetType = UNSET
     """When the lease expires."""
     waits_for: str | UnsetType = UNSET
-    """For a later step of a workflow or a batch's callback: the id of the job or batch that it waits for."""
+    """For a later step of a workflow: the id of the job or workflow that it waits for."""
     workflow: str | UnsetType = UNSET
     """Id of the workflow that the job belongs to."""
     percent: int | UnsetType = UNSET

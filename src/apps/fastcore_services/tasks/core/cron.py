@@ -216,8 +216,6 @@ def _check_repeatable(job: Job) -> None:
             "a schedule's jobs must not have `custom.expires_at`, because all runs would share one expiry time; "
             "use `custom.expires_in`, in seconds"
         )
-    if options.bid:
-        raise InvalidJobError("a schedule's jobs must not have `custom.bid`, because a batch does not stay open")
     if job.is_workflow:
         plan = read_plan(job)
         if plan.chosen_ids:

@@ -75,21 +75,15 @@ def resolve_id_conflict(job: Job, existing: IdHolder | None, is_running: bool = 
         return RejectedError(
             ID_IN_USE, f"the id {job.jid} belongs to a workflow that runs or can be resumed; use another id"
         )
-    options = job.options
-    existing_options = existing.options if isinstance(existing, Job) else None
     existing_token = None
     if isinstance(existing, Receipt):
         existing_token = existing.token
-    elif existing_options is not None:
-        existing_token = existing_options.enqueue_token
-    if existing_token and existing_token == options.enqueue_token:
+    elif isinstance(existing, Job):
+        existing_token = existing.options.enqueue_token
+    if existing_token and existing_token == job.options.enqueue_token:
         return None
     if isinstance(existing, Job) and existing.died:
         return RejectedError(ID_IN_USE, f"job {job.jid} is dead; retry it, or delete it before you reuse its id")
-    if options.bid and (existing_options is None or existing_options.bid != options.bid):
-        return RejectedError(
-            ID_IN_USE, f"the id {job.jid} belongs to a job outside batch {options.bid}; use another id"
-        )
     if is_running and isinstance(existing, Job) and not _is_same(job, existing):
         return RejectedError(DUPLICATE, DIFFERENT_JOB_RUNNING)
     return RejectedError(DUPLICATE, "a job with this id exists or has recently succeeded")
@@ -102,15 +96,6 @@ def is_harmless(reply: str) -> bool:
     error caused by a different job that is running under the same ID.
     """
     return reply.startswith(DUPLICATE + " ") and not reply.endswith(DIFFERENT_JOB_RUNNING)
-
-
-def is_repeated_step(job: Job, existing: IdHolder) -> bool:
-    """Return whether `job`, a batch's callback, is a copy of the stored job `existing` and need not be enqueued.
-
-    Such a copy is created when the job that builds the batch runs twice. Members of batches and workflow steps are
-    never copies.
-    """
-    return isinstance(existing, Job) and _is_same(job, existing) and not job.options.bid and not job.workflow
 
 
 def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:

@@ -106,7 +106,7 @@ class Job(Struct, array_like=True, gc=False):
     custom: bytes = b""
     """The JSON text of the job's `custom` object (options and user metadata), without the outer braces."""
     linked: bool = False
-    """Whether ending the job must update other state, such as a batch or limit. Caches `Custom.is_linked`."""
+    """Whether ending the job must update other state, such as a workflow or limit. Caches `Custom.is_linked`."""
     expires: int | None = None
     unique: bytes = b""
     """Uniqueness key, or empty if the job is not unique."""
@@ -115,8 +115,8 @@ class Job(Struct, array_like=True, gc=False):
     """The number of crashes since the job last finished a new step."""
     failure: Failure | None = None
     died: int = 0
-    batch_position: int = 0
-    """Sort key of this job's result in the list that its batch's callback receives."""
+    unused: int = 0
+    """Keeps the later fields in their positions. Release 0.1.0 stored a job's position in its batch here."""
     workflow: str = ""
     step: int = 0
     """The id of the workflow that the job belongs to, if any, and the number of its step."""

@@ -118,7 +118,7 @@ class Lifecycle(ABC, Generic[S]):
 
     @abstractmethod
     def _add_step(self, job: Job) -> None:
-        """Store a new job that follows other jobs. If it is dead, it counts as a failed member of its batch."""
+        """Store a new job that follows other jobs. It may be dead."""
 
     @abstractmethod
     def _save(self, stored: S, state: str, run_at: int) -> None:
@@ -135,10 +135,6 @@ class Lifecycle(ABC, Generic[S]):
     @abstractmethod
     def _release_unique_key(self, job: Job) -> None:
         """Release the job's uniqueness lock, unless another job holds it by now."""
-
-    @abstractmethod
-    def _count_in_batch(self, stored: S, bid: str, result: bytes, ended: int, done: int) -> None:
-        """Add to the counters of the job's batch, and keep `result` if the batch collects results."""
 
     @abstractmethod
     def _save_receipt(self, jid: str, receipt: duplicates.Receipt) -> None: ...
@@ -381,8 +377,6 @@ class Lifecycle(ABC, Generic[S]):
             job.died = 0
             job.failures = 0
             job.crashes = 0
-            if job.linked:
-                self._end_in_batch(stored, job.options, ended=-1)  # The job is pending in its batch again.
             if job.workflow:
                 self.step_events.append(StepEvent(job, "active"))
         job.enqueued = self.now
@@ -396,22 +390,19 @@ class Lifecycle(ABC, Generic[S]):
         job.died = self.now
         self._save(stored, DEAD, self.now)
         if job.linked:
-            self._unlink(stored, job.options)
+            self._unlock(job, job.options)
             self.ended.append(job.jid)
         if job.workflow:
             self.step_events.append(StepEvent(job, "failed"))
 
-    # --- requests of workflows and batches; see `StepJobs` ---
+    # --- requests of workflows; see `StepJobs` ---
 
     def enqueue_step(self, job: Job) -> None:
-        """Enqueue a workflow step or a batch's callback, unless it is a copy of a stored job.
+        """Enqueue a workflow step.
 
         No client could receive an error, so a job that cannot be enqueued is stored as dead.
         """
-        existing = self._holder_of_id(job)
-        if existing is not None:
-            if duplicates.is_repeated_step(job, existing):
-                return
+        if self._holder_of_id(job) is not None:
             duplicates.dead_letter_under_new_id(job, "the id is in use", self.now)
         elif job.unique and (holder := self.unique_holder(job)):
             reason = f"could not be enqueued: the unique key is held by job {holder}"
@@ -452,12 +443,12 @@ class Lifecycle(ABC, Generic[S]):
         ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
         self.endings.append(ending)
         self.delete(stored)
-        # The rest updates what is linked to the job, such as its batch or workflow. A dead job did that when it died.
+        # The rest updates what is linked to the job, such as its workflow. A dead job did that when it died.
         if not job.linked or job.died:
             return
         options = job.options
         succeeded = outcome == "success"
-        self._unlink(stored, options, result, succeeded)
+        self._unlock(job, options)
         if outcome == "cancelled" and options.notify:
             self._enqueue_notice(job, "interrupted" if has_run else "cancelled")
         if job.workflow:
@@ -473,14 +464,7 @@ class Lifecycle(ABC, Generic[S]):
             self._save_status(job.jid, status, track_seconds)
             self.ended.append(job.jid)
 
-    def _unlink(self, stored: S, options: Custom, result: bytes = b"", succeeded: bool = False) -> None:
-        """Take a job that is deleted or dead out of its uniqueness lock and its batch."""
-        if stored.job.unique and options.unique_until != "end":  # Otherwise, the lock lasts for all of `unique_for`.
-            self._release_unique_key(stored.job)
-        self._end_in_batch(stored, options, result, done=int(succeeded))
-
-    def _end_in_batch(self, stored: S, options: Custom, result: bytes = b"", ended: int = 1, done: int = 0) -> None:
-        if options.bid:
-            self._count_in_batch(stored, options.bid, result, ended, done)
-            if ended > done:
-                self.ended.append(options.bid)
+    def _unlock(self, job: Job, options: Custom) -> None:
+        """Release the uniqueness lock of a job that is deleted or dead."""
+        if job.unique and options.unique_until != "end":  # Otherwise, the lock lasts for all of `unique_for`.
+            self._release_unique_key(job)

@@ -17,7 +17,6 @@ from fastcore_services.tasks.core.job import (
     Failure,
     InvalidJobError,
     Job,
-    build_job,
     read_job,
     to_json,
 )
@@ -71,7 +70,7 @@ def decode_job(jid: str, record: bytes) -> Job:
 
 
 def _repair_json(job: Job) -> None:
-    """Remove what is invalid. The valid options stay, so that the job still ends in its batch and frees its limit."""
+    """Remove what is invalid. The valid options stay, so that the job still records its end and frees its limit."""
     # If the JSON cannot be repaired, a substitute keeps this original text for the operator.
     damaged = b'{%b,"custom":{%b}}' % (job.members, job.custom)
     try:
@@ -100,14 +99,6 @@ def _replace_json(job: Job, damaged: bytes) -> None:
     text = damaged[:TEXT_BYTES_MAX].decode(errors="replace")
     job.jobtype = JOBTYPE
     job.members = to_json({"jid": job.jid, "jobtype": JOBTYPE, "queue": job.queue, "args": [text]})[1:-1]
-
-
-def build_callback(text: bytes, now: int) -> Job:
-    """Parse the callback job of a batch. If it is invalid, return a dead job instead."""
-    try:
-        return build_job(text, now)
-    except InvalidJobError as error:
-        return build_dead_job(None, text.decode(errors="replace"), str(error), now)
 
 
 def build_dead_job(jid: str | None, text: str, error: str, now: int) -> Job:

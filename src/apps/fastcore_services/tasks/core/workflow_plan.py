@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from fastcore_client._shared.job_options import DEFAULT_PRIORITY, Custom
 from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
-from fastcore_services.tasks.core.callbacks import encode_step
 from fastcore_services.tasks.core.job import DEFAULT_RETRIES, RESERVE_SECONDS, InvalidJobError, Job, read_job, to_json
 from fastcore_services.tasks.core.workflow_records import Definition, Step, Workflow
 
@@ -121,7 +120,11 @@ def step_job(definition: Definition, jid: str, workflow_id: str, argument: bytes
     custom.pop("enqueue_token", None)
     custom["workflow_id"] = Raw(to_json(workflow_id))
     members |= {"jid": Raw(to_json(jid)), "custom": Raw(to_json(custom))}
-    return encode_step(members, custom, argument)
+    if bytes(custom.get("takes_result", b"")) == b"true":
+        own_args = bytes(members["args"]).strip()[1:-1].strip()  # The array without its brackets.
+        separator = b"," if own_args else b""
+        members["args"] = Raw(b"[%b%b%b]" % (argument, separator, own_args))
+    return to_json(members)
 
 
 def _check_joins(steps: list[_WireStep]) -> None:
@@ -173,8 +176,8 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
         # An id that the producer has set overrides the generated one.
         job = read_job(to_json({"jid": new_jid(), **wire.job}), plan.workflow.created)
         options = job.options
-        if job.is_workflow or options.bid:
-            raise InvalidJobError("a step's job must not be a workflow, or have custom.bid")
+        if job.is_workflow:
+            raise InvalidJobError("a step's job must not be a workflow")
         # The job receives either the result of the step in `after`, or the failure of the step in `on_failure`.
         if options.takes_result and not after and wire.on_failure is None:
             raise InvalidJobError("custom.takes_result requires `after` or `on_failure`")

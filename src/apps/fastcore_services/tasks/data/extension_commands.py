@@ -1,4 +1,4 @@
-"""Commands beyond open-source Faktory: bulk fetch and report, cancellation, tracking, batches, cron and scaling."""
+"""Commands beyond open-source Faktory: bulk fetch and report, cancellation, tracking, workflows, cron and scaling."""
 
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Annotated
@@ -7,12 +7,10 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 
 from fastcore_client._shared.job_options import NAME_MAX, YEAR, Name
-from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
-from fastcore_services.tasks.core import callbacks
+from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
-from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, check_queue_names, read_job, to_json
+from fastcore_services.tasks.core.job import Checkpoint, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Done, Report, reject_result, result_too_large
 from fastcore_services.tasks.core.timestamps import parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker, cancellation_topic
@@ -82,15 +80,6 @@ class Scale(Struct, forbid_unknown_fields=True):
     queues: Annotated[tuple[str, ...], Meta(min_length=1, max_length=QUEUES_MAX)] = ("default",)
 
 
-class Batch(Struct):
-    """The payload of the BATCH NEW command: the description and callback jobs of a new batch of jobs."""
-
-    description: Annotated[str, Meta(max_length=1000)] | None = None
-    complete: Raw = Raw(b"")
-    success: Raw = Raw(b"")
-    parent_bid: str | None = None
-
-
 class WorkflowQuery(Struct):
     """The payload of the WORKFLOW GET command: a workflow's id, and the range of steps to describe."""
 
@@ -109,7 +98,6 @@ read_revocation = JsonReader(Revocation)
 read_jids = JsonReader(list[str])
 read_manifest = JsonReader(Manifest)
 read_members = JsonReader(dict[str, Raw])
-read_batch = JsonReader(Batch)
 read_schedule = JsonReader(Schedule)
 read_scale = JsonReader(Scale)
 
@@ -298,62 +286,15 @@ def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
     reply = protocol.bulk(to_json(track))
     if track.is_final:
         return reply
-    # A job that is not enqueued yet can also end through the job or batch that it waits for.
+    # A job that is not enqueued yet can also end through the job or workflow that it waits for.
     return DeferredReply(TRACK_SECONDS, poll, reply, ids=tuple({jid, track.waits_for or jid}))
 
 
 def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle the BATCH command, which manages a set of jobs whose completion is tracked together.
-
-    NEW creates a batch, COMMIT closes it to new jobs, OPEN reopens it, and STATUS returns its progress.
-    """
-    action, _, argument = rest.strip().partition(b" ")
-    bid = protocol.utf8(argument).decode().strip()
-    match action.upper():
-        case b"NEW":
-            group = new_group(read_batch(argument), now)
-            context.store.open_group(group, now)
-            return protocol.bulk(group.bid.encode())
-        case b"OPEN":
-            if context.store.group(bid) is None:
-                raise BadRequestError(f"no such batch: {bid}")
-            context.store.open_group(Group(bid, now), now)
-            return protocol.bulk(bid.encode())
-        case b"COMMIT":
-            context.store.commit_group(bid, now)
-            return OK
-        case b"STATUS":
-            found = context.store.group(bid)
-            if found is None:
-                raise BadRequestError(f"no such batch: {bid}")
-            return protocol.bulk(to_json(found.status()))
-    raise BadRequestError("BATCH subcommand must be NEW, OPEN, COMMIT or STATUS")
-
-
-def new_group(definition: Batch, now: int) -> Group:
-    """Create the `Group` that represents a new batch of jobs. Raises BadRequestError if a callback job is invalid."""
-    if definition.parent_bid:
-        raise BadRequestError(
-            "nested batches (parent_bid) are not supported; reopen the parent batch, or use a workflow"
-        )
-    group = Group(f"b-{new_jid()}", now, definition.description or "")
-    for name in ("complete", "success"):
-        callback = bytes(getattr(definition, name))
-        if callback in (b"", b"null"):
-            continue
-        try:
-            # Validate the callback now, with null in place of the results that it will receive.
-            job = read_job(callbacks.encode_callback(callback, b"null"), now)
-            if job.is_workflow:
-                raise InvalidJobError("a batch's callback must not be a workflow")
-            # This call only validates. If the JSON has `jid` twice, `read_job` sees only the last value, but
-            # `callback_id` also rejects an invalid earlier one.
-            callbacks.callback_id(callback)
-        except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
-            raise BadRequestError(f"{name}: {error}") from None
-        setattr(group, name, callback)
-        group.collects_results = group.collects_results or callbacks.takes_result(callback)
-    return group
+    """Refuse BATCH, a command of Faktory's commercial edition, with the alternative."""
+    raise BadRequestError(
+        "batches are not supported; to run a job after several others, push a workflow with a join (WORKFLOW PUSH)"
+    )
 
 
 def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:

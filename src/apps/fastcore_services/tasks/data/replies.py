@@ -28,7 +28,7 @@ class DeferredReply(Struct, frozen=True, eq=False):
     queues: tuple[str, ...] = ()
     """The queues that the blocked request fetches from. The request is retried when one of them gets a job."""
     ids: tuple[str, ...] = ()
-    """Ids of the jobs or batches that the blocked request waits for. The request is retried when one ends or fails."""
+    """Ids of the jobs or workflows that the blocked request waits for. The request is retried when one ends."""
     is_watch: bool = False
     """Whether the request waits for the connection's watched jobs. It times out as soon as another request arrives."""
 

@@ -45,7 +45,7 @@ class Watch:
         self.client = client
         self.audited_at = now
         self.jobs: dict[str, str] = {}
-        """Maps each job id to the id of the job or batch that it waits for, or to itself."""
+        """Maps each job id to the id of the job or workflow that it waits for, or to itself."""
         self.changed: dict[str, None] = {}
         """The jobs whose status must be looked up, in order."""
 
@@ -91,7 +91,7 @@ class Watches:
             del self._by_client[client]
 
     def notify(self, id: str) -> "set[ClientConnection]":
-        """Record that the job or batch `id` has ended, and return the connections that this concerns."""
+        """Record that the job or workflow `id` has ended, and return the connections that this concerns."""
         affected = self._by_id.get(id, ())
         for watch, jid in affected:
             watch.changed[jid] = None
@@ -122,7 +122,7 @@ class Watches:
                         watch.changed |= dict.fromkeys(jids[looked_up:])  # The next reply continues with these.
                         break
                     continue
-                # A job that is not enqueued yet can also end through the job or batch that it waits for.
+                # A job that is not enqueued yet can also end through the job or workflow that it waits for.
                 parent = status.waits_for or jid
                 if parent != watch.jobs[jid]:
                     self._unlink(watch, jid)

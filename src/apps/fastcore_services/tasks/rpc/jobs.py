@@ -74,8 +74,6 @@ def _options(job: Any) -> dict[str, Any]:
         fields["track"] = max(TRACK_SECONDS_MIN, to_whole_seconds(job.track))
     if job.takes_result:
         fields["takes_result"] = True
-    if job.batch:
-        fields["bid"] = job.batch
     return fields
 
 

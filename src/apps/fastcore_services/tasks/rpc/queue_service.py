@@ -44,18 +44,6 @@ class Track(Struct):
     workflow: str = ""
 
 
-class Batch(Struct):
-    """The status of a batch of jobs, as returned by the broker's BATCH STATUS command."""
-
-    total: int
-    pending: int
-    failed: int
-    created_at: str
-    description: str
-    complete_st: str
-    success_st: str
-
-
 def _push_text(job: Any, jid: str) -> bytes:
     """Encode a protobuf job as JSON for the broker's PUSH command.
 
@@ -152,40 +140,3 @@ class QueueService(WorkflowCalls):
         if not first.HasField("worker"):
             raise invalid("the first message must set `worker`, which identifies the worker that opens the Work stream")
         await WorkStream(self._broker.endpoint, first.worker, context).run(first, requests)
-
-    # --- batches ---
-
-    async def create_batch(self, request: Any) -> Any:
-        fields: dict[str, Any] = {"description": request.description}
-        for name in ("complete", "success"):
-            if request.HasField(name):
-                fields[name] = job_to_fields(getattr(request, name), getattr(request, name).id)
-        bid = await self._broker.request("BATCH", b"NEW " + to_json(fields))
-        return pb.CreateBatchResponse(id=bid.decode())
-
-    async def open_batch(self, request: Any) -> Any:
-        await self._status(request.id)  # This raises NOT_FOUND, so an error of OPEN means that the batch is over.
-        await self._broker.request("BATCH", b"OPEN " + request.id.encode(), default_reason=pb.REASON_OVER)
-        return pb.OpenBatchResponse()
-
-    async def commit_batch(self, request: Any) -> Any:
-        await self._broker.request("BATCH", b"COMMIT " + request.id.encode(), default_reason=pb.REASON_NOT_FOUND)
-        return pb.CommitBatchResponse()
-
-    async def get_batch(self, request: Any) -> Any:
-        batch = await self._status(request.id)
-        return pb.GetBatchResponse(
-            id=request.id,
-            description=batch.description,
-            created_at=to_timestamp(batch.created_at),
-            total=batch.total,
-            pending=batch.pending,
-            failed=batch.failed,
-            complete_enqueued=bool(batch.complete_st),
-            success_enqueued=bool(batch.success_st),
-        )
-
-    async def _status(self, bid: str) -> Batch:
-        return await self._broker.request_json(
-            Batch, "BATCH", b"STATUS " + bid.encode(), default_reason=pb.REASON_NOT_FOUND
-        )

@@ -23,7 +23,6 @@ from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.errors import RejectedError as RejectedError
 from fastcore_services.tasks.core.finished import FinishedJob, Outcome, Tracked
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.timestamps import format_time
@@ -48,11 +47,6 @@ DATABASE_BLOCKED = "a database statement has been blocked for about 10 seconds o
 
 def too_many_jobs(maximum: int) -> RejectedError:
     return RejectedError("FULL", f"the limit of {maximum} jobs has been reached (limits.jobs)")
-
-
-def cannot_reopen_batch(bid: str) -> RejectedError:
-    message = f"batch {bid} cannot be reopened: its callbacks have been pushed to their queues; create a new batch"
-    return RejectedError("ERR", message)
 
 
 class StoreRules(Struct, frozen=True, kw_only=True):
@@ -190,7 +184,7 @@ class Track(Struct, omit_defaults=True):
     reserve_until: str | None = None
     """When the lease expires. Like `wid` and `started_at`, it is set only for running jobs."""
     waits_for: str | None = None
-    """For a workflow step or callback that is not enqueued yet: the id of the job or batch that it waits for."""
+    """For a workflow step that is not enqueued yet: the id of the job or workflow that it waits for."""
     workflow: str | None = None
     """For a workflow or one of its steps: the workflow's id."""
 
@@ -202,23 +196,6 @@ class Track(Struct, omit_defaults=True):
         status.result = msgspec.Raw(record.result) if record.result else None
         status.failure = msgspec.json.decode(record.failure) if record.failure else None
         return status
-
-    @classmethod
-    def of_callback(cls, jid: str, parent: Group | None) -> "Track | None":
-        """Return the status of job `jid`, or None if it is not a pending callback of the batch `parent`.
-
-        The state is "pending", or "dead" if a member's failure keeps it from running, so that clients stop waiting.
-        """
-        if parent is None:
-            return None
-        needs_success = parent.pending_callbacks().get(jid)
-        if needs_success is None:
-            return None
-        has_failed_member = parent.ended > parent.done
-        if needs_success and has_failed_member:
-            failure = {"errtype": "BatchFailed", "message": f"a job of batch {parent.bid} is dead or was cancelled"}
-            return cls(jid, "dead", failure=failure, waits_for=parent.bid)
-        return cls(jid, "pending", waits_for=parent.bid)
 
     @property
     def is_deferred(self) -> bool:
@@ -283,7 +260,7 @@ class WorkflowPage(Struct):
 
 
 class JobStore(Protocol):
-    """Durable storage for jobs, leases, batches and schedules."""
+    """Durable storage for jobs, leases, workflows and schedules."""
 
     counters: QueueCounters
     schema: str | None
@@ -293,7 +270,7 @@ class JobStore(Protocol):
     on_change: Callable[[], None]
     """A callback that the store calls to wake waiting clients when a job may have become available or has ended."""
     ended: set[str]
-    """Ids of jobs that have just ended, and of batches in which a job has just failed.
+    """Ids of jobs and workflows that have just ended.
 
     The server wakes the clients that wait for these ids, and then removes the ids from the set.
     """
@@ -425,7 +402,7 @@ class JobStore(Protocol):
     def next_due(self, queues: Iterable[str], now: int) -> int | None:
         """Return the earliest time at which one of the queues may have a job to claim, or None."""
 
-    # --- progress, results, groups, schedules ---
+    # --- progress, results, schedules ---
 
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
@@ -443,21 +420,6 @@ class JobStore(Protocol):
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         """Yield the status of each job, in order. A caller that stops early saves the lookup of large statuses."""
-
-    def open_group(self, group: Group, now: int) -> None:
-        """Create a batch of jobs, or reopen one to add more.
-
-        Raises RejectedError if one of the batch's completion callbacks has already been enqueued.
-        """
-
-    def commit_group(self, bid: str, now: int) -> None:
-        """Mark the job batch with id `bid` as fully enqueued, so that its callbacks can run once its jobs have ended.
-
-        Raises RejectedError if the batch does not exist.
-        """
-
-    def group(self, bid: str) -> Group | None:
-        """Return the batch with this id, or None."""
 
     def set_schedule(self, schedule: Schedule, now: int, keep_pause: bool = False) -> None:
         """Create or replace a periodic job's schedule. With `keep_pause`, an existing one stays paused or active.
@@ -519,7 +481,7 @@ class JobStore(Protocol):
         """Delete queues and their waiting jobs. With `wildcard`, the name "*" selects all existing queues.
 
         This takes effect at once, however many jobs there are. If there are many, `tick` discards them later, and only
-        then do their batches and workflows continue.
+        then do their workflows continue.
         """
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:

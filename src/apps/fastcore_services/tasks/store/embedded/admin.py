@@ -7,7 +7,6 @@ from typing import Any, TypeVar
 from fastcore.jobindex import JobIndex
 from fastcore_client._shared.job_options import Limit
 from fastcore_client._shared.retry_backoff import Random
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.lifecycle import Lifecycle, StoredJob
 from fastcore_services.tasks.core.limits import Usage
@@ -15,7 +14,6 @@ from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store.embedded.database import (
     Database,
     QueueSettings,
-    decode_group,
     decode_tracked,
     encode,
 )
@@ -288,12 +286,8 @@ class AdminMixin(JobsMixin):
 
     # --- job status ---
 
-    def group(self, bid: str) -> Group | None:
-        packed = self._db.groups.get(bid.encode())
-        return None if packed is None else decode_group(packed)
-
     def track(self, jid: str, now: int) -> Track:
-        """Return the status of an id, which may belong to a job, a batch's pending callback, a step or a workflow."""
+        """Return the status of an id, which may belong to a job, a step or a workflow."""
         self._now = now
         stored = self._find(jid)
         packed = self._db.tracks.get(jid.encode())
@@ -303,9 +297,7 @@ class AdminMixin(JobsMixin):
             return track_stored(stored, status, reserved_until, now)
         if status is None or not status.is_final:  # A job that is not tracked can leave a progress record behind.
             status = Track(jid, "unknown")
-        bid = self._db.callbacks.get(jid.encode())
-        batch = self.group(bid.decode()) if bid else None
-        return self._track_in_workflows(Track.of_callback(jid, batch) or status)
+        return self._track_in_workflows(status)
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         return (self.track(jid, now) for jid in jids)

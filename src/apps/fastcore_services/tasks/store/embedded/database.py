@@ -10,9 +10,6 @@
 | idempotency | Idempotency-Key | its record |
 | tracks | jid | Tracked |
 | history | jid | its position, 8 bytes; FinishedJob |
-| callbacks | jid of a batch's callback | bid |
-| groups | bid | Group |
-| results | bid, 0, the member's position, 4 bytes | its result |
 | workflows | id | Workflow |
 | workflow_order | time of creation, 8 bytes; id | |
 | workflow_timers | the workflow's `wake_at`, 8 bytes; id | |
@@ -30,7 +27,7 @@
 | meta | "restored" | |
 | meta | "moved" | Moved |
 
-Records are msgpack, except for schedules, results, outputs and the history, which are JSON. Temporary records use the
+Records are msgpack, except for schedules, outputs and the history, which are JSON. Temporary records use the
 engine's TTLs.
 """
 
@@ -45,11 +42,10 @@ from msgspec import Struct
 from fastcore import lsm
 from fastcore.disk import Disk
 from fastcore_client._shared.job_options import Limit
-from fastcore_services.tasks.core import unreadable
+from fastcore_services.tasks.core import retired_batches, unreadable
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.duplicates import Receipt
 from fastcore_services.tasks.core.finished import Tracked
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Starts
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
@@ -109,7 +105,6 @@ encode = msgspec.msgpack.Encoder().encode
 decode_lease = msgspec.msgpack.Decoder(Lease).decode
 decode_tracked = msgspec.msgpack.Decoder(Tracked).decode
 decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
-decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_settings = msgspec.msgpack.Decoder(QueueSettings).decode
 decode_limit = msgspec.msgpack.Decoder(Limit).decode
 decode_starts = msgspec.msgpack.Decoder(tuple[Limit, Starts]).decode
@@ -146,11 +141,8 @@ class Database:
         self.dead = keyspace("dead")
         self.unique = keyspace("unique")
         self.tracks = keyspace("tracks")
-        self.groups = keyspace("groups")
-        self.results = keyspace("results")
         self.receipts = keyspace("receipts")
         self.idempotency = keyspace("idempotency")
-        self.callbacks = keyspace("callbacks")
         self.history = keyspace("history")
         self.workflows = keyspace("workflows")
         self.workflow_order = keyspace("workflow_order")
@@ -167,6 +159,29 @@ class Database:
         self.meta = keyspace("meta")
         self._is_full = False
         self._full_checked_at: int | None = None
+        try:
+            self._retire_batches(round(clock() * 1000))
+        except BaseException:
+            self.store.close()
+            raise
+
+    def _retire_batches(self, now: int) -> None:
+        """Dead-letter the pending callbacks of the batches that release 0.1.0 has left, and drop their keyspaces."""
+        names = self.store.keyspaces()
+        if "groups" in names:
+            for _, record in self.store.keyspace("groups").scan(fill_cache=False):
+                batch = self.store.write_batch()
+                for job in retired_batches.pending_callbacks(retired_batches.decode_batch(record), now):
+                    key = job.jid.encode()
+                    if key not in self.jobs:  # An interrupted start may have stored it already.
+                        batch.put(key, encode(job), keyspace=self.jobs)
+                        batch.put(job.died.to_bytes(8, "big") + key, b"", keyspace=self.dead)
+                if len(batch):
+                    self.write(batch, urgent=True)
+            self.sync()
+        for name in ("groups", "results", "callbacks"):
+            if name in names:
+                self.store.drop_keyspace(name)
 
     def is_full(self, now: int) -> bool:
         """Return whether the disk is full. The check is slow, so it runs only once per second or after a rejection."""
@@ -214,8 +229,8 @@ class Database:
         if isinstance(error, lsm.TooLargeError):
             return RejectedError(
                 "TOOLARGE",
-                "the embedded store writes at most 16 MB at once, which includes the results that a later step or "
-                "callback receives; store large data elsewhere and pass a reference to it",
+                "the embedded store writes at most 16 MB at once, which includes the results that a later step "
+                "receives; store large data elsewhere and pass a reference to it",
             )
         return StoreUnavailableError(str(error))
 

@@ -23,7 +23,6 @@ from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
 from fastcore_services.tasks.core.duplicates import too_many_receipts
 from fastcore_services.tasks.core.finished import Tracked, trimmed
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import RESERVED_OPTIONS, Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.core.lifecycle import WAITING, StoredJob
 from fastcore_services.tasks.core.reports import Done, Released, Report
@@ -42,7 +41,6 @@ from fastcore_services.tasks.store.interface import (
     RejectedError,
     StoreRules,
     StoreUnavailableError,
-    cannot_reopen_batch,
 )
 from fastcore_services.tasks.store.push import PushMixin, split_array
 from fastcore_services.tasks.store.schedules import SchedulesMixin
@@ -530,7 +528,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._next_tick = earliest_run(after.values())
         return before
 
-    # --- progress and groups ---
+    # --- progress ---
 
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
@@ -555,28 +553,6 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         self._db.write(batch, urgent=True)  # The step has had its effect, so it may use the reserve of a full disk.
         self._memory.leased_jobs.pop(jid, None)
         return jid in self._memory.leases
-
-    def open_group(self, group: Group, now: int) -> None:
-        """Create a batch, or reopen the one with this id. Raise RejectedError if its callbacks have been enqueued."""
-        old = self.group(group.bid)
-        if old is not None:
-            has_enqueued_callback = old.complete_state or old.success_state
-            if has_enqueued_callback:
-                raise cannot_reopen_batch(group.bid)
-            old.committed = False
-            group = old
-        txn = self._begin(now)
-        txn.save_group(group)
-        txn.commit()
-
-    def commit_group(self, bid: str, now: int) -> None:
-        group = self.group(bid)
-        if group is None:
-            raise RejectedError("ERR", f"no such batch: {bid}")
-        group.committed = True
-        txn = self._begin(now)
-        txn.save_group(group)
-        txn.commit()
 
     # --- lifecycle ---
 

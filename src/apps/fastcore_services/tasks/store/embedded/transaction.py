@@ -7,20 +7,16 @@ from functools import cached_property
 
 import msgspec
 
-from fastcore_client._shared.job_options import Custom
 from fastcore_client._shared.retry_backoff import Random
 from fastcore_client.job import DEAD_LETTER_SUFFIX
-from fastcore_services.tasks.core import callbacks, duplicates, limits
+from fastcore_services.tasks.core import duplicates, limits
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.finished import DetailsBudget, Tracked
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.lifecycle import DEAD, Lifecycle, StoredJob
-from fastcore_services.tasks.core.unreadable import build_callback
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.embedded.database import (
     Lease,
-    decode_group,
     decode_receipt,
     encode,
     encode_schedule,
@@ -33,7 +29,6 @@ from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 log = logging.getLogger("fastcore.tasks")
 
-GROUP_SECONDS = 30 * 86_400
 NOTIFIED_BYTES_MAX = 5_500_000
 """The largest job that gets a dead-letter notice. The notice repeats the job, and both must fit in one write. This
 admits any job under the default limits: 1 MiB, and 4 MiB of checkpoints."""
@@ -59,9 +54,7 @@ class Transaction(Lifecycle[StoredJob]):
         """Jobs to remove from the index of waiting jobs."""
         self._dead_lettered: dict[str, Job] = {}
         self.ended_leases: dict[str, Lease] = {}
-        self._groups: dict[str, Group] = {}
         self._unique_keys: dict[bytes, str] = {}
-        self._results: dict[bytes, bytes] = {}
         self._ticked: dict[str, Schedule] = {}
         """The schedules whose last run time has advanced."""
         self._dead = 0
@@ -90,7 +83,7 @@ class Transaction(Lifecycle[StoredJob]):
         """Enqueue a job. Return None on success, or a RejectedError with the reason.
 
         Args:
-            forced: Accept the job even if the store is full or its batch is closed. For jobs that the broker creates.
+            forced: Accept the job even if the store is full. For jobs that the broker creates.
         """
         memory = self._memory
         if job.is_workflow:
@@ -179,33 +172,20 @@ class Transaction(Lifecycle[StoredJob]):
         return stored.decode()
 
     def _link(self, job: Job, forced: bool) -> RejectedError | None:
-        """Take a new job's uniqueness lock and add it to its batch, or return why its options forbid accepting it."""
+        """Take a new job's uniqueness lock, or return why its options forbid accepting it."""
         options = job.options
         if options.uses_receipts and not forced and not self._memory.can_add_receipt(self.now):
             return duplicates.too_many_receipts(self._memory.rules.receipts_max)
-        group = self._group(options.bid) if options.bid else None
-        is_batch_open = group is not None and not group.committed
-        if options.bid and not forced and not is_batch_open:
-            return RejectedError("ERR", f"there is no open batch {options.bid}; create or reopen it before adding jobs")
         if job.unique:
             self._unique_keys[job.unique] = job.jid
             self._batch.put(job.unique, job.jid.encode(), ttl=options.unique_for, keyspace=self._db.unique)
-        self._join_batch(job, options)
         return None
 
-    def _join_batch(self, job: Job, options: Custom) -> None:
-        group = self._group(options.bid) if options.bid else None
-        if group is not None:
-            job.batch_position = group.total
-            group.total += 1
-
     def _add_step(self, job: Job) -> None:
-        """Store a workflow step or callback. One that cannot be admitted is dead, and fails in its batch."""
+        """Store a workflow step. One that cannot be admitted is dead."""
         if job.died or self.admit(job, forced=True) is not None:  # `admit` stores the job, or returns an error.
             job.died = self.now
-            self._join_batch(job, job.options)
             self._put_dead(job)
-            self._end_in_batch(StoredJob(job, DEAD, job.died), job.options)
             self.ended.append(job.jid)
 
     # --- state changes ---
@@ -276,7 +256,7 @@ class Transaction(Lifecycle[StoredJob]):
             started = encode((limit_state.limit, limit_state.usage.starts))
             self._batch.put(name.encode(), started, ttl=seconds, keyspace=self._db.starts)
 
-    # --- unique keys, results and batches ---
+    # --- unique keys and results ---
 
     def _save_receipt(self, jid: str, receipt: duplicates.Receipt) -> None:
         seconds = (receipt.until - self.now) / 1000
@@ -290,63 +270,6 @@ class Transaction(Lifecycle[StoredJob]):
         if (self._db.unique.get(job.unique) or b"").decode() == job.jid:
             self._batch.delete(job.unique, keyspace=self._db.unique)
             self._unique_keys[job.unique] = ""
-
-    def _group(self, bid: str) -> Group | None:
-        """Return this transaction's copy of a batch, or None if there is none. The commit writes the copy back."""
-        if bid in self._groups:
-            return self._groups[bid]
-        packed = self._db.groups.get(bid.encode())
-        if packed is None:
-            return None
-        group = decode_group(packed)
-        self._groups[bid] = group
-        return group
-
-    def save_group(self, group: Group) -> None:
-        """Store the state of a batch of jobs.
-
-        The IDs of its callback jobs are indexed too, so that clients can query their status before they are enqueued.
-        """
-        self._groups[group.bid] = group
-        for jid in group.pending_callbacks():
-            self._batch.put(jid.encode(), group.bid.encode(), ttl=GROUP_SECONDS, keyspace=self._db.callbacks)
-
-    def _count_in_batch(self, stored: StoredJob, bid: str, result: bytes, ended: int, done: int) -> None:
-        """Add to the counters of the batch `bid`, and keep `result` under the job's position if it collects them."""
-        group = self._group(bid)
-        if group is None:
-            return
-        group.ended += ended
-        group.done += done
-        if result and group.collects_results:
-            key = bid.encode() + b"\0" + stored.job.batch_position.to_bytes(4, "big")
-            self._results[key] = result
-            self._batch.put(key, result, ttl=GROUP_SECONDS, keyspace=self._db.results)
-
-    def _finalize_groups(self) -> None:
-        """Enqueue the callbacks that have become due, and write the batches that this transaction has used."""
-        has_enqueued = True
-        # A callback can belong to another batch, and complete it by being stored as dead. Repeat until none is due.
-        while has_enqueued:
-            has_enqueued = False
-            for group in list(self._groups.values()):
-                for callback_json in group.callbacks():
-                    has_enqueued = True
-                    callback = callbacks.encode_callback(callback_json, self._collect_results(group))
-                    self.enqueue_step(build_callback(callback, self.now))
-        for bid, group in self._groups.items():
-            self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._db.groups)
-
-    def _collect_results(self, group: Group) -> bytes:
-        """Return the results of a batch's jobs as a JSON array, with null for each job that has no result."""
-        if not group.collects_results:
-            return b"null"
-        prefix = group.bid.encode() + b"\0"
-        found = dict(self._db.results.scan(prefix=prefix))
-        # This transaction's own results are not in the database yet.
-        found |= {key: result for key, result in self._results.items() if key.startswith(prefix)}
-        results = [found.get(prefix + position.to_bytes(4, "big"), b"null") for position in range(group.total)]
-        return msgspec.json.encode([msgspec.Raw(result) for result in results])
 
     # --- workflows ---
 
@@ -397,8 +320,6 @@ class Transaction(Lifecycle[StoredJob]):
 
     def _commit(self) -> list[str]:
         """Write the batch, then apply the changes to memory. Return the ids of the workflows that have a backlog."""
-        if self._groups:
-            self._finalize_groups()
         backlogged = []
         if self.step_events or self._workflows is not None:
             backlogged = self._write_workflows()

@@ -25,12 +25,12 @@ from fastcore_services.tasks.store.interface import (
     too_many_jobs,
 )
 from fastcore_services.tasks.store.jobs import JobsMixin, track_stored
-from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Committer, decode_group
+from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCount
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, PARKED, UNPARKED_EARLY, page
+from fastcore_services.tasks.store.postgres.pagination import PARKED, UNPARKED_EARLY, page
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.rows import (
@@ -53,12 +53,11 @@ _decode_track = msgspec.json.Decoder(Track).decode
 
 TRACK_BYTES = 1 << 20  # A query for several statuses ends with the one that makes its result larger than this.
 _TRACK_SELECT = (
-    "SELECT (track_row).status, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, j.*, g.* FROM "
+    "SELECT (track_row).status, (track_row).ended, lease_until, in_inbox OR step_in_inbox, in_workflow, j.* FROM "
 )
 _TRACK_JOINS = (
-    " wanted, fastcore.track(wanted.jid, %s), fastcore.locate_in_workflows(wanted.jid),"  # noqa: S608
-    " LATERAL (SELECT " + COLUMNS + " FROM (SELECT (job_row).*) r) j,"
-    " LATERAL (SELECT " + GROUP_COLUMNS + " FROM (SELECT (parent_group).*) r) g"
+    " wanted, fastcore.job_status(wanted.jid, %s), fastcore.locate_in_workflows(wanted.jid),"  # noqa: S608
+    " LATERAL (SELECT " + COLUMNS + " FROM (SELECT (job_row).*) r) j"
 )
 TRACK_ONE = _TRACK_SELECT + "(SELECT %s::text AS jid)" + _TRACK_JOINS
 TRACK_MANY = (
@@ -234,8 +233,7 @@ class AdminMixin(JobsMixin):
             "WITH flushed AS (SELECT fastcore.flush(), fastcore.flush_workflows())"
             " UPDATE fastcore.last_flush SET job_id = nextval('fastcore.arrivals') FROM flushed"
         )
-        # Each WITH clause lets one statement empty two tables.
-        self._db.run("WITH cleared AS (DELETE FROM fastcore.history) DELETE FROM fastcore.callbacks")
+        self._db.run("DELETE FROM fastcore.history")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._delete_queue_settings(self._resolve_queues(["*"]))
 
@@ -287,25 +285,17 @@ class AdminMixin(JobsMixin):
     def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:
         """Build the status of `jid` from a row of TRACK_ONE or TRACK_MANY.
 
-        The id is that of a stored job, of one that waits for its import, of a batch's pending callback, or of an ended
-        job, in that order of precedence. It may also belong to a workflow.
+        The id is that of a stored job, of one that waits for its import, or of an ended job, in that order of
+        precedence. It may also belong to a workflow.
         """
-        status_json, has_ended, lease_until, in_inbox, in_workflow, *columns = found
-        job_columns = tuple(columns[:COLUMN_COUNT])
-        group_columns = tuple(columns[COLUMN_COUNT:])
-        # The first column of the job or the batch is null if there is none with this id.
-        has_job = job_columns[0] is not None
-        has_group = bool(group_columns[0])
-        if has_job:
-            row = decode_row(job_columns)
+        status_json, has_ended, lease_until, in_inbox, in_workflow, *job_columns = found
+        if job_columns[0] is not None:  # The first column is null if no job has this id.
+            row = decode_row(tuple(job_columns))
             stored_status = None if status_json is None else _decode_track(status_json)
             return track_stored(row, stored_status, lease_until or row.reserved_until, now)
         if in_inbox:
             return Track(jid, "pending")
-        parent = decode_group(group_columns) if has_group else None
-        status = Track.of_callback(jid, parent)
-        if status is None:
-            status = _decode_track(status_json) if has_ended else Track(jid, "unknown")
+        status = _decode_track(status_json) if has_ended else Track(jid, "unknown")
         return self._track_in_workflows(status) if in_workflow else status
 
     def _is_held_back(self, job: Job, now: int) -> bool:

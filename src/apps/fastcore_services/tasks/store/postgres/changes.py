@@ -1,4 +1,4 @@
-"""Conditional changes to jobs, batched into calls of the SQL function `fastcore.change`."""
+"""Conditional changes to jobs, batched into calls of the SQL function `fastcore.apply_change`."""
 
 from collections.abc import Sequence
 from itertools import compress
@@ -67,23 +67,19 @@ class Push(Struct, omit_defaults=True):
 class Change(Struct):
     """A set of job store updates that PostgreSQL applies atomically.
 
-    Each field is a parameter of the SQL function `fastcore.change`, which documents it.
+    Each field is a parameter of the SQL function `fastcore.apply_change`, which documents it.
     """
 
     terms: list[dict[str, Any]] = []
     ticks: list[dict[str, Any]] = []
     starts: list[dict[str, Any]] = []
-    closed_batches: list[dict[str, Any]] = []
     imported: list[dict[str, Any]] = []
     inbox_snapshot: list[str] = []
-    results: list[dict[str, Any]] = []
     ends: list[End] = []
     moves: list[Move] = []
     released_keys: list[dict[str, Any]] = []
-    counts: list[dict[str, Any]] = []
     rules: list[dict[str, Any]] = []
     uniques: list[dict[str, Any]] = []
-    members: list[dict[str, Any]] = []
     guards: list[dict[str, Any]] = []
     pushes: list[Push] = []
     steps: list[str] = []
@@ -97,36 +93,27 @@ class Change(Struct):
     reserved_ids: list[str] = []
     """The ids of new workflows, which must still belong to no job."""
 
-    def names(self) -> tuple[set[str], set[str]]:
-        """Return identifiers of the database rows that this change uses, as two sets: (exclusive, shared).
-
-        As with read-write locks, two changes conflict if both use a row and at least one needs it exclusively.
-        Conflicting changes are not merged into one transaction.
-        """
+    def names(self) -> set[str]:
+        """Return identifiers of the rows that this change uses. Changes that share one are not merged."""
         # This method runs for every request. It uses plain loops, which are faster than generators on empty lists.
-        exclusive = {"term"} if self.terms else set()
+        names = {"term"} if self.terms else set()
         # Reserve the id of every job that is ended, moved or inserted. Two inserts with the same id must not be merged,
         # because the database reports a duplicate only by id, which would not show which insert failed.
         for jobs in (self.ends, self.moves, self.pushes):
             for job in jobs:
-                exclusive.add(job.jid)
-        exclusive.update(self.reserved_ids)
+                names.add(job.jid)
+        names.update(self.reserved_ids)
         for jid in self.steps:
-            exclusive.add(f"id {jid}")
+            names.add(f"id {jid}")
         for tick in self.ticks:
-            exclusive.add(f"tick {tick['name']}")
+            names.add(f"tick {tick['name']}")
         for start in self.starts:
-            exclusive.add(f"limit {start['name']}")
-        for batch in self.closed_batches:
-            exclusive.add(f"group {batch['bid']}")
+            names.add(f"limit {start['name']}")
         for workflow in self.workflows:
-            exclusive.add(f"workflow {workflow['id']}")
+            names.add(f"workflow {workflow['id']}")
         for row in self.imported:
-            exclusive.add(f"inbox {row['id']}")
-        shared = set()
-        for count in self.counts:
-            shared.add(f"group {count['bid']}")
-        return exclusive, shared - exclusive
+            names.add(f"inbox {row['id']}")
+        return names
 
     @property
     def size(self) -> int:
@@ -144,7 +131,7 @@ class Change(Struct):
 
 SECTIONS: tuple[LiteralString, ...] = Change.__struct_fields__
 CHANGE_PARAMETERS = SECTIONS[:-4]
-"""The sections that `fastcore.change` takes. The last four go to other SQL functions."""
+"""The sections that `fastcore.apply_change` takes. The last four go to other SQL functions."""
 
 
 class Outcome(Struct):
@@ -175,32 +162,21 @@ class ChangeWriter:
         remaining = dict(enumerate(changes))
         while remaining:
             merged = Change()
-            exclusive = set[str]()
-            shared = set[str]()
+            used = set[str]()
             included = []
             size = 0
             for index, change in remaining.items():
-                change_exclusive, change_shared = change.names()
+                names = change.names()
                 # Changes to the same job need separate transactions, so that the second sees the first's effect.
-                is_free = (
-                    exclusive.isdisjoint(change_exclusive)
-                    and exclusive.isdisjoint(change_shared)
-                    and shared.isdisjoint(change_exclusive)
-                )
-                if is_free and size < BATCH_BYTES_MAX:
-                    exclusive |= change_exclusive
-                    shared |= change_shared
+                if used.isdisjoint(names) and size < BATCH_BYTES_MAX:
+                    used |= names
                     merged.add(change)
                     included.append(index)
                     size += change.size
             try:
                 outcome = self._send_guarded(merged)
             except ConflictError as conflict:
-                conflicting = []
-                for index in included:
-                    change_exclusive, change_shared = remaining[index].names()
-                    if not conflict.names.isdisjoint(change_exclusive | change_shared):
-                        conflicting.append(index)
+                conflicting = [index for index in included if conflict.names & remaining[index].names()]
                 # The changes that the conflict does not name stay in `remaining`, and are sent again. If it names none,
                 # all fail, so that the loop ends.
                 for index in conflicting or included:
@@ -248,9 +224,8 @@ class ChangeWriter:
             expected = {end.jid: f"{end.expected}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])
-        for entries, field in ((change.tracks, "status"), (change.results, "result")):
-            for entry in entries:
-                entry[field] = self._db.storable_json(entry[field])
+        for track in change.tracks:
+            track["status"] = self._db.storable_json(track["status"])
         sections = [(name, getattr(change, name)) for name in used_sections if name in CHANGE_PARAMETERS]
         if not sections and not change.workflows:
             return Outcome({}, [])
@@ -268,12 +243,12 @@ class ChangeWriter:
 
 
 def _build_statement(change: Change, sections: list[tuple[LiteralString, Any]]) -> tuple[LiteralString, list[Any]]:
-    """Return the statement that applies `change`, and its values. `sections` are the arguments of fastcore.change."""
+    """Return the statement that applies `change`, and its values. `sections` are the arguments of fastcore.apply_change."""
     parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
-    statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
+    statement: LiteralString = "SELECT c.* FROM fastcore.apply_change(" + parameters + ") c"  # noqa: S608
     values = [section for _, section in sections]
     if change.workflows:
-        # Each further function takes `c.refused`, which also makes it run after `fastcore.change`.
+        # Each further function takes `c.refused`, which also makes it run after `fastcore.apply_change`.
         statement += ", fastcore.change_workflows(%s, %s, c.refused)"
         values += [change.workflows, change.step_records]
     if unguarded := _unguarded(change):
@@ -299,6 +274,4 @@ def _unguarded(change: Change) -> list[str]:
 def _refusal(jid: str, code: str, holder: str) -> RejectedError:
     if code == ID_TAKEN:
         return RejectedError(code, "the id is in use")
-    if code == "NOTUNIQUE":
-        return RejectedError(code, f"job is not unique: the unique key is held by job {holder}")
-    return RejectedError(code, f"there is no open batch {holder}; create or reopen it before adding jobs")
+    return RejectedError(code, f"job is not unique: the unique key is held by job {holder}")

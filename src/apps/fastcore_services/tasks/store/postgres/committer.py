@@ -1,4 +1,4 @@
-"""Commits transactions and handles their effects: batch callbacks, freed limit capacity and worker wake-ups."""
+"""Commits transactions and handles their effects: workflow steps, freed limit capacity and worker wake-ups."""
 
 import contextlib
 import threading
@@ -7,38 +7,22 @@ from functools import partial
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
-import msgspec
-
 from fastcore_client._shared.retry_backoff import Random
-from fastcore_services.tasks.core.callbacks import encode_callback
-from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.unreadable import build_callback
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.history import JobHistory
-from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
+from fastcore_services.tasks.store.interface import StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.changes import ChangeWriter, Outcome
 from fastcore_services.tasks.store.postgres.history import HistoryTable
 from fastcore_services.tasks.store.postgres.ids import JobIds
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
-from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
-GROUP_COLUMNS = "record, total, ended, done, committed, complete_state, success_state"
-
 T = TypeVar("T")
-
-_decode_group = msgspec.msgpack.Decoder(Group).decode
-
-
-def decode_group(row: Row) -> Group:
-    """Convert a database row with the columns GROUP_COLUMNS to a `Group`, which represents a batch of jobs."""
-    group = _decode_group(row[0])
-    _, group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state = row
-    return group
 
 
 def _create_workflows(txn: Transaction, changes: WorkflowChanges) -> None:
@@ -80,13 +64,13 @@ class Committer:
         self._workflow_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
         """Serializes this broker's changes to each workflow, so that they conflict only with those of other brokers."""
         self.ended: set[str] = set()
-        """Ids of the jobs that have ended and the batches that have failed. The server wakes their waiting clients."""
+        """Ids of the jobs and workflows that have ended. The server wakes their waiting clients."""
 
     def begin(self, now: int) -> Transaction:
         return Transaction(self._lanes, self._rules, now, self._rng, self.ids)
 
-    def commit(self, txn: Transaction, closed: str = "") -> Outcome:
-        """Commit a transaction atomically. If `closed` is a batch id, also close that batch to new jobs.
+    def commit(self, txn: Transaction) -> Outcome:
+        """Commit a transaction atomically.
 
         Raises:
             ConflictError: The affected rows were modified concurrently. The caller must reread them and retry.
@@ -95,38 +79,16 @@ class Committer:
             ids = {event.job.workflow for event in txn.step_events}
             outcome, _ = self._commit_workflows(txn, ids, partial(_create_workflows, txn))
             return outcome
-        return self._commit(txn, closed)
+        return self._commit(txn)
 
-    def _commit(self, txn: Transaction, closed: str = "") -> Outcome:
-        """Commit `txn`, together with the callbacks of the batches that it completes.
-
-        `closed` is the id of a batch that the transaction closes, if any. Raises ConflictError unless every conflict is
-        one that another attempt can resolve: a batch's, or that of a callback's id.
-        """
-        finishing_batches = {closed} if closed else set[str]()
-        while True:
-            extended = self._with_callbacks(txn, finishing_batches, closed) if finishing_batches else txn
-            try:
-                outcome = self._changes.apply(extended.change)
-                break
-            except ConflictError as conflict:
-                conflicting_batches = {
-                    name.removeprefix("group ") for name in conflict.names if name.startswith("group ")
-                }
-                # The callbacks are the pushes that `_with_callbacks` has appended.
-                callback_names = {push.jid for push in extended.change.pushes[len(txn.change.pushes) :]}
-                # The name "id JID" means that a step's id is in use. The next attempt looks up what holds it.
-                self.ids.suspected.update(jid for jid in extended.change.steps if f"id {jid}" in conflict.names)
-                # A conflict can name a callback in either form. Any name that is neither a callback nor a batch is a
-                # conflict that only the caller can resolve.
-                callback_names |= {f"id {jid}" for jid in callback_names}
-                resolvable_count = len(conflicting_batches) + len(callback_names & conflict.names)
-                if resolvable_count < len(conflict.names):
-                    raise
-                # The transaction may end the last job of each such batch. A batch's callback job must be
-                # enqueued in the transaction that completes the batch, so add the callbacks on the next attempt.
-                finishing_batches |= conflicting_batches
-        self._after_commit(extended, outcome)
+    def _commit(self, txn: Transaction) -> Outcome:
+        try:
+            outcome = self._changes.apply(txn.change)
+        except ConflictError as conflict:
+            # The name "id JID" means that a step's id is in use. The next attempt looks up what holds it.
+            self.ids.suspected.update(jid for jid in txn.change.steps if f"id {jid}" in conflict.names)
+            raise
+        self._after_commit(txn, outcome)
         return outcome
 
     def try_commit(self, txn: Transaction) -> bool:
@@ -199,55 +161,9 @@ class Committer:
                         extended.ended += run.ended
                     outcome = self._commit(extended)
                 except ConflictError as conflict:
-                    exclusive, _ = txn.change.names()
-                    has_own_rows_conflict = not conflict.names.isdisjoint(exclusive)
+                    has_own_rows_conflict = not conflict.names.isdisjoint(txn.change.names())
                     if has_own_rows_conflict:
                         raise
                 else:
                     backlogged = [id for id, run in changes.runs.items() if run.workflow.backlog]
                     return outcome, result, backlogged
-
-    # --- groups ---
-
-    def group(self, bid: str) -> Group | None:
-        rows = self._db.run("SELECT " + GROUP_COLUMNS + " FROM fastcore.groups WHERE bid = %s", (bid,))  # noqa: S608
-        return decode_group(rows[0]) if rows else None
-
-    def _with_callbacks(self, txn: Transaction, groups: set[str], closed: str) -> Transaction:
-        """Return a copy of `txn` that also enqueues the callback jobs of the batches that `txn` completes.
-
-        `groups` has the ids of the batches to check. `closed` is the id of a batch being closed to new jobs, or "".
-        """
-        extended = txn.copy()
-        for bid in groups:
-            group = self.group(bid)
-            if group is None:
-                raise RejectedError("ERR", f"no such batch: {bid}")
-            # The commit fails unless the batch's row still has these values, so each callback is enqueued once.
-            expected = [str(number) for number in (group.total, group.ended, group.done)]
-            expected += [group.complete_state, group.success_state]
-            # Apply the transaction to this copy of the batch, to see which callbacks it makes due.
-            group.committed = group.committed or bid == closed
-            group.total += sum(member["bid"] == bid for member in txn.change.members)
-            for count in txn.change.counts:
-                if count["bid"] == bid:
-                    group.ended += count["ended"]
-                    group.done += count["done"]
-            # `callbacks` also marks them as enqueued in `group`, which changes the two states below.
-            for text in group.callbacks():
-                callback = encode_callback(text, self._collect_results(group, txn))
-                extended.enqueue_step(build_callback(callback, txn.now))
-            states = {"complete": group.complete_state, "success": group.success_state}
-            extended.change.closed_batches.append({"bid": bid, "expected": expected, **states})
-        return extended
-
-    def _collect_results(self, group: Group, txn: Transaction) -> bytes:
-        """Return the results of a batch's jobs as a JSON array, in the order in which the jobs were enqueued."""
-        if not group.collects_results:
-            return b"null"
-        results: dict[int, str] = dict(
-            self._db.run("SELECT member, result FROM fastcore.results WHERE bid = %s", (group.bid,))
-        )
-        # This transaction's own results are not in the database yet.
-        results |= {entry["member"]: entry["result"] for entry in txn.change.results if entry["bid"] == group.bid}
-        return f"[{','.join(results[member] for member in sorted(results))}]".encode()

@@ -5,14 +5,13 @@ from collections.abc import Sequence
 
 import msgspec
 
-from fastcore_client._shared.job_options import Custom
 from fastcore_services.tasks.core.duplicates import IdHolder, Receipt, resolve_id_conflict
 from fastcore_services.tasks.core.job import Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.job_counts import count_interval
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow, storable
+from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow, limit_name, storable
 
 PRUNE_MAX = 10_000  # Maximum number of expired records that one cleanup statement deletes.
 CANCEL_RECEIPT_PREFIX = "cancel\t"
@@ -76,22 +75,18 @@ class JobIds:
         rows = self._db.run("SELECT jid FROM fastcore.unique_keys WHERE key = %s AND until > %s", (key, now))
         return rows[0][0] if rows else ""
 
-    def check_keys(self, job: Job, options: Custom | None) -> None:
-        """Raise RejectedError if the database cannot store the fairness key, limit key or batch id of `job`."""
-        keys = storable(job.fairness_key)
-        if options is not None:
-            keys += "".join(_keys_by_option(options).values())
-        self._db.check_storable(keys)
+    def check_keys(self, job: Job) -> None:
+        """Raise RejectedError if the database cannot store the fairness key or the limit key of `job`."""
+        self._db.check_storable(storable(job.fairness_key) + (limit_name(job) or ""))
 
-    def remove_unstorable_options(self, job: Job) -> None:
-        """Remove the batch and the limit from `job` if the database cannot store their names."""
-        for option, key in _keys_by_option(job.options).items():
-            try:
-                self._db.check_storable(key)
-            except RejectedError:
-                custom = msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, msgspec.Raw])
-                del custom[option]
-                job.custom = to_json(custom)[1:-1]  # `custom` is stored without its braces.
+    def remove_unstorable_limit(self, job: Job) -> None:
+        """Remove the limit from `job` if the database cannot store its key."""
+        try:
+            self._db.check_storable(limit_name(job) or "")
+        except RejectedError:
+            custom = msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, msgspec.Raw])
+            del custom["limit"]
+            job.custom = to_json(custom)[1:-1]  # `custom` is stored without its braces.
 
     def reject_new(self, jobs: Sequence[Job], error: RejectedError, now: int) -> dict[str, RejectedError | None]:
         """Return the replies, by job id, to a request to enqueue `jobs` in a store that is full.
@@ -158,11 +153,6 @@ class JobIds:
     def prune(self, now: int) -> bool:
         """Delete a batch of expired deduplication and Idempotency-Key records. Return whether more may remain."""
         return max(len(self._db.run(query, {"now": now, "max_rows": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
-
-
-def _keys_by_option(options: Custom) -> dict[str, str]:
-    limit_key = "" if options.limit is None else storable(options.limit.key)
-    return {"bid": storable(options.bid or ""), "limit": limit_key}
 
 
 _COUNT = (

@@ -4,7 +4,7 @@ from typing import LiteralString
 
 from fastcore_services.tasks.core.duplicates import DUPLICATE, dead_letter_under_new_id
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
-from fastcore_services.tasks.core.unreadable import build_dead_job, mark_dead
+from fastcore_services.tasks.core.unreadable import build_dead_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
@@ -12,7 +12,6 @@ from fastcore_services.tasks.store.postgres.ids import Holder, JobIds
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
 from fastcore_services.tasks.store.postgres.purges import Purges
-from fastcore_services.tasks.store.postgres.rows import storable
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.trace_log import log_pushed
 
@@ -112,13 +111,6 @@ class Inbox:
         # type saves parsing the other jobs, and `&&` tests whether two arrays overlap.
         self._move_matching("strpos(job, '.workflow\"') > 0 AND fastcore.workflow_jids(job) && %s::text[]", jids, now)
 
-    def import_batch_members(self, bid: str, now: int) -> None:
-        """Move the jobs that applications added to batch `bid` through SQL from the `inbox` table to their queues.
-
-        Call this before closing the batch, because a closed batch rejects new jobs.
-        """
-        self._move_matching("strpos(job, %s) > 0", storable(f'"{bid}"'), now)
-
     def _move_matching(self, condition: LiteralString, value: object, now: int) -> None:
         query = "SELECT " + _COLUMNS + " FROM fastcore.inbox WHERE " + condition + _IN_ORDER + " LIMIT %s"  # noqa: S608
         while rows := self._db.run(query, (value, BATCH_JOBS)):
@@ -195,10 +187,6 @@ def _dead_letter(job: Job, holder: Holder | None, now: int) -> bool:
     Args:
         holder: The existing record with the same id, if there is one.
     """
-    # No other job has this id, so the insert must have been refused because of the job's batch.
-    if holder is None and not job.died and job.options.bid:
-        mark_dead(job, f"there is no open batch {job.options.bid}", now)
-        return True
     reply = JobIds.resolve_conflict(job, holder)
     if reply is None or reply.code == DUPLICATE:
         return False

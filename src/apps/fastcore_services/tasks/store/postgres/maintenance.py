@@ -153,7 +153,6 @@ class Maintenance:
         """Delete expired records and old dead jobs. Return whether more may remain."""
         self._committer.history_table.write([], now)  # An empty write deletes the expired history.
         self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
-        self._db.run("DELETE FROM fastcore.callbacks WHERE until <= %s", (now,))
         rows = self._db.run(
             # For a dead job ('d'), `run_at` is the time of death.
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608

@@ -24,7 +24,7 @@ class Purges:
 
     def start(self, queues: list[str], now: int) -> None:
         """Delete the queues' waiting jobs. If they are many, leave the work to `clean_up`."""
-        # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
+        # Deleting a job can enqueue a workflow step in one of the queues, so repeat until they are empty.
         while rows := self._db.run(_WAITING, (queues, None, PURGE_CHUNK + 1)):
             if len(rows) > PURGE_CHUNK:
                 self._db.run("SELECT fastcore.start_purge(%s, %s)", (queues, now))

@@ -20,7 +20,6 @@ from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.duplicates import resolve_id_conflict, too_many_receipts
-from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.reports import Done, JobReport, Report
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
@@ -31,7 +30,6 @@ from fastcore_services.tasks.store.interface import (
     StoreUnavailableError,
     Track,
     WorkflowInfo,
-    cannot_reopen_batch,
     too_many_jobs,
 )
 from fastcore_services.tasks.store.postgres.admin import AdminMixin
@@ -45,7 +43,8 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.option_rules import store_option_rules
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job, storable
+from fastcore_services.tasks.store.postgres.retired_batches import retire_batches
+from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.postgres.sessions import check_accepted
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
@@ -65,7 +64,6 @@ AWAITED_MS = 10_000
 RETRY_MS = 250
 """Milliseconds before periodic maintenance (`tick`) is retried after a failure."""
 PROGRESS_MS = 86_400_000
-GROUP_MS = 30 * 86_400_000
 
 Replies = dict[str, RejectedError | None]
 
@@ -130,6 +128,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._membership.join(clock())
         self._lanes.refresh()
         self._wakeups = Wakeups(db, self._membership, self._on_notification)
+        retire_batches(db, self._committer, clock())
         self._wakeups.start()
 
     # --- producers ---
@@ -532,7 +531,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self.ended.update(notification.ended)
         self.on_change()
 
-    # --- schedules, progress, groups ---
+    # --- schedules, progress ---
 
     def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
         return self._schedules.edit(edit, names)
@@ -571,29 +570,6 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             )
             if updated:
                 return row.is_leased
-
-    def open_group(self, group: Group, now: int) -> None:
-        """Create a batch and index its callbacks' ids, or reopen it. Raise RejectedError if a callback is enqueued."""
-        bid = storable(group.bid)
-        until = now + GROUP_MS
-        packed = msgspec.msgpack.encode(group)
-        rows = self._db.run(
-            "WITH indexed AS (INSERT INTO fastcore.callbacks SELECT unnest(%s::text[]), %s, %s"
-            " ON CONFLICT (jid) DO UPDATE SET bid = excluded.bid, until = excluded.until)"
-            " INSERT INTO fastcore.groups AS g (bid, until, record, collects_results) VALUES (%s, %s, %s, %s)"
-            " ON CONFLICT (bid) DO UPDATE SET committed = false WHERE g.complete_state = '' AND g.success_state = ''"
-            " RETURNING bid",
-            (list(group.pending_callbacks()), bid, until, bid, until, packed, group.collects_results),
-        )
-        if not rows:
-            raise cannot_reopen_batch(group.bid)
-
-    def commit_group(self, bid: str, now: int) -> None:
-        self._inbox.import_batch_members(bid, now)
-        self._committer.commit(self._committer.begin(now), closed=storable(bid))
-
-    def group(self, bid: str) -> Group | None:
-        return self._committer.group(storable(bid))
 
     # --- lifecycle ---
 

@@ -72,7 +72,7 @@ class Transaction(Lifecycle[JobRow]):
         options = job.options if job.linked else None
         try:
             if options is not None or job.fairness_key:
-                self._ids.check_keys(job, options)
+                self._ids.check_keys(job)
             # Jobs with a fairness key have lanes of their own, which are marked by adding KEYED to the priority.
             priority = job.priority + KEYED if job.fairness_key else job.priority
             lane = self._lanes.lane(job.queue, priority)
@@ -86,7 +86,7 @@ class Transaction(Lifecycle[JobRow]):
             job.priority = DEFAULT_PRIORITY
             job.fairness_key = ""
             if options is not None:
-                self._ids.remove_unstorable_options(job)
+                self._ids.remove_unstorable_limit(job)
                 options = job.options
             lane = self._lanes.lane(job.queue, job.priority, beyond_limit=True)
         state = DEAD if job.died else WAITING
@@ -124,15 +124,8 @@ class Transaction(Lifecycle[JobRow]):
         """Make the commit fail if `job`, which was added with `admit`, cannot be inserted.
 
         By default, the database skips such a job (for example, one with a duplicate id) and commits the rest.
-
-        If `job` is already marked as permanently failed and belongs to a batch, this also adds it to the batch's
-        failures.
         """
         self.change.steps.append(job.jid)  # `steps` lists the ids whose insert must succeed.
-        if job.died:
-            options = job.options
-            self._join_batch(job, options, follows=True)
-            self._end_in_batch(JobRow(job, DEAD, job.died), options)
 
     def unique_holder(self, job: Job) -> str:
         if job.unique in self._unique_keys:
@@ -140,12 +133,8 @@ class Transaction(Lifecycle[JobRow]):
         holder = self._ids.unique_holder(job.unique, self.now)
         return "" if {"key": job.unique, "jid": holder} in self.change.released_keys else holder
 
-    def _join_batch(self, job: Job, options: Custom, follows: bool) -> None:
-        if options.bid:
-            self.change.members.append({"jid": job.jid, "bid": storable(options.bid), "follows": follows})
-
     def _link(self, job: Job, options: Custom, push: Push, follows: bool) -> None:
-        """Add what a new job's options need to the change: deduplication, its uniqueness lock, batch and limit."""
+        """Add what a new job's options need to the change: deduplication, its uniqueness lock and its limit."""
         change = self.change
         # A guard makes the database check the job's id against the deduplication records.
         if options.uses_receipts:
@@ -155,7 +144,6 @@ class Transaction(Lifecycle[JobRow]):
             unique = {"jid": job.jid, "key": job.unique, "now": self.now, "until": until, "follows": follows}
             change.uniques.append(unique)
             self._unique_keys.setdefault(job.unique, job.jid)
-        self._join_batch(job, options, follows)
         if options.limit is not None:
             push.limited = limit_name(job)
             change.rules.append({"name": push.limited, "rule": _json(options.limit).decode()})
@@ -164,8 +152,6 @@ class Transaction(Lifecycle[JobRow]):
 
     def _save(self, stored: JobRow, state: str, run_at: int) -> None:
         self._release_limits(stored.job)
-        if stored.job.linked:  # A purge can change the row id, which orders the results of a batch.
-            stored.job.batch_position = stored.job.batch_position or stored.id
         self.move(stored, state, run_at)
 
     def delete(self, stored: JobRow) -> None:
@@ -212,7 +198,7 @@ class Transaction(Lifecycle[JobRow]):
         self._ids.suspected.difference_update(job.jid for job in jobs)
         return list(self._ids.holders(jobs, self.now))
 
-    # --- unique keys, results and batches ---
+    # --- unique keys and results ---
 
     def _save_receipt(self, jid: str, receipt: duplicates.Receipt) -> None:
         self.change.receipts.append({"jid": jid, **msgspec.structs.asdict(receipt)})
@@ -223,11 +209,3 @@ class Transaction(Lifecycle[JobRow]):
 
     def _release_unique_key(self, job: Job) -> None:
         self.change.released_keys.append({"key": job.unique, "jid": job.jid})
-
-    def _count_in_batch(self, stored: JobRow, bid: str, result: bytes, ended: int, done: int) -> None:
-        bid = storable(bid)
-        self.change.counts.append({"bid": bid, "ended": ended, "done": done})
-        # The row id orders the results, unless the job comes from an embedded store. A new job has neither.
-        position = stored.job.batch_position or stored.id
-        if position:
-            self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})

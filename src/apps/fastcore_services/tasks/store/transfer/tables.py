@@ -59,8 +59,6 @@ class Source:
         """Yield a row for each job, and collect the lanes and changed limits that later tables need."""
         for record in _records(self._db.jobs):
             job = self._db.decode_job(record.key, record.value)
-            if job.linked and job.options.bid:
-                job.batch_position += 1  # In PostgreSQL, 0 means that the job has no position yet.
             state = DEAD if job.died else WAITING
             lease_columns: Row = 0, None, None  # The token, the worker and the time of the claim.
             lease = self._leases.get(job.jid)
@@ -154,26 +152,6 @@ class Source:
             (name.decode(), database.decode_schedule(text).last, text.decode()) for name, text in self._db.schedules
         )
 
-    # --- batches ---
-
-    def groups(self) -> Iterator[Row]:
-        for record in _records(self._db.groups):
-            group = database.decode_group(record.value)
-            progress = group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state
-            yield group.bid, record.until, record.value, group.collects_results, *progress
-
-    def results(self) -> Iterator[Row]:
-        """Yield a result for every member. It is null for those that have none yet, and replaced when they end."""
-        for bid, packed in self._db.groups:
-            group = database.decode_group(packed)
-            if group.collects_results:
-                for position in range(group.total):
-                    result = self._db.results.get(bid + b"\0" + position.to_bytes(4, "big"), b"null")
-                    yield group.bid, position + 1, result.decode()  # PostgreSQL numbers the members from 1.
-
-    def callbacks(self) -> Iterator[Row]:
-        return ((jid.decode(), bid.decode(), until) for jid, bid, _, until in _records(self._db.callbacks))
-
     # --- workflows ---
 
     def workflows(self) -> Iterator[Row]:
@@ -231,13 +209,6 @@ TABLES = (
     Table(Source.purges, "queue, last_id", ("purges",)),
     Table(Source.limits, "name, rule, starts, until", ("limits", "starts")),
     Table(Source.schedules, "name, last, schedule", ("schedules",)),
-    Table(
-        Source.groups,
-        "bid, until, record, collects_results, total, ended, done, committed, complete_state, success_state",
-        ("groups",),
-    ),
-    Table(Source.results, "bid, member, result", ("results",)),
-    Table(Source.callbacks, "jid, bid, until", ("callbacks",)),
     Table(
         Source.workflows,
         "id, created, wake_at, blocks_until, record",

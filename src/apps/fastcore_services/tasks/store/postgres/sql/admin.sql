@@ -2,10 +2,9 @@
 
 -- Return everything that determines a job's state. The function is STABLE, so it reads one snapshot: a job that moves
 -- from one table to the next is always in one of them.
-CREATE OR REPLACE FUNCTION fastcore.track(
+CREATE OR REPLACE FUNCTION fastcore.job_status(
     a_jid text, now bigint,
-    OUT job_row fastcore.jobs, OUT track_row fastcore.tracks, OUT lease_until bigint, OUT in_inbox boolean,
-    OUT parent_group fastcore.groups
+    OUT job_row fastcore.jobs, OUT track_row fastcore.tracks, OUT lease_until bigint, OUT in_inbox boolean
 )
 LANGUAGE plpgsql STABLE
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
@@ -18,7 +17,6 @@ BEGIN
         RETURN;
     END IF;
     in_inbox := EXISTS (SELECT FROM fastcore.inbox WHERE jid = a_jid);
-    SELECT * INTO parent_group FROM fastcore.groups WHERE bid = (SELECT bid FROM fastcore.callbacks WHERE jid = a_jid);
 END $$;
 
 CREATE OR REPLACE VIEW fastcore.purged_lanes AS
@@ -89,8 +87,6 @@ AS $$
 BEGIN
     DELETE FROM fastcore.unique_keys WHERE until <= now;
     DELETE FROM fastcore.tracks WHERE until <= now;
-    DELETE FROM fastcore.results WHERE bid = ANY (ARRAY(SELECT g.bid FROM fastcore.groups g WHERE g.until <= now));
-    DELETE FROM fastcore.groups WHERE until <= now;
     DELETE FROM fastcore.cancelled c
     WHERE (SELECT j.state FROM fastcore.jobs j WHERE j.jid = c.jid) IS DISTINCT FROM 'c';
     DELETE FROM fastcore.limits l WHERE l.name LIKE 'key:%' AND l.until <= now  -- Recreated if a job still needs it.
@@ -108,12 +104,10 @@ SET lock_timeout = '1s'
 AS $$
 BEGIN
     DELETE FROM fastcore.inbox;
-    TRUNCATE fastcore.jobs, fastcore.unique_keys, fastcore.tracks, fastcore.groups, fastcore.results;
+    TRUNCATE fastcore.jobs, fastcore.unique_keys, fastcore.tracks;
 EXCEPTION WHEN lock_not_available THEN
     DELETE FROM fastcore.inbox;
     DELETE FROM fastcore.jobs;
     DELETE FROM fastcore.unique_keys;
     DELETE FROM fastcore.tracks;
-    DELETE FROM fastcore.groups;
-    DELETE FROM fastcore.results;
 END $$;

@@ -2,26 +2,21 @@
 
 -- Apply a change atomically. If a precondition does not hold, the call fails with FC001 and the detail names it. Pushes
 -- may be refused individually.
-CREATE OR REPLACE FUNCTION fastcore.change(
+CREATE OR REPLACE FUNCTION fastcore.apply_change(
     terms json DEFAULT NULL,          -- broker, term: requires that this broker is still the leader
     ticks json DEFAULT NULL,          -- name, expected, last: advances schedules
     starts json DEFAULT NULL,         -- name, expected, starts, until, since: updates a limit's usage at that version
-    closed_batches json DEFAULT NULL, -- bid, expected, complete, success: closes a batch, sets its callback states;
-                                      -- expected holds the expected total, ended, done and callback states
     imported json DEFAULT NULL,       -- xid, id: deletes inbox rows
     inbox_snapshot json DEFAULT NULL, -- a snapshot whose visible inbox rows have all been imported
-    results json DEFAULT NULL,        -- bid, member, result
     ends json DEFAULT NULL,           -- jid, expected, token, id: deletes jobs
     moves json DEFAULT NULL,          -- jid, expected, token, state, run_at, failed, job, size: updates jobs
     released_keys json DEFAULT NULL,  -- key, jid: releases unique keys
-    counts json DEFAULT NULL,         -- bid, ended, done: increments batch counters
     rules json DEFAULT NULL,          -- name, rule: defines limits
-    members json DEFAULT NULL,        -- jid, bid, follows: adds pushes to batches; with follows, even closed ones
     uniques json DEFAULT NULL,        -- jid, key, now, until, follows: acquires unique keys for pushes
     guards json DEFAULT NULL,         -- jid, token, now: pushes to which receipts apply
     pushes json DEFAULT NULL,         -- jid, lane, run_at, state, limited, job
-    steps json DEFAULT NULL,          -- the jids of pushes that must not be refused; if one is in use or its batch
-                                      -- is closed, the detail is "id JID"
+    steps json DEFAULT NULL,          -- the jids of pushes that must not be refused; if one is in use, the detail is
+                                      -- "id JID"
     receipts json DEFAULT NULL,       -- jid, token, blocks_until, until: of jobs that have ended
     tracks json DEFAULT NULL,         -- jid, until, status: stores the outcomes of tracked jobs
     OUT refused json,                 -- jid, code, holder
@@ -34,8 +29,6 @@ AS $$
 DECLARE
     item record;
     conflicts text[] := '{}';
-    closed text[] := '{}';
-    may_be_complete boolean;
     changed text[] := '{}';
     rejected text[] := '{}'; -- The jids of rejected pushes.
     refusals json[];
@@ -80,19 +73,6 @@ BEGIN
             END IF;
         END LOOP;
     END IF;
-    IF closed_batches IS NOT NULL THEN
-        FOR item IN SELECT * FROM json_to_recordset(closed_batches)
-            AS t (bid text, expected text[], complete text, success text) ORDER BY bid
-        LOOP
-            UPDATE fastcore.groups SET committed = true, complete_state = item.complete, success_state = item.success
-            WHERE bid = item.bid
-                AND ARRAY[total::text, ended::text, done::text, complete_state, success_state] = item.expected;
-            IF NOT FOUND THEN
-                conflicts := conflicts || ('group ' || item.bid);
-            END IF;
-            closed := closed || item.bid;
-        END LOOP;
-    END IF;
     IF imported IS NOT NULL THEN
         FOR item IN SELECT * FROM json_to_recordset(imported) AS t (xid xid8, id bigint) LOOP
             DELETE FROM fastcore.inbox WHERE xid = item.xid AND id = item.id;
@@ -107,13 +87,6 @@ BEGIN
 
     -- Update and delete existing jobs.
 
-    IF results IS NOT NULL THEN
-        FOR item IN SELECT * FROM json_to_recordset(results) AS t (bid text, member bigint, result text) LOOP
-            INSERT INTO fastcore.results (bid, member, result)
-            SELECT item.bid, item.member, item.result FROM fastcore.groups WHERE bid = item.bid AND collects_results
-            ON CONFLICT (bid, member) DO UPDATE SET result = excluded.result;
-        END LOOP;
-    END IF;
     IF ends IS NOT NULL THEN
         FOR item IN SELECT * FROM json_to_recordset(ends) AS t (jid text, expected "char", token bigint, id bigint) LOOP
             DELETE FROM fastcore.jobs
@@ -147,17 +120,6 @@ BEGIN
             END IF;
         END LOOP;
     END IF;
-    IF counts IS NOT NULL THEN
-        FOR item IN SELECT bid, sum(ended) AS ended, sum(done) AS done
-            FROM json_to_recordset(counts) AS t (bid text, ended integer, done integer) GROUP BY bid ORDER BY bid
-        LOOP
-            UPDATE fastcore.groups SET ended = ended + item.ended, done = done + item.done WHERE bid = item.bid
-            RETURNING committed AND ended >= total AND success_state = '' INTO may_be_complete;
-            IF may_be_complete AND item.bid <> ALL (closed) THEN  -- Callbacks must commit with the last member's end.
-                conflicts := conflicts || ('group ' || item.bid);
-            END IF;
-        END LOOP;
-    END IF;
     IF cardinality(conflicts) > 0 THEN
         RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(conflicts);
     END IF;
@@ -184,23 +146,6 @@ BEGIN
     IF guards IS NOT NULL THEN
         taken := fastcore.with_receipts(guards);
         rejected := taken;
-    END IF;
-    IF members IS NOT NULL THEN
-        FOR item IN SELECT bid, array_agg(jid) AS jids
-            FROM json_to_recordset(members) AS t (jid text, bid text, follows boolean)
-            WHERE follows IS NOT TRUE GROUP BY bid ORDER BY bid
-        LOOP
-            PERFORM FROM fastcore.groups WHERE bid = item.bid AND NOT committed FOR UPDATE;
-            IF NOT FOUND THEN
-                FOREACH holder IN ARRAY item.jids LOOP
-                    IF holder <> ALL (rejected) AND NOT EXISTS (SELECT FROM fastcore.jobs WHERE jid = holder) THEN
-                        rejected := rejected || holder;
-                        refusals := refusals || json_build_object('jid', holder, 'code', 'ERR', 'holder', item.bid);
-                        taken := taken || ARRAY(SELECT s FROM json_array_elements_text(steps) s WHERE s = holder);
-                    END IF;
-                END LOOP;
-            END IF;
-        END LOOP;
     END IF;
     IF uniques IS NOT NULL THEN
         FOR item IN SELECT *
@@ -272,13 +217,6 @@ BEGIN
         LOOP
             INSERT INTO fastcore.receipts VALUES (item.jid, item.token, item.blocks_until, item.until)
             ON CONFLICT (jid) DO UPDATE SET token = item.token, blocks_until = item.blocks_until, until = item.until;
-        END LOOP;
-    END IF;
-    IF members IS NOT NULL AND inserted IS NOT NULL THEN
-        FOR item IN SELECT bid, count(DISTINCT jid) AS new FROM json_to_recordset(members) AS t (jid text, bid text)
-            WHERE jid = ANY (inserted) GROUP BY bid ORDER BY bid
-        LOOP
-            UPDATE fastcore.groups SET total = total + item.new WHERE bid = item.bid;
         END LOOP;
     END IF;
     IF tracks IS NOT NULL THEN

@@ -46,10 +46,6 @@ BEGIN
                 DELETE FROM fastcore.inbox WHERE jid = a_jid;
             END IF;
         END IF;
-        IF NOT is_new AND parsed #>> '{custom,bid}' IS NOT NULL THEN
-            RAISE EXCEPTION 'the id % is in use, so this job cannot join a batch; use another id', a_jid
-            USING ERRCODE = 'unique_violation';
-        END IF;
         outcomes := outcomes || CASE WHEN is_new THEN 'created' ELSE 'duplicate' END;
     END LOOP;
     RETURN outcomes;
@@ -93,17 +89,12 @@ LANGUAGE plpgsql
 AS $$
 DECLARE
     job jsonb := replace(NEW.job, '\u0000', '\u0001');  -- PostgreSQL cannot parse a string that contains a NUL.
-    a_bid text := job #>> '{custom,bid}';
 BEGIN
     IF job ->> 'jobtype' = 'fast' || 'core.workflow' THEN
         job := jsonb_path_query_first(job, '$.args[*].job');
     END IF;
     NEW.share := hashtext(concat_ws(E'\n', coalesce(nullif(job ->> 'queue', ''), 'default'),
         coalesce(job #>> '{custom,priority}', job ->> 'priority', ''), coalesce(job #>> '{custom,fairness_key}', '')));
-    IF a_bid IS NOT NULL THEN  -- A batch collects results in the order in which its members were imported.
-        NEW.share := coalesce(
-            (SELECT hashtext(bid) FROM fastcore.groups WHERE bid = a_bid AND collects_results), NEW.share);
-    END IF;
     RETURN NEW;
 END $$;
 
