@@ -9,7 +9,7 @@ import msgspec
 from fastcore_client._shared.job_options import Limit
 from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.job import Job, check_queue_names
-from fastcore_services.tasks.core.lifecycle import Lifecycle
+from fastcore_services.tasks.core.lifecycle import DEAD, LEASED, PARKED, WAITING, Lifecycle
 from fastcore_services.tasks.core.limits import Usage
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
@@ -26,11 +26,12 @@ from fastcore_services.tasks.store.interface import (
 )
 from fastcore_services.tasks.store.jobs import JobsMixin, track_stored
 from fastcore_services.tasks.store.postgres.committer import Committer
+from fastcore_services.tasks.store.postgres.constants import RETRYING, UNPARKED_EARLY
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCount
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pagination import PARKED, UNPARKED_EARLY, page
+from fastcore_services.tasks.store.postgres.pagination import IS_PARKED, IS_UNPARKED_EARLY, page
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.rows import (
@@ -106,7 +107,7 @@ class AdminMixin(JobsMixin):
 
     def counts(self, now: int) -> dict[State, int]:
         counts = self._job_counts.get(now)
-        return count_states(self._all_stats(counts), counts.get(("d", 0), EMPTY_COUNT).due)
+        return count_states(self._all_stats(counts), counts.get((DEAD, 0), EMPTY_COUNT).due)
 
     def _all_stats(self, counts: dict[tuple[str, int], LaneCount]) -> list[QueueStats]:
         return [self._queue_stats(name, counts) for name in self._queue_names()]
@@ -121,11 +122,7 @@ class AdminMixin(JobsMixin):
         return [queue for queue in found if queue.name not in self._removed]
 
     def _queue_stats(self, name: str, counts: dict[tuple[str, int], LaneCount]) -> QueueStats:
-        """Sum the job counts of a queue's lanes. `counts` is keyed by a state letter and a lane id.
-
-        The letters are "w" (waiting), "p" (parked by a limit), "l" (leased), "r" (awaiting a retry) and "u" (unparked
-        early: waiting, but due only when its rate limit allows, so it counts as held back).
-        """
+        """Sum the job counts of a queue's lanes. `counts` is keyed by a state and a lane id."""
         counters = self.counters
         stats = QueueStats(
             name=name,
@@ -137,15 +134,15 @@ class AdminMixin(JobsMixin):
             service_seconds=counters.service_seconds.get(name, 0.0),
         )
         for lane in self._lanes.of_queue(name):
-            waiting = counts.get(("w", lane.id), EMPTY_COUNT)
-            parked = counts.get(("p", lane.id), EMPTY_COUNT)
+            waiting = counts.get((WAITING, lane.id), EMPTY_COUNT)
+            parked = counts.get((PARKED, lane.id), EMPTY_COUNT)
             stats.ready += waiting.due
-            unparked = counts.get(("u", lane.id), EMPTY_COUNT).delayed
+            unparked = counts.get((UNPARKED_EARLY, lane.id), EMPTY_COUNT).delayed
             # The unparked jobs are included in `waiting.delayed`, so move them from there to `held_back`.
             stats.delayed += waiting.delayed - unparked + parked.delayed
-            stats.retries += counts.get(("r", lane.id), EMPTY_COUNT).delayed
+            stats.retries += counts.get((RETRYING, lane.id), EMPTY_COUNT).delayed
             stats.held_back += parked.due + unparked
-            stats.leased += counts.get(("l", lane.id), EMPTY_COUNT).due
+            stats.leased += counts.get((LEASED, lane.id), EMPTY_COUNT).due
             if waiting.due and waiting.oldest is not None:
                 stats.oldest = waiting.oldest if stats.oldest is None else min(stats.oldest, waiting.oldest)
         return stats
@@ -299,7 +296,8 @@ class AdminMixin(JobsMixin):
         return self._track_in_workflows(status) if in_workflow else status
 
     def _is_held_back(self, job: Job, now: int) -> bool:
-        query = "SELECT 1 FROM fastcore.jobs WHERE jid = %(jid)s AND (" + PARKED + " OR " + UNPARKED_EARLY + ")"  # noqa: S608
+        condition = IS_PARKED + " OR " + IS_UNPARKED_EARLY
+        query = "SELECT 1 FROM fastcore.jobs WHERE jid = %(jid)s AND (" + condition + ")"  # noqa: S608
         return job.linked and bool(self._db.run(query, {"jid": job.jid, "now": now}))
 
     def _reached_limits(self, job: Job, now: int) -> Iterator[tuple[str, Limit, Usage, list[str]]]:
@@ -311,8 +309,7 @@ class AdminMixin(JobsMixin):
             if limit_state.available(now) < 1:
                 subject = "the queue" if limit_state.name.startswith("queue:") else repr(limit_state.limit.key)
                 rows = self._db.run(
-                    # The holders are the leased jobs ('l'), and the cancelled ones that still run ('c').
-                    "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN ('l', 'c') ORDER BY token LIMIT 3",
+                    "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN :RUNNING ORDER BY token LIMIT 3",
                     (limit_state.name,),
                 )
                 yield subject, limit_state.limit, limit_state.usage, [jid for (jid,) in rows]

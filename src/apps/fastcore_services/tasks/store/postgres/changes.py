@@ -30,7 +30,7 @@ class End(Struct, omit_defaults=True):
 
     jid: str
     expected: str
-    """The state that the job's row must still have, or the change fails. See migrations/0001_schema.sql."""
+    """The state that the job's row must still have, or the change fails."""
     token: int
     id: int | None = None
     """The row's id, for a job that has never been leased. A new job with the same jid would have the same token."""
@@ -220,7 +220,7 @@ class ChangeWriter:
             if push.state == WAITING and push.jid.isascii():  # Other text depends on the connection's encoding.
                 return self._insert_job(push)
         if used_sections == ["ends"] and all(end.token for end in change.ends):
-            # Each row must still have the expected state letter and fencing token, which are sent as in "l42".
+            # Each row must still have the expected state and fencing token, which are sent as one string.
             expected = {end.jid: f"{end.expected}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])
@@ -243,7 +243,7 @@ class ChangeWriter:
 
 
 def _build_statement(change: Change, sections: list[tuple[LiteralString, Any]]) -> tuple[LiteralString, list[Any]]:
-    """Return the statement that applies `change`, and its values. `sections` are the arguments of fastcore.apply_change."""
+    """Return the statement that applies `change`, and its values."""
     parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
     statement: LiteralString = "SELECT c.* FROM fastcore.apply_change(" + parameters + ") c"  # noqa: S608
     values = [section for _, section in sections]

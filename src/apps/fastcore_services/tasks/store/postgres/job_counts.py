@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from fastcore_services.tasks.core.lifecycle import LEASED, PARKED, WAITING
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 FAST_COUNT_SECONDS = 0.2  # If the query that counts jobs takes at most this long, its result is not cached.
@@ -63,8 +64,7 @@ class JobCounts:
         started = self._clock()
         rows = self._db.run("SELECT * FROM fastcore.count_jobs(%s)", (now,))
         self._counts = {(state, lane): LaneCount(due, delayed, oldest) for state, lane, due, delayed, oldest in rows}
-        # The states "w", "p" and "l" are waiting, parked and leased.
-        self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
+        self.total = sum(due + delayed for state, _, due, delayed, _ in rows if state in (WAITING, PARKED, LEASED))
         self._previous_duration = self._duration
         self._duration = self._clock() - started
         counted_jobs = sum(due + delayed for _, _, due, delayed, _ in rows)

@@ -12,11 +12,10 @@ import msgspec
 
 from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.constants import KEYED
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 LANES_MAX = 65_536
-KEYED = 256
-"""Added to the priority of a lane whose jobs have fairness keys."""
 FAIRNESS_INTERVAL = 16
 """One in this many fetched jobs is chosen by age instead of priority, so that low priorities do not starve."""
 

@@ -154,8 +154,9 @@ class Maintenance:
         self._committer.history_table.write([], now)  # An empty write deletes the expired history.
         self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
         rows = self._db.run(
-            # For a dead job ('d'), `run_at` is the time of death.
-            "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608
+            # For a dead job, `run_at` is the time of death.
+            "SELECT " + COLUMNS + " FROM fastcore.jobs"  # noqa: S608
+            " WHERE state = :DEAD AND run_at <= %s ORDER BY run_at, id LIMIT %s",
             (now - int(self._rules.dead_days * 86_400_000), CHUNK_SIZE),
         )
         txn = self._committer.begin(now)

@@ -1,6 +1,7 @@
 """The task queue's schema migrations, which the first broker to start applies."""
 
 from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_sql
+from fastcore_services.tasks.store.postgres.constants import expand_constants
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 
@@ -11,4 +12,5 @@ def known_migrations() -> list[str]:
 
 def migrate(db: ConnectionPool) -> int:
     """Apply pending migrations and return the schema version. Raises StoreUnavailableError."""
-    return apply_migrations(db, known_migrations(), "task_migrations", read_sql(__package__, "sql"))
+    definitions = [expand_constants(text) for text in read_sql(__package__, "sql")]
+    return apply_migrations(db, known_migrations(), "task_migrations", definitions)

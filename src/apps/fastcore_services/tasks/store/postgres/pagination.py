@@ -28,10 +28,10 @@ class IndexScan(Struct):
     backwards: bool = False
 
 
-PARKED = "state = 'p' AND run_at <= %(now)s"
-UNPARKED_EARLY = "limited IS NOT NULL AND state = 'w' AND run_at > %(now)s AND run_at = unparked_at"
+IS_PARKED = "state = :PARKED AND run_at <= %(now)s"
+IS_UNPARKED_EARLY = "limited IS NOT NULL AND state = :WAITING AND run_at > %(now)s AND run_at = unparked_at"
 """The two kinds of held-back jobs. The second is back in its queue, and due when its rate limit lets it start."""
-DELAYED = "run_at > %(now)s AND (state = 'p' OR run_at IS DISTINCT FROM unparked_at)"
+DELAYED = "run_at > %(now)s AND (state = :PARKED OR run_at IS DISTINCT FROM unparked_at)"
 SCHEDULED = DELAYED + " AND NOT failed"
 READY = "run_at <= %(now)s AND (limited IS NULL OR token <= %(token)s)"
 """Omits jobs that were unparked after the first page was read, which a bulk action must spare.
@@ -42,24 +42,23 @@ Their time does not identify them, because a delayed call or another broker can 
 
 def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan]:
     """Return the queries, one `IndexScan` each, that must be run in order to list the jobs in `state`."""
-    # The states are 'w' (waiting), 'p' (parked by a limit), 't' (taken), 'l' (leased), 'c' (cancelled) and 'd' (dead).
     match state:
         case "dead":
-            return [IndexScan("state = 'd'", "run_at, id", backwards=job_filter.newest_first)]
+            return [IndexScan("state = :DEAD", "run_at, id", backwards=job_filter.newest_first)]
         case "leased":
-            return [IndexScan("state IN ('t', 'l', 'c')", "token, id")]
+            return [IndexScan("state IN :CLAIMED", "token, id")]
         case "retries":
-            return [IndexScan("failed AND state IN ('w', 'p') AND " + DELAYED, "run_at, id")]
+            return [IndexScan("failed AND state IN :QUEUED AND " + DELAYED, "run_at, id")]
         case "held_back":
-            return [IndexScan(UNPARKED_EARLY, "run_at, id"), IndexScan(PARKED, "limited, lane, run_at, id")]
+            return [IndexScan(IS_UNPARKED_EARLY, "run_at, id"), IndexScan(IS_PARKED, "limited, lane, run_at, id")]
     queues = lanes.names() if job_filter.queue is None else [job_filter.queue]
     when = READY if state == "ready" else SCHEDULED
-    condition = "state = 'w' AND lane = %(lane)s AND " + when
+    condition = "state = :WAITING AND lane = %(lane)s AND " + when
     scans = []
     for queue in queues:
         scans += [IndexScan(condition, "run_at, id", lane.id) for lane in lanes.of_queue(queue)]
     if state != "ready":  # A scheduled job may also be parked.
-        scans.append(IndexScan("state = 'p' AND " + when, "limited, lane, run_at, id"))
+        scans.append(IndexScan("state = :PARKED AND " + when, "limited, lane, run_at, id"))
     return scans
 
 

@@ -13,9 +13,8 @@ from psycopg import errors
 from fastcore_services.common.clients.postgres import pool
 from fastcore_services.common.clients.postgres.pool import Row as Row
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
+from fastcore_services.tasks.store.postgres.constants import CONFLICT_SQLSTATE, expand_constants
 
-CONFLICT_SQLSTATE = "FC001"
-"""The SQLSTATE that `fastcore.change` raises when a precondition fails."""
 BLOCKED_SECONDS = 9.0
 """A statement counts as blocked after this long, which is just before the SDK's default timeout of 10 seconds."""
 
@@ -35,7 +34,10 @@ class ConflictError(Exception):
 
 
 class ConnectionPool(pool.ConnectionPool):
-    """A pool whose `run` also raises ConflictError, and RejectedError if PostgreSQL cannot store one of the values."""
+    """A pool whose `run` also raises ConflictError, and RejectedError if PostgreSQL cannot store one of the values.
+
+    Its statements may use the names in `constants.py`.
+    """
 
     def __init__(self, dsn: str, schema: str = "fastcore"):
         super().__init__(dsn, schema)
@@ -70,7 +72,7 @@ class ConnectionPool(pool.ConnectionPool):
         key = object()
         self._started[key] = time.monotonic()
         try:
-            return super()._run(execute, statement, parameters)
+            return super()._run(execute, expand_constants(statement), parameters)
         finally:
             del self._started[key]
 

@@ -506,8 +506,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         Jobs that were last requested WATCHED_MS ago are reported too. If a client still waits, it requests them again.
         """
         watched = dict(self._watched)
-        # A job has ended if its row is gone or its state is 'd' (dead).
-        rows = self._db.run("SELECT jid FROM fastcore.jobs WHERE jid = ANY (%s) AND state <> 'd'", (list(watched),))
+        # A job has ended if its row is gone or it is dead.
+        rows = self._db.run("SELECT jid FROM fastcore.jobs WHERE jid = ANY (%s) AND state <> :DEAD", (list(watched),))
         still_watched = {jid for (jid,) in rows if watched[jid] > now - WATCHED_MS}
         for jid in watched.keys() - still_watched:
             self._watched.pop(jid, None)
@@ -541,11 +541,11 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     ) -> None:
         """Store a running job's progress, and extend its lease to `reserve_until`. Any other job is ignored."""
         if percent is not None or desc is not None:
-            # Write the status only while the job runs ('l' is leased, 'c' is cancelled), and never over a final one.
+            # Write the status only while the job runs, and never over a final one.
             status = Track(jid, "working", percent, desc, format_time(now))
             self._db.run(
                 "INSERT INTO fastcore.tracks AS t (jid, until, ended, status)"
-                " SELECT jid, %s, false, %s FROM fastcore.jobs WHERE jid = %s AND state IN ('l', 'c')"
+                " SELECT jid, %s, false, %s FROM fastcore.jobs WHERE jid = %s AND state IN :RUNNING"
                 " ON CONFLICT (jid) DO UPDATE SET until = excluded.until, status = excluded.status WHERE NOT t.ended",
                 (now + PROGRESS_MS, self._db.storable_json(msgspec.json.encode(status).decode()), jid),
             )

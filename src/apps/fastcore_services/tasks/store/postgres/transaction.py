@@ -13,8 +13,9 @@ from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, PARKED, WAIT
 from fastcore_services.tasks.core.workflow_plan import Plan, read_plan
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track
 from fastcore_services.tasks.store.postgres.changes import Change, End, Move, Push
+from fastcore_services.tasks.store.postgres.constants import KEYED
 from fastcore_services.tasks.store.postgres.ids import JobIds
-from fastcore_services.tasks.store.postgres.lanes import KEYED, Lanes
+from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import LimitState
 from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job, encode_status, limit_name, storable
 

@@ -76,7 +76,7 @@ class WorkflowRecords:
     def job_states(self, jids: Sequence[str], now: int) -> dict[str, str]:
         """Return the states of the jobs that exist, and remember the other ids, which a new workflow may reserve."""
         rows = self._db.run(
-            "SELECT jid, CASE WHEN state = 'd' THEN 'dead' WHEN state IN ('l', 'c') THEN 'working'"
+            "SELECT jid, CASE WHEN state = :DEAD THEN 'dead' WHEN state IN :RUNNING THEN 'working'"
             " WHEN failed THEN 'failed' WHEN run_at > %s THEN 'scheduled' ELSE 'enqueued' END"
             " FROM fastcore.jobs WHERE jid = ANY (%s)",
             (now, list(jids)),

@@ -16,6 +16,7 @@ from typing import Any
 import psycopg
 
 from fastcore_services.tasks.store.embedded.database import MOVED, Database, Moved, encode
+from fastcore_services.tasks.store.postgres.constants import expand_constants
 from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 from fastcore_services.tasks.store.transfer.tables import KEYSPACES, TABLES, Source, Table
@@ -78,7 +79,7 @@ class Mover:
         return counts
 
     def _execute(self, statement: str, *parameters: Any) -> list[Row]:
-        cursor = self._connection.execute(self._pool.in_schema(statement), parameters or None)
+        cursor = self._connection.execute(self._pool.in_schema(expand_constants(statement)), parameters or None)
         return cursor.fetchall() if cursor.description else []
 
     def _mark(self, moved: Moved) -> None:
@@ -127,9 +128,9 @@ class Mover:
         # The moved jobs keep their ids, which an earlier FLUSH of this schema would exclude from the history.
         self._execute("UPDATE fastcore.last_flush SET job_id = DEFAULT")
         self._execute(
-            # Give each fairness key that has waiting jobs ('w') a turn, in the order of its first job's arrival.
+            # Give each fairness key that has waiting jobs a turn, in the order of its first job's arrival.
             "INSERT INTO fastcore.turns (lane, line, key, due) SELECT lane, '', fairness_key, min(run_at)"
-            " FROM fastcore.jobs WHERE fairness_key IS NOT NULL AND state = 'w' GROUP BY lane, fairness_key"
+            " FROM fastcore.jobs WHERE fairness_key IS NOT NULL AND state = :WAITING GROUP BY lane, fairness_key"
             " ORDER BY min(id)"
         )
         self._execute("INSERT INTO fastcore.transfers (id) VALUES (%s)", moved.id)

@@ -16,7 +16,7 @@ from fastcore_services.tasks.store.embedded.database import FORMAT, Database, Le
 from fastcore_services.tasks.store.embedded.history import split_record
 from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow, split_step_key
 from fastcore_services.tasks.store.interface import Track
-from fastcore_services.tasks.store.postgres.lanes import KEYED
+from fastcore_services.tasks.store.postgres.constants import KEYED
 from fastcore_services.tasks.store.postgres.pool import Row
 from fastcore_services.tasks.store.postgres.rows import encode_status, limit_name, storable
 from fastcore_services.tasks.store.postgres.sessions import Info

@@ -27,33 +27,33 @@ CREATE OR REPLACE VIEW fastcore.unpurged AS
     SELECT j.* FROM fastcore.jobs j
     WHERE NOT EXISTS (SELECT FROM fastcore.purged_lanes p WHERE p.lane = j.lane AND j.id <= p.last_id);
 
--- Count the due and delayed jobs of each state and lane, and the dead jobs in total. Retries ('r'), and jobs that were
--- unparked ahead of the time at which their rate limit lets them start ('u'), are also counted as delayed jobs of the
--- state 'w' or 'p'. This visits every job, so callers must limit how often they run it.
+-- Count the due and delayed jobs of each state and lane, and the dead jobs in total. The jobs that are RETRYING, or
+-- were UNPARKED_EARLY (ahead of the time at which their rate limit lets them start), are also counted as delayed jobs
+-- of the state WAITING or PARKED. This visits every job, so callers must limit how often they run it.
 CREATE OR REPLACE FUNCTION fastcore.count_jobs(now bigint)
 RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
-    SELECT 'w'::"char", l.id, c.* FROM fastcore.lanes l LEFT JOIN fastcore.floors f ON f.lane = l.id, LATERAL (
+    SELECT :WAITING::"char", l.id, c.* FROM fastcore.lanes l LEFT JOIN fastcore.floors f ON f.lane = l.id, LATERAL (
         SELECT count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
-        FROM fastcore.unpurged WHERE state = 'w' AND lane = l.id AND run_at >= coalesce(f.floor, 0)
+        FROM fastcore.unpurged WHERE state = :WAITING AND lane = l.id AND run_at >= coalesce(f.floor, 0)
         HAVING count(*) > 0) c
     UNION ALL
-    SELECT 'p', lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
-    FROM fastcore.unpurged WHERE state = 'p' AND token >= (SELECT parked FROM fastcore.token_floors) GROUP BY lane
+    SELECT :PARKED, lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
+    FROM fastcore.unpurged WHERE state = :PARKED AND token >= (SELECT parked FROM fastcore.token_floors) GROUP BY lane
     UNION ALL
-    SELECT 'l', lane, count(*), 0, NULL FROM fastcore.jobs
-    WHERE state IN ('t', 'l', 'c') AND token >= (SELECT leased FROM fastcore.token_floors) GROUP BY lane
+    SELECT :LEASED, lane, count(*), 0, NULL FROM fastcore.jobs
+    WHERE state IN :CLAIMED AND token >= (SELECT leased FROM fastcore.token_floors) GROUP BY lane
     UNION ALL
-    SELECT 'r', lane, 0, count(*), NULL FROM fastcore.unpurged
-    WHERE failed AND state IN ('w', 'p') AND run_at > now AND (state = 'p' OR run_at IS DISTINCT FROM unparked_at)
+    SELECT :RETRYING, lane, 0, count(*), NULL FROM fastcore.unpurged
+    WHERE failed AND state IN :QUEUED AND run_at > now AND (state = :PARKED OR run_at IS DISTINCT FROM unparked_at)
     GROUP BY lane
     UNION ALL
-    SELECT 'u', lane, 0, count(*), NULL FROM fastcore.unpurged
-    WHERE state = 'w' AND run_at > now AND run_at = unparked_at GROUP BY lane
+    SELECT :UNPARKED_EARLY, lane, 0, count(*), NULL FROM fastcore.unpurged
+    WHERE state = :WAITING AND run_at > now AND run_at = unparked_at GROUP BY lane
     UNION ALL
-    SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
+    SELECT :DEAD, 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = :DEAD
 $$;
 
 -- Add records, and delete those before `oldest` and all but the newest `max_rows`. Earlier calls have deleted
@@ -88,12 +88,12 @@ BEGIN
     DELETE FROM fastcore.unique_keys WHERE until <= now;
     DELETE FROM fastcore.tracks WHERE until <= now;
     DELETE FROM fastcore.cancelled c
-    WHERE (SELECT j.state FROM fastcore.jobs j WHERE j.jid = c.jid) IS DISTINCT FROM 'c';
+    WHERE (SELECT j.state FROM fastcore.jobs j WHERE j.jid = c.jid) IS DISTINCT FROM :CANCELLED;
     DELETE FROM fastcore.limits l WHERE l.name LIKE 'key:%' AND l.until <= now  -- Recreated if a job still needs it.
         AND NOT ((SELECT fastcore.any_parked())
-            AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'p'))
-        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'w')
-        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN ('l', 'c')
+            AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = :PARKED))
+        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = :WAITING)
+        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN :RUNNING
             AND j.token >= (SELECT leased FROM fastcore.token_floors));
 END $$;
 

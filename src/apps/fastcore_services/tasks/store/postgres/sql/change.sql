@@ -1,6 +1,6 @@
 -- Inserting, updating and deleting jobs.
 
--- Apply a change atomically. If a precondition does not hold, the call fails with FC001 and the detail names it. Pushes
+-- Apply a change atomically. If a precondition does not hold, the call fails with CONFLICT and the detail names it. Pushes
 -- may be refused individually.
 CREATE OR REPLACE FUNCTION fastcore.apply_change(
     terms json DEFAULT NULL,          -- broker, term: requires that this broker is still the leader
@@ -38,7 +38,7 @@ DECLARE
     taken text[] := '{}';    -- jids that are in use
 BEGIN
     IF moves IS NOT NULL OR pushes IS NOT NULL THEN
-        PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
+        PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), :FLOORS_LOCK);
     END IF;
 
     -- Check preconditions. Contended rows are locked in a fixed order to avoid deadlocks.
@@ -103,25 +103,25 @@ BEGIN
         LOOP
             UPDATE fastcore.jobs j SET
                 state = item.state,
-                id = CASE WHEN j.state IN ('l', 'c', 'd') AND item.state = 'w' AND EXISTS (SELECT FROM fastcore.purges)
+                id = CASE WHEN j.state IN (:LEASED, :CANCELLED, :DEAD) AND item.state = :WAITING AND EXISTS (SELECT FROM fastcore.purges)
                     THEN nextval('fastcore.arrivals') ELSE j.id END,
                 job = coalesce(decode(item.job, 'base64'), j.job),
                 failed = coalesce(item.failed, j.failed),
                 run_at = greatest(
-                    coalesce(item.run_at, j.run_at), CASE item.state WHEN 'w' THEN fastcore.floor_of(j.lane) END),
-                broker = CASE WHEN item.state IN ('l', 'c') THEN j.broker END,
-                worker = CASE WHEN item.state IN ('l', 'c') THEN j.worker END
+                    coalesce(item.run_at, j.run_at), CASE item.state WHEN :WAITING THEN fastcore.floor_of(j.lane) END),
+                broker = CASE WHEN item.state IN :RUNNING THEN j.broker END,
+                worker = CASE WHEN item.state IN :RUNNING THEN j.worker END
             WHERE j.jid = item.jid AND j.state = item.expected AND j.token = item.token
                 AND (item.size IS NULL OR octet_length(j.job) = item.size);
             IF NOT FOUND THEN
                 conflicts := conflicts || item.jid;
-            ELSIF item.state = 'c' THEN
+            ELSIF item.state = :CANCELLED THEN
                 INSERT INTO fastcore.cancelled (jid) VALUES (item.jid) ON CONFLICT DO NOTHING;
             END IF;
         END LOOP;
     END IF;
     IF cardinality(conflicts) > 0 THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(conflicts);
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = :CONFLICT, DETAIL = array_to_json(conflicts);
     END IF;
     IF released_keys IS NOT NULL THEN
         FOR item IN SELECT * FROM json_to_recordset(released_keys) AS t (key text, jid text) ORDER BY key LOOP
@@ -163,7 +163,7 @@ BEGIN
             -- The key's holder has just ended, or a workflow step lost its key and must be dead-lettered instead.
             IF holder IS NULL OR (item.follows AND holder <> item.jid) THEN
                 RAISE EXCEPTION 'a precondition no longer holds'
-                USING ERRCODE = 'FC001', DETAIL = json_build_array(item.jid);
+                USING ERRCODE = :CONFLICT, DETAIL = json_build_array(item.jid);
             END IF;
             rejected := rejected || item.jid;
             IF holder = item.jid THEN  -- It has ended, and has `unique_until: end`.
@@ -182,12 +182,12 @@ BEGIN
             INSERT INTO fastcore.jobs (id, run_at, lane, state, token, jid, limited, job)
             SELECT nextval('fastcore.arrivals'),
                 CASE WHEN is_below THEN greatest(t.run_at, fastcore.floor_of(t.lane)) ELSE t.run_at END, t.lane,
-                CASE WHEN t.is_parked THEN 'p' ELSE t.state END,
+                CASE WHEN t.is_parked THEN :PARKED ELSE t.state END,
                 CASE WHEN t.is_parked THEN nextval('fastcore.tokens') ELSE 0 END,
                 t.jid, t.limited, decode(t.job, 'base64')
             FROM (
                 SELECT *, t.limited IS NOT NULL AND (SELECT fastcore.any_parked()) AND EXISTS (
-                    SELECT FROM fastcore.jobs p WHERE p.limited = t.limited AND p.state = 'p' AND p.lane = t.lane
+                    SELECT FROM fastcore.jobs p WHERE p.limited = t.limited AND p.state = :PARKED AND p.lane = t.lane
                 ) AS is_parked
                 FROM json_to_recordset(pushes)
                     AS t (jid text, lane integer, run_at bigint, state "char", limited text, job text)
@@ -209,7 +209,7 @@ BEGIN
             SELECT json_build_object('jid', t, 'code', 'TAKEN', 'holder', '') FROM unnest(taken) t);
     END IF;
     IF cardinality(conflicts) > 0 THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(conflicts);
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = :CONFLICT, DETAIL = array_to_json(conflicts);
     END IF;
     IF receipts IS NOT NULL THEN
         FOR item IN SELECT * FROM json_to_recordset(receipts)
@@ -238,12 +238,12 @@ AS $$
 DECLARE
     -- Each step needs a snapshot that is taken after the previous one has waited for its locks. Unlike PERFORM, an
     -- initializer does not start the executor.
-    locked text := pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
+    locked text := pg_advisory_xact_lock_shared(fastcore.lock_key(), :FLOORS_LOCK);
 BEGIN
     INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job)
     VALUES (
         nextval('fastcore.arrivals'), greatest(a_run_at, (SELECT floor FROM fastcore.floors WHERE lane = a_lane)),
-        a_lane, 'w', a_jid, a_job)
+        a_lane, :WAITING, a_jid, a_job)
     ON CONFLICT (jid) DO NOTHING;
     IF NOT FOUND THEN
         RETURN false;
@@ -257,7 +257,7 @@ BEGIN
 END $$;
 
 -- Delete jobs with one statement, like a call of `change` that has only `ends`. `expected` maps each jid to the state
--- and the token that its row must have, such as "l42". Otherwise the call fails with FC001, whose detail has the jids.
+-- and the token that its row must have, as one string. Otherwise the call fails with CONFLICT and names the jids.
 CREATE OR REPLACE FUNCTION fastcore.delete_jobs(expected jsonb) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
@@ -271,6 +271,6 @@ BEGIN
     ) SELECT array_agg(jid) INTO deleted FROM ended;
     IF cardinality(deleted) IS DISTINCT FROM cardinality(jids) THEN
         RAISE EXCEPTION 'a precondition no longer holds'
-        USING ERRCODE = 'FC001', DETAIL = array_to_json(ARRAY(SELECT unnest(jids) EXCEPT SELECT unnest(deleted)));
+        USING ERRCODE = :CONFLICT, DETAIL = array_to_json(ARRAY(SELECT unnest(jids) EXCEPT SELECT unnest(deleted)));
     END IF;
 END $$;

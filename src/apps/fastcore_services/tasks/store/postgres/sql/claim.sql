@@ -3,10 +3,10 @@
 -- Lease jobs to workers. Each part takes at most `max_rows` jobs from its lanes, in order, for the `size` workers from
 -- `slot` on. Several parts may serve the same workers. A keyed lane must be listed before its plain lane, whose jobs it
 -- also yields. A row without a jid says that a lane has no more due jobs, and when it will. Jobs with a limit get the
--- state 't', and the caller must check the limit.
+-- state TAKEN, and the caller must check the limit.
 --
--- `epochs` maps each wid to the epoch of its connection, or 0. If a worker must not get jobs, the call fails with FC001
--- and names it as "EPOCH WID".
+-- `epochs` maps each wid to the epoch of its connection, or 0. If a worker must not get jobs, the call fails with
+-- CONFLICT and names it as "EPOCH WID".
 --
 -- The chosen rows are locked, so they can be updated by their physical addresses.
 CREATE OR REPLACE FUNCTION fastcore.claim(
@@ -30,12 +30,12 @@ DECLARE
     found_bytes bigint;
     rejected json;
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 1);  -- See `fence`.
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), :CLAIMS_LOCK);  -- See `fence`.
     SELECT json_agg(e.value || ' ' || e.key) INTO rejected FROM json_each_text(epochs) e WHERE (
         SELECT w.state <> '' OR w.departed OR e.value::bigint BETWEEN 1 AND w.epoch - 1
         FROM fastcore.workers w WHERE w.wid = e.key);
     IF rejected IS NOT NULL THEN
-        RAISE EXCEPTION 'these workers must not get jobs' USING ERRCODE = 'FC001', DETAIL = rejected;
+        RAISE EXCEPTION 'these workers must not get jobs' USING ERRCODE = :CONFLICT, DETAIL = rejected;
     END IF;
     FOR part IN SELECT * FROM json_to_recordset(parts)
         AS p (slot integer, size integer, lanes json, max_rows integer)
@@ -44,7 +44,7 @@ BEGIN
         wanted := least(part.slot + part.size - next_slot, part.max_rows);
         FOR a_lane IN SELECT value::integer AS id FROM json_array_elements_text(part.lanes) LOOP
             EXIT WHEN wanted <= 0;
-            SELECT l.id, fastcore.floor_of(l.id) AS floor, l.priority >= 256 AS is_keyed,
+            SELECT l.id, fastcore.floor_of(l.id) AS floor, l.priority >= :KEYED AS is_keyed,
                 (SELECT q.paused FROM fastcore.queues q WHERE q.name = l.queue) AS is_paused,
                 EXISTS (SELECT FROM fastcore.limits r WHERE r.name = 'queue:' || l.queue) AS is_limited,
                 coalesce((SELECT p.last_id FROM fastcore.purges p WHERE p.queue = l.queue), -1) AS last_purged
@@ -74,7 +74,7 @@ BEGIN
                         SELECT f.*, row_number() OVER rows AS place, sum(f.size) OVER rows - f.size AS before
                         FROM (
                             SELECT ctid, jid, octet_length(job) AS size FROM fastcore.jobs
-                            WHERE state = 'w' AND lane = a_lane.id AND run_at BETWEEN a_lane.floor AND now
+                            WHERE state = :WAITING AND lane = a_lane.id AND run_at BETWEEN a_lane.floor AND now
                                 AND id > a_lane.last_purged
                             ORDER BY run_at, id LIMIT wanted FOR UPDATE SKIP LOCKED
                         ) f WINDOW rows AS (ROWS UNBOUNDED PRECEDING)
@@ -84,7 +84,7 @@ BEGIN
                 UPDATE fastcore.jobs j
                 SET token = nextval('fastcore.tokens'), broker = broker_id, claimed = now, claim_number = a_number,
                     worker = workers[(slots -> j.jid)::integer + 1],
-                    state = CASE WHEN a_lane.is_limited OR j.limited IS NOT NULL THEN 't' ELSE 'l' END
+                    state = CASE WHEN a_lane.is_limited OR j.limited IS NOT NULL THEN :TAKEN ELSE :LEASED END
                 WHERE j.ctid = ANY (addresses)
                 RETURNING (slots -> j.jid)::integer, j.lane, j.run_at, j.id, j.jid, j.token, j.state, j.job;
                 next_slot := next_slot + found_jobs;
@@ -98,7 +98,7 @@ BEGIN
             IF wanted > 0 THEN
                 RETURN QUERY SELECT NULL::integer, a_lane.id, (
                     SELECT w.run_at FROM fastcore.jobs w
-                    WHERE w.state = 'w' AND w.lane = a_lane.id AND w.run_at > greatest(a_lane.floor, now)
+                    WHERE w.state = :WAITING AND w.lane = a_lane.id AND w.run_at > greatest(a_lane.floor, now)
                     ORDER BY w.run_at LIMIT 1
                 ), NULL::bigint, NULL, NULL::bigint, NULL::"char", NULL::bytea;
             END IF;

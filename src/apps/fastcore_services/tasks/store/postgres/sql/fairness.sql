@@ -1,7 +1,7 @@
 -- Fairness keys. A share is the set of jobs with the same queue, priority and key, and the shares are served in turn.
 --
--- Jobs with a key have their own lane, whose `priority` is the jobs' priority plus 256. The jobs without a key stay in
--- the plain lane and form the share ''. Queues without keys therefore use none of the functions below.
+-- Jobs with a key have their own lane, whose `priority` is the jobs' priority plus KEYED. The jobs without a key stay
+-- in the plain lane and form the share ''. Queues without keys therefore use none of the functions below.
 
 -- Return the plain lane that has the same queue and priority as a keyed lane, or the reverse.
 CREATE OR REPLACE FUNCTION fastcore.paired_lane(a_lane integer) RETURNS integer
@@ -10,7 +10,8 @@ SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 BEGIN
     RETURN (
-        SELECT (SELECT p.id FROM fastcore.lanes p WHERE p.queue = l.queue AND p.priority = l.priority # 256::smallint)
+        SELECT (
+            SELECT p.id FROM fastcore.lanes p WHERE p.queue = l.queue AND p.priority = l.priority # :KEYED::smallint)
         FROM fastcore.lanes l WHERE l.id = a_lane);
 END $$;
 
@@ -54,7 +55,7 @@ BEGIN
         FROM (
             SELECT lane, state, limited, fairness_key, run_at, id FROM fastcore.jobs WHERE jid = ANY (jids) OFFSET 0
         ) j
-        WHERE fairness_key IS NOT NULL AND state IN ('w', 'p') GROUP BY 1, 2, 3 ORDER BY min(id)
+        WHERE fairness_key IS NOT NULL AND state IN :QUEUED GROUP BY 1, 2, 3 ORDER BY min(id)
     ) shares;
 END $$;
 
@@ -89,15 +90,15 @@ DECLARE
 BEGIN
     IF a_key <> '' THEN
         RETURN QUERY SELECT jid, run_at FROM fastcore.jobs
-        WHERE state IN ('w', 'p') AND lane = a_lane AND fastcore.line_of(state, limited) = a_line
+        WHERE state IN :QUEUED AND lane = a_lane AND fastcore.line_of(state, limited) = a_line
             AND fairness_key = a_key AND run_at >= floor
         ORDER BY run_at, id LIMIT max_rows;
     ELSIF a_line = '' THEN
         RETURN QUERY SELECT jid, run_at FROM fastcore.jobs
-        WHERE state = 'w' AND lane = plain AND run_at >= floor ORDER BY run_at, id LIMIT max_rows;
+        WHERE state = :WAITING AND lane = plain AND run_at >= floor ORDER BY run_at, id LIMIT max_rows;
     ELSE
         RETURN QUERY SELECT jid, run_at FROM fastcore.jobs
-        WHERE state = 'p' AND limited = a_line AND lane = plain ORDER BY run_at, id LIMIT max_rows;
+        WHERE state = :PARKED AND limited = a_line AND lane = plain ORDER BY run_at, id LIMIT max_rows;
     END IF;
 END $$;
 
@@ -125,7 +126,7 @@ BEGIN
     -- Concurrent claims would skip each other's turns. The lock only improves the order, so a stalled broker that holds
     -- it must not block the others.
     BEGIN
-        PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 2);
+        PERFORM pg_advisory_xact_lock(fastcore.lock_key(), :TURNS_LOCK);
     EXCEPTION WHEN lock_not_available THEN
         NULL;
     END;
@@ -136,7 +137,7 @@ BEGIN
     ) t;
     -- The limit bounds the work spent on turns whose jobs were removed.
     FOR turn IN SELECT ctid, key FROM fastcore.turns WHERE lane = a_lane AND line = a_line AND due <= now
-        ORDER BY due, id LIMIT wanted + 1000 FOR NO KEY UPDATE SKIP LOCKED
+        ORDER BY due, id LIMIT wanted + :STALE_TURNS_MAX FOR NO KEY UPDATE SKIP LOCKED
     LOOP
         CONTINUE WHEN turn.key = ANY (served);
         served := served || turn.key;
@@ -148,7 +149,7 @@ BEGIN
                 OR cardinality(taken) = least(quota, wanted - cardinality(chosen));
             SELECT state, run_at, octet_length(job) AS size INTO a_job FROM fastcore.jobs WHERE jid = head.jid
             FOR UPDATE SKIP LOCKED;
-            IF a_job.state = (CASE a_line WHEN '' THEN 'w' ELSE 'p' END)::"char" AND a_job.run_at <= now THEN
+            IF a_job.state = (CASE a_line WHEN '' THEN :WAITING ELSE :PARKED END)::"char" AND a_job.run_at <= now THEN
                 taken := taken || head.jid;
                 rounds := rounds || cardinality(taken);
                 bytes := bytes - a_job.size;

@@ -1,8 +1,8 @@
 -- Keeping jobs and workflows from taking an id that is in use.
 
--- `Workflow.holds_id`: the workflow has failed (-1), or it is unfinished (TIME_MAX).
+-- `Workflow.holds_id`: the workflow has failed, or it is unfinished.
 CREATE OR REPLACE VIEW fastcore.held_ids AS
-    SELECT id FROM fastcore.workflows WHERE blocks_until IN (-1, 253402300799999);
+    SELECT id FROM fastcore.workflows WHERE blocks_until IN (:WORKFLOW_FAILED, :WORKFLOW_UNFINISHED);
 
 -- Return the jids to which a receipt applies (see `Receipt.applies_to`), or that a workflow holds if the guard has
 -- `is_held`.
@@ -18,7 +18,7 @@ AS $$
 $$;
 
 -- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`. If a
--- workflow holds the id of a push without such a guard, the call fails with FC001 and the detail "guard JID".
+-- workflow holds the id of a push without such a guard, the call fails with CONFLICT and the detail "guard JID".
 CREATE OR REPLACE FUNCTION fastcore.check_unguarded(jids json, refused json) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
@@ -29,7 +29,7 @@ BEGIN
     SELECT json_agg('guard ' || id) INTO conflicts FROM fastcore.held_ids
     WHERE id = ANY (ARRAY(SELECT json_array_elements_text(jids)));
     IF conflicts IS NOT NULL THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = conflicts;
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = :CONFLICT, DETAIL = conflicts;
     END IF;
 END $$;
 
@@ -43,11 +43,11 @@ DECLARE
     item text;
 BEGIN
     FOR item IN SELECT * FROM json_array_elements_text(ids) ORDER BY 1 LOOP
-        INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job) VALUES (0, 0, 0, 'd', item, '')
+        INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job) VALUES (0, 0, 0, :DEAD, item, '')
         ON CONFLICT (jid) DO NOTHING;
         IF NOT FOUND THEN
             RAISE EXCEPTION 'a precondition no longer holds'
-            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || item);
+            USING ERRCODE = :CONFLICT, DETAIL = json_build_array('workflow ' || item);
         END IF;
         DELETE FROM fastcore.jobs WHERE jid = item;
     END LOOP;

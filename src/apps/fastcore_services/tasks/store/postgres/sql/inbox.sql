@@ -1,6 +1,5 @@
 -- Jobs that applications enqueue in their own transactions. A backlog is imported in turns, so that it does not delay
 -- other queues, priorities and fairness keys.
--- The schema's name is substituted in this file, so the job type of a workflow is written in two parts.
 
 -- For applications: enqueue jobs (JSON, as for PUSH) if and only if the calling transaction commits. Returns 'created'
 -- or 'duplicate' for each job. The caller needs EXECUTE on this function and no other privilege.
@@ -19,7 +18,7 @@ BEGIN
     FOREACH job_text IN ARRAY jobs LOOP
         -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
         parsed := replace(job_text, '\u0000', '\u0001')::json;
-        a_jid := left(parsed ->> 'jid', 256);  -- A longer one is dead-lettered by the broker.
+        a_jid := left(parsed ->> 'jid', :INBOX_JID_MAX);  -- A longer one is dead-lettered by the broker.
         IF json_typeof(parsed) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(parsed ->> 'jobtype', '') = ''
             OR json_typeof(parsed -> 'args') IS DISTINCT FROM 'array'
         THEN
@@ -34,7 +33,7 @@ BEGIN
             IF holder IS NOT NULL AND EXISTS (SELECT FROM fastcore.purged_jobs(ARRAY[a_jid], '{}')) THEN
                 holder := NULL;
             END IF;
-            IF holder = 'd' THEN
+            IF holder = :DEAD THEN
                 RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
                 USING ERRCODE = 'unique_violation';
             END IF;
@@ -65,15 +64,14 @@ BEGIN
     IF until IS NULL THEN
         RETURN NEW;
     END IF;
-    -- The schema's name is substituted in this file, so the job type is written in two parts.
-    IF replace(NEW.job, '\u0000', '\u0001')::json ->> 'jobtype' <> 'fast' || 'core.workflow' THEN
+    IF replace(NEW.job, '\u0000', '\u0001')::json ->> 'jobtype' <> :WORKFLOW_JOBTYPE THEN
         IF EXISTS (SELECT FROM fastcore.held_ids WHERE id = NEW.jid) THEN
             RAISE EXCEPTION 'the id % belongs to a workflow that runs or can be resumed; use another id', NEW.jid
             USING ERRCODE = 'unique_violation';
         END IF;
         RETURN NEW;
     END IF;
-    IF until < 0 THEN
+    IF until = :WORKFLOW_FAILED THEN
         RAISE EXCEPTION 'workflow % has failed, or its steps are still stopping; resume it, or cancel it and wait',
             NEW.jid
         USING ERRCODE = 'unique_violation';
@@ -90,7 +88,7 @@ AS $$
 DECLARE
     job jsonb := replace(NEW.job, '\u0000', '\u0001');  -- PostgreSQL cannot parse a string that contains a NUL.
 BEGIN
-    IF job ->> 'jobtype' = 'fast' || 'core.workflow' THEN
+    IF job ->> 'jobtype' = :WORKFLOW_JOBTYPE THEN
         job := jsonb_path_query_first(job, '$.args[*].job');
     END IF;
     NEW.share := hashtext(concat_ws(E'\n', coalesce(nullif(job ->> 'queue', ''), 'default'),
@@ -114,7 +112,7 @@ DECLARE
     present pg_snapshot := pg_current_snapshot();
 BEGIN
     IF last IS NULL OR pg_snapshot_xmax(last) > pg_snapshot_xmax(present) THEN  -- First run, or a restored dump.
-        last := '3:3:';
+        last := :EMPTY_SNAPSHOT;
     END IF;
     RETURN QUERY
     WITH new_rows AS (

@@ -1,7 +1,6 @@
 -- The floors of lanes, from which scans start, so that they skip dead rows.
 
--- Return the advisory lock key that enqueueing takes in shared mode and raising a floor takes in exclusive mode. The
--- lock prevents a job from being inserted below a floor that is raised concurrently.
+-- Return the first key of the advisory locks, which differs between schemas.
 CREATE OR REPLACE FUNCTION fastcore.lock_key() RETURNS integer LANGUAGE sql STABLE AS
     $$ SELECT 'fastcore.lanes'::regclass::oid::integer $$;
 
@@ -21,7 +20,7 @@ SET jit = off SET enable_seqscan = off SET enable_sort = off SET plan_cache_mode
 AS $$
 BEGIN
     RETURN (
-        SELECT token FROM fastcore.jobs WHERE state = 'p' AND token >= (SELECT parked FROM fastcore.token_floors)
+        SELECT token FROM fastcore.jobs WHERE state = :PARKED AND token >= (SELECT parked FROM fastcore.token_floors)
         ORDER BY token LIMIT 1) IS NOT NULL;
 END $$;
 
@@ -31,7 +30,7 @@ LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
     SELECT l.id, (
-        SELECT w.run_at FROM fastcore.jobs w WHERE w.state = 'w' AND w.lane = l.id AND w.run_at >= l.floor
+        SELECT w.run_at FROM fastcore.jobs w WHERE w.state = :WAITING AND w.lane = l.id AND w.run_at >= l.floor
         ORDER BY w.run_at LIMIT 1
     ) FROM (SELECT id, fastcore.floor_of(id) AS floor FROM unnest(lanes) AS a (id) OFFSET 0) l
 $$;
@@ -46,20 +45,20 @@ DECLARE
     old bigint;
     lowest bigint;
 BEGIN
-    PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 0);
+    PERFORM pg_advisory_xact_lock(fastcore.lock_key(), :FLOORS_LOCK);
     FOR i IN 1 .. cardinality(lanes) LOOP
         old := fastcore.floor_of(lanes[i]);
         INSERT INTO fastcore.floors (lane, floor) VALUES (lanes[i], greatest(old, least(taken[i], (
-            SELECT w.run_at FROM fastcore.jobs w WHERE w.state = 'w' AND w.lane = lanes[i] AND w.run_at >= old
+            SELECT w.run_at FROM fastcore.jobs w WHERE w.state = :WAITING AND w.lane = lanes[i] AND w.run_at >= old
             ORDER BY w.run_at LIMIT 1
         )))) ON CONFLICT (lane) DO UPDATE SET floor = excluded.floor;
     END LOOP;
-    IF pg_try_advisory_xact_lock(fastcore.lock_key(), 1) THEN
+    IF pg_try_advisory_xact_lock(fastcore.lock_key(), :CLAIMS_LOCK) THEN
         SELECT coalesce((
-            SELECT token FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') AND token >= f.leased ORDER BY token LIMIT 1
+            SELECT token FROM fastcore.jobs WHERE state IN :CLAIMED AND token >= f.leased ORDER BY token LIMIT 1
         ), (SELECT last_value FROM fastcore.tokens)) INTO lowest FROM fastcore.token_floors f;
         UPDATE fastcore.token_floors f SET leased = lowest, parked = least(lowest, (  -- A claimed job can be parked.
-            SELECT token FROM fastcore.jobs WHERE state = 'p' AND token >= f.parked ORDER BY token LIMIT 1));
+            SELECT token FROM fastcore.jobs WHERE state = :PARKED AND token >= f.parked ORDER BY token LIMIT 1));
     END IF;
 EXCEPTION WHEN lock_not_available THEN
     NULL;  -- A slow change holds the lock. A later call raises the floors.

@@ -9,15 +9,16 @@ LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
     SELECT name, rule, starts, version, used[1], used[2],
-        fastcore.any_parked() AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = r.name AND j.state = 'p')
+        fastcore.any_parked() AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = r.name AND j.state = :PARKED)
     FROM (
         SELECT *, CASE WHEN l.name LIKE 'queue:%' THEN (
             SELECT ARRAY[count(*), min(j.token)] FROM fastcore.jobs j
-            WHERE j.state IN ('l', 'c') AND j.token >= greatest(l.since, (SELECT leased FROM fastcore.token_floors))
-                AND j.lane = ANY (ARRAY(SELECT a.id FROM fastcore.lanes a WHERE a.queue = substr(l.name, 7)))
+            WHERE j.state IN :RUNNING AND j.token >= greatest(l.since, (SELECT leased FROM fastcore.token_floors))
+                AND j.lane = ANY (ARRAY(
+                    SELECT a.id FROM fastcore.lanes a WHERE a.queue = substr(l.name, length('queue:') + 1)))
         ) ELSE (
             SELECT ARRAY[count(*), min(j.token)] FROM fastcore.jobs j
-            WHERE j.limited = l.name AND j.state IN ('l', 'c') AND j.token >= l.since
+            WHERE j.limited = l.name AND j.state IN :RUNNING AND j.token >= l.since
         ) END AS used FROM fastcore.limits l WHERE l.name = ANY (names) OFFSET 0
     ) r
 $$;
@@ -37,20 +38,23 @@ DECLARE
     wanted integer;
     chosen text[];
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), :FLOORS_LOCK);
     LOOP  -- Skip from lane to lane, because each can hold millions of parked jobs.
-        SELECT lane INTO a_lane FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane > a_lane
+        SELECT lane INTO a_lane FROM fastcore.jobs WHERE limited = name AND state = :PARKED AND lane > a_lane
         ORDER BY lane LIMIT 1;
         EXIT WHEN NOT FOUND;
-        SELECT priority >= 256, fastcore.paired_lane(id) INTO is_keyed, paired FROM fastcore.lanes WHERE id = a_lane;
+        SELECT priority >= :KEYED, fastcore.paired_lane(id) INTO is_keyed, paired FROM fastcore.lanes WHERE id = a_lane;
         IF NOT is_keyed AND paired IS NOT NULL THEN  -- The keyed lane also gives these jobs their turns.
             CONTINUE WHEN EXISTS (
-                SELECT FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane = paired AND run_at <= at);
+                SELECT FROM fastcore.jobs WHERE limited = name AND state = :PARKED AND lane = paired AND run_at <= at);
         END IF;
+        -- Count the jobs that are in their queue already. A call with a later time may have overtaken this one, so that
+        -- includes the jobs that were unparked for a slightly later time. The bound keeps the scan away from scheduled
+        -- jobs. A call that lags further behind unparks too many jobs, which admission then parks again.
         SELECT capacity - count(*) INTO wanted FROM (
             SELECT FROM fastcore.jobs
-            WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at + 1000
-                AND (run_at <= at OR run_at = unparked_at)  -- A call with a later time may have overtaken this one.
+            WHERE limited = name AND state = :WAITING AND lane = ANY (ARRAY[a_lane, paired])
+                AND run_at <= at + :OVERTAKING_MS AND (run_at <= at OR run_at = unparked_at)
             LIMIT capacity + 1
         ) w;
         -- A backlog is parked gradually. The other shares must not wait for the part that is still in its queue.
@@ -63,22 +67,22 @@ BEGIN
             -- Jobs that were parked again have already had their turn, so no other job may overtake them.
             chosen := ARRAY(
                 SELECT jid FROM fastcore.jobs
-                WHERE limited = name AND state = 'p' AND run_at = unparked_at AND lane IN (a_lane, paired)
+                WHERE limited = name AND state = :PARKED AND run_at = unparked_at AND lane IN (a_lane, paired)
                 ORDER BY id LIMIT wanted FOR UPDATE SKIP LOCKED);
             IF cardinality(chosen) > 0 THEN
                 in_turn := false;
             ELSIF in_turn THEN
-                SELECT t.chosen INTO chosen FROM fastcore.take_turns(a_lane, name, wanted, at, 1::bigint << 62) t;
+                SELECT t.chosen INTO chosen FROM fastcore.take_turns(a_lane, name, wanted, at, :UNBOUNDED) t;
                 in_turn := cardinality(chosen) > 0;
             END IF;
             IF cardinality(chosen) = 0 THEN
                 chosen := ARRAY(
-                    SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane = a_lane
+                    SELECT jid FROM fastcore.jobs WHERE limited = name AND state = :PARKED AND lane = a_lane
                     ORDER BY run_at, id LIMIT wanted FOR UPDATE SKIP LOCKED);
             END IF;
             UPDATE fastcore.jobs
             SET token = nextval('fastcore.tokens'), (state, run_at, unparked_at) = (
-                SELECT 'w'::"char", t, CASE WHEN NOT is_parking THEN t END
+                SELECT :WAITING::"char", t, CASE WHEN NOT is_parking THEN t END
                 FROM greatest(run_at, at, fastcore.floor_of(lane)) t)
             WHERE jid = ANY (chosen);
             -- A job that a fetch has already refused goes first. After the backlog's turn, it would be refused again.
@@ -99,6 +103,7 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Park the due jobs of a limit that is exhausted, at most PARK_MAX of them.
 CREATE OR REPLACE FUNCTION fastcore.park_jobs(name text, now bigint, OUT has_more boolean)
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off
@@ -106,13 +111,14 @@ AS $$
 DECLARE
     keyed text[];
 BEGIN
-    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), :FLOORS_LOCK);
     WITH parked AS (
-        UPDATE fastcore.jobs SET state = 'p', token = nextval('fastcore.tokens') WHERE jid = ANY (ARRAY(
-            SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'w' AND run_at <= now LIMIT 1000
+        UPDATE fastcore.jobs SET state = :PARKED, token = nextval('fastcore.tokens') WHERE jid = ANY (ARRAY(
+            SELECT jid FROM fastcore.jobs WHERE limited = name AND state = :WAITING AND run_at <= now LIMIT :PARK_MAX
             FOR UPDATE SKIP LOCKED))
         RETURNING jid, fairness_key
-    ) SELECT array_agg(jid) FILTER (WHERE fairness_key IS NOT NULL), count(*) = 1000 INTO keyed, has_more FROM parked;
+    ) SELECT array_agg(jid) FILTER (WHERE fairness_key IS NOT NULL), count(*) = :PARK_MAX
+    INTO keyed, has_more FROM parked;
     IF keyed IS NOT NULL THEN
         PERFORM fastcore.add_turns(keyed);
     END IF;
@@ -124,9 +130,9 @@ LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
     WITH RECURSIVE names (name) AS (
-        SELECT min(limited) FROM fastcore.jobs WHERE state = 'p' AND limited > after
+        SELECT min(limited) FROM fastcore.jobs WHERE state = :PARKED AND limited > after
         UNION ALL
-        SELECT (SELECT min(limited) FROM fastcore.jobs WHERE state = 'p' AND limited > names.name) FROM names
+        SELECT (SELECT min(limited) FROM fastcore.jobs WHERE state = :PARKED AND limited > names.name) FROM names
         WHERE names.name IS NOT NULL
     ) SELECT name FROM names WHERE name IS NOT NULL AND fastcore.any_parked() LIMIT max_rows
 $$;

@@ -5,7 +5,7 @@ CREATE OR REPLACE FUNCTION fastcore.start_purge(queues text[], now bigint) RETUR
 LANGUAGE plpgsql
 AS $$
 BEGIN
-    PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 0);
+    PERFORM pg_advisory_xact_lock(fastcore.lock_key(), :FLOORS_LOCK);
     INSERT INTO fastcore.purges SELECT DISTINCT unnest(queues), (SELECT nextval('fastcore.arrivals'))
     ON CONFLICT (queue) DO UPDATE SET last_id = excluded.last_id;
     -- Claims then need not scan the purged jobs that were due.
@@ -22,9 +22,9 @@ AS $$
 DECLARE
     lanes integer[] := ARRAY(SELECT id FROM fastcore.lanes WHERE queue = ANY (queues));
 BEGIN
-    last_id := coalesce(last_id, 1::bigint << 62);
-    RETURN QUERY SELECT * FROM fastcore.jobs WHERE state = 'w' AND lane = ANY (lanes) AND id <= last_id
-    UNION ALL SELECT * FROM fastcore.jobs WHERE state = 'p' AND lane = ANY (lanes) AND id <= last_id
+    last_id := coalesce(last_id, :UNBOUNDED);
+    RETURN QUERY SELECT * FROM fastcore.jobs WHERE state = :WAITING AND lane = ANY (lanes) AND id <= last_id
+    UNION ALL SELECT * FROM fastcore.jobs WHERE state = :PARKED AND lane = ANY (lanes) AND id <= last_id
     LIMIT max_rows;
 END $$;
 
@@ -36,7 +36,7 @@ AS $$
 BEGIN
     IF EXISTS (SELECT FROM fastcore.purges) THEN
         jids := jids || ARRAY(SELECT jid FROM fastcore.unique_keys WHERE key = ANY (keys));
-        RETURN QUERY SELECT * FROM fastcore.jobs j WHERE jid = ANY (jids) AND state IN ('w', 'p')
+        RETURN QUERY SELECT * FROM fastcore.jobs j WHERE jid = ANY (jids) AND state IN :QUEUED
             AND id <= (SELECT last_id FROM fastcore.purged_lanes p WHERE p.lane = j.lane);
     END IF;
 END $$;

@@ -10,7 +10,7 @@ AS $$
 #variable_conflict use_column
 DECLARE
     item record;
-    is_cancelled "char" := 'c';  -- With a constant, the planner would use a partial index instead of the key.
+    is_cancelled "char" := :CANCELLED;  -- With a constant, the planner would use a partial index instead of the key.
 BEGIN
     PERFORM set_config('synchronous_commit', 'off', true);
     FOR item IN SELECT * FROM json_to_recordset(beats)
@@ -60,7 +60,7 @@ BEGIN
     IF an_epoch <> 1 THEN
         BEGIN
             SET LOCAL lock_timeout = '500ms';
-            PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 1);
+            PERFORM pg_advisory_xact_lock(fastcore.lock_key(), :CLAIMS_LOCK);
         EXCEPTION WHEN lock_not_available THEN
             NULL;
         END;
@@ -75,7 +75,7 @@ LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
     SELECT jid, token, worker, claimed, broker, claim_number FROM fastcore.jobs
-    WHERE state IN ('t', 'l', 'c') AND token >= (SELECT leased FROM fastcore.token_floors)
+    WHERE state IN :CLAIMED AND token >= (SELECT leased FROM fastcore.token_floors)
 $$;
 
 -- Delete the records of workers that have expired, the sessions of stopped brokers, and outdated timers.

@@ -31,7 +31,7 @@ BEGIN
         END IF;
         IF NOT FOUND THEN
             RAISE EXCEPTION 'a precondition no longer holds'
-            USING ERRCODE = 'FC001', DETAIL = json_build_array('workflow ' || item.id);
+            USING ERRCODE = :CONFLICT, DETAIL = json_build_array('workflow ' || item.id);
         END IF;
         IF item.clears THEN
             DELETE FROM fastcore.steps WHERE workflow = item.id;
