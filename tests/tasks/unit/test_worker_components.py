@@ -347,7 +347,7 @@ def test_heartbeat_indicates_pending_job_updates_until_the_broker_has_acknowledg
     broker_responds = threading.Event()
     client = Mock(beat=lambda rss_kb: ("", []), report=lambda *_: broker_responds.wait())
     monkeypatch.setattr("fastcore_client._worker.heartbeat.Client", Mock(return_value=client))
-    heartbeat = Heartbeat([], "w", 1, 60.0, lambda: 0)
+    heartbeat = Heartbeat([], "w", {"beat_timeout": 60.0}, lambda: 0)
     heartbeat.report(Report(released=[Released("a", 1)]))
     heartbeat.report(Report(last=True, has_jobs=False))
     before_delivery = heartbeat.must_flush

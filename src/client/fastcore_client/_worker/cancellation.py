@@ -4,6 +4,7 @@ Heartbeat replies list cancelled jobs too, which covers lost notifications.
 """
 
 import time
+from collections.abc import Callable
 
 from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.inflight import InFlightJobs
@@ -23,12 +24,14 @@ class Cancellations:
         self._inflight = inflight
         self.marked: set[str] = set()
         """The ids of the running jobs that have been told. The caller removes those that have ended."""
+        self.on_marked: Callable[[str], None] = lambda jid: None
 
     def mark(self, jid: str) -> bool:
         """Tell a job that it was cancelled. Return False if it is not running in this process."""
         if (context := active_contexts.get(jid)) is not None:
             self.marked.add(jid)
             context.cancelled = True
+            self.on_marked(jid)
         return context is not None
 
     def watch(self) -> None:

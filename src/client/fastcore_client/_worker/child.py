@@ -17,8 +17,9 @@ from fastcore_client._internal.forks import exit_process
 from fastcore_client._worker import messages, process_tree, signals, slots
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.isolation import Suspects, read_suspect
-from fastcore_client._worker.job_table import INTERRUPTED, JobPipe, JobTable
+from fastcore_client._worker.job_table import INTERRUPTED, RUNNING, JobPipe, JobTable
 from fastcore_client._worker.messages import (
+    INTERRUPT_SIGNAL,
     Cancelled,
     Crash,
     Fork,
@@ -35,6 +36,7 @@ from fastcore_client._worker.thread_pools import Pool
 from fastcore_client.app import App
 from fastcore_client.client import Client
 from fastcore_client.context import Context
+from fastcore_client.errors import JobCancelled
 from fastcore_client.outcome import Outcome, Released
 
 SUSPECT_START_SECONDS = 10.0  # The job of an isolated child is requeued if it has not started after this long.
@@ -148,7 +150,12 @@ class Child:
         brokers = broker.addresses
         self._failover = failover_for(brokers)
         group = config.group if self._suspect is None else replace(config.group, slots=1)
-        hello = {"beat_timeout": settings.heartbeat_timeout, "pid": request.owner or os.getpid()}
+        hello = {
+            "beat_timeout": settings.heartbeat_timeout,
+            "pid": request.owner or os.getpid(),
+            "labels": app.hooks.labels,
+            "slots": config.group.slots,
+        }
         self._memory_file = None if settings.max_memory is None else os.open("/proc/self/statm", os.O_RDONLY)
         self._is_retiring = self._suspect is not None
         wid = app.hooks.worker_id(request.wid) if self._suspect is None else request.wid
@@ -160,11 +167,13 @@ class Child:
         self._inflight = runner.inflight
         if group.slots > 1:  # With a single slot, a job that is suspected of a crash runs alone anyway.
             runner.fetcher.divert = Suspects(runner.inflight, self._control, runner.reporter).divert
+        if app.hooks.executor is not None:  # The tasks of another framework do not watch `current().cancelled`.
+            runner.cancellations.on_marked = self._interrupt_cancelled
         self._pool = pool_class(app, runner.inflight, self._on_outcome)
         addresses = [
             (address.host, address.port, address.path, address.password, address.tls is not None) for address in brokers
         ]
-        messages.send(self._control, Ready(wid, addresses, runner.queues))
+        messages.send(self._control, Ready(wid, addresses, runner.queues, hello))
 
     def run(self) -> None:
         """Run jobs until the pool stops and all outcomes are reported."""
@@ -193,6 +202,15 @@ class Child:
             if memory > (self._config.settings.max_memory or 0):
                 self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB", is_over_memory=True))
         runner.report(index, outcome, seconds)
+
+    def _interrupt_cancelled(self, jid: str) -> None:
+        """Raise JobCancelled in a job now, without the time that the supervisor leaves it to end by itself."""
+        table = self._inflight.table
+        for index in table.indexes(RUNNING):
+            deadline = table.deadlines[index]  # It is read first, because it identifies the job that uses the entry.
+            if table.read(index).jid == jid:
+                table.interrupt(index, deadline, JobCancelled)
+                os.kill(os.getpid(), INTERRUPT_SIGNAL)
 
     def _kill_subprocesses(self, started: float) -> None:
         """Kill the subprocesses of the job that this thread began at `started`, as far as they can be identified.

@@ -5,6 +5,7 @@ import os
 import secrets
 import socket
 import time
+from typing import Any
 
 from msgspec import Struct
 
@@ -114,7 +115,6 @@ class ChildHandle(ProcessHandle):
         self.heartbeat: Heartbeat | None = None
         self._broker: Address | None = None
         """The broker that the child was last told to use."""
-        self._timeout = settings.heartbeat_timeout
         table_fd = JobTable.create()
         pipe_read_fd, self._write = os.pipe()
         self.table = JobTable(table_fd)
@@ -135,14 +135,14 @@ class ChildHandle(ProcessHandle):
 
     # --- controlling the child ---
 
-    def start_heartbeat(self, brokers: Brokers, wid: str) -> Heartbeat:
+    def start_heartbeat(self, brokers: Brokers, wid: str, hello: dict[str, Any]) -> Heartbeat:
         """Start sending heartbeats for the child. It may fetch jobs once the first heartbeat succeeds."""
         self.wid = wid
 
         def resident_kib() -> int:
             return crash_report.resident_bytes(self.pid) // 1024
 
-        self.heartbeat = Heartbeat(brokers, wid, self.pid, self._timeout, resident_kib)
+        self.heartbeat = Heartbeat(brokers, wid, hello, resident_kib)
         self.heartbeat.processes[self.tag] = None  # Only the process of an isolated job has a job id as its value.
         return self.heartbeat
 

@@ -9,6 +9,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from msgspec import Struct
 
@@ -57,7 +58,8 @@ class Heartbeat(threading.Thread):
     """The supervisor thread that communicates with the broker for one child, and for its isolated jobs.
 
     Args:
-        timeout: Seconds without a heartbeat after which the broker requeues the child's jobs.
+        hello: The worker's fields for HELLO. After `beat_timeout` seconds without a heartbeat, the broker requeues
+            the child's jobs.
         rss_kb: Returns the child's resident memory in KiB.
     """
 
@@ -65,13 +67,13 @@ class Heartbeat(threading.Thread):
         self,
         brokers: Brokers,
         wid: str,
-        pid: int,
-        timeout: float,
+        hello: dict[str, Any],
         rss_kb: Callable[[], int],
     ):
         super().__init__(name=f"heartbeat-{wid}", daemon=True)
+        timeout: float = hello["beat_timeout"]
         request_timeout = max(REQUEST_TIMEOUT_MIN, timeout / BEATS_PER_TIMEOUT)
-        self._hello = {"beat_timeout": timeout, "pid": pid}
+        self._hello = hello
         self._client = Client(brokers, wid=wid, hello=self._hello, timeout=request_timeout)
         self._timeout = timeout
         self._rss_kb = rss_kb

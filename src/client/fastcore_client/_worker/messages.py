@@ -4,6 +4,7 @@ import contextlib
 import select
 import signal
 import socket
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -59,6 +60,8 @@ class Ready(Struct, tag=True):
     brokers: list[tuple[str, int, str, str, bool]]
     """For each broker: host, port, Unix socket path, password, and whether it uses TLS."""
     queues: tuple[str, ...]
+    hello: dict[str, Any]
+    """The fields of HELLO with which each connection of this worker describes it."""
 
 
 class ManifestPart(Struct, tag=True):

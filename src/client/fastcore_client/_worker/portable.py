@@ -74,10 +74,10 @@ def serve(settings: Settings) -> int:
     # The main group excludes the queues of the dedicated groups. This process serves those too.
     queues = tuple(dict.fromkeys([*(main_group.queues or app.queues), *main_group.excluded_queues]))
     wid = app.hooks.worker_id(f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}")
-    hello = {"beat_timeout": settings.heartbeat_timeout}
+    hello = {"beat_timeout": settings.heartbeat_timeout, "labels": app.hooks.labels, "slots": thread_count}
     table = JobTable()
     runner = Runner(app, broker, replace(main_group, queues=queues, slots=thread_count), wid, hello, table, _JobQueue())
-    heartbeat = Heartbeat(broker.addresses, wid, os.getpid(), settings.heartbeat_timeout, rss_kb=lambda: 0)
+    heartbeat = Heartbeat(broker.addresses, wid, hello, rss_kb=lambda: 0)
     announcer = ScheduleAnnouncer(settings.app)
     announcer.update(broker.addresses, manifest, runner.queues)
     slots = [ThreadSlot(app, runner.inflight, runner.report) for _ in range(thread_count)]

@@ -238,7 +238,7 @@ class Supervisor:
         ]
         process_group.queues = message.queues
         process_group.fork_backoff = Backoff()  # A child has started, so the earlier failures no longer count.
-        self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
+        self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid, message.hello))
         self._forward_crashes()
         if template.manifest and template is process_group.template:
             queues: list[str] = []

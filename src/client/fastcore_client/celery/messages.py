@@ -115,7 +115,7 @@ def put_readable(job: Job, message: OutgoingMessage) -> bool:
         return False
     if _hides_arguments(message):
         return False
-    job.args = args  # type: ignore[assignment]
+    job.args = args
     job.custom["kwargs"] = kwargs
     job.custom["celery"] = {
         "headers": Raw(json.dumps(message.headers)),
@@ -126,7 +126,7 @@ def put_readable(job: Job, message: OutgoingMessage) -> bool:
 
 
 def _hides_arguments(message: OutgoingMessage) -> bool:
-    """Return whether the caller may have set `argsrepr` or `kwargsrepr`, which keep secrets out of logs and consoles."""
+    """Return whether the caller may have set `argsrepr` or `kwargsrepr`, which keep secrets out of logs."""
     args, kwargs, _ = serialization.loads(message.body, message.content_type, message.content_encoding)
     described_args = message.headers.get("argsrepr")
     if not any(saferepr(kind(args), REPR_CHARACTERS) == described_args for kind in (tuple, list)):

@@ -141,7 +141,7 @@ class Node:
             "reserved": self.reserved(),
             "active": self.active(),
         }
-        found = {}
+        found: dict[str, Any] = {}
         for state, described in requests.items():
             found |= {request["id"]: [state, request] for request in described if request["id"] in ids}
         return found

@@ -47,7 +47,7 @@ class BrokerUnreachableError(OperationalError):  # type: ignore[misc]
 
 @contextlib.contextmanager
 def _raising_kombu_errors() -> Iterator[None]:
-    """Raise the error that Celery's callers expect. kombu does not repeat the request, which could send a task twice."""
+    """Raise the error that Celery's callers expect. kombu does not retry it, which could send a task twice."""
     try:
         yield
     except TasksError as error:
@@ -93,9 +93,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return [routing_key]
         # With other brokers, the workers declare the bindings that producers rely on.
         for queue in list(current_app.amqp.queues.values()):
-            if (queue.exchange is not None and queue.exchange.name == exchange) or any(
-                binding.exchange.name == exchange for binding in queue.bindings
-            ):
+            sources = [queue.exchange, *(binding.exchange for binding in queue.bindings)]
+            if any(source is not None and source.name == exchange for source in sources):
                 queue.bind(self).declare()
         kind = self.typeof(exchange)
         if kind.type == "fanout":

@@ -1,4 +1,4 @@
-"""One project runs on Celery and, with its imports rewritten, on the adapter. Each scenario must observe the same."""
+"""One project runs on Celery with Redis, and unchanged on the bridge. Each scenario must observe the same."""
 
 import contextlib
 import json
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.processes import ROOT
-from tests.tasks.support.celery.deployment import QUEUES, Deployment, port_imports
+from tests.tasks.support.celery.deployment import QUEUES, Deployment
 
 pytestmark = pytest.mark.timeout(400)  # One test runs all scenarios, each of which may wait in vain.
 
@@ -27,11 +27,11 @@ def observe(directory: Path, scenarios: list[str], has_schedules: bool) -> dict[
         runs = []
         for queue in QUEUES:
             shutil.copytree(SITE, directory / queue)
-            if queue == "fastcore":
-                port_imports(directory / queue)
             site = stack.enter_context(Deployment(queue, directory / queue))
-            site.environment |= {"BROKER_URL": site.url, "SCHEDULES": "1" if has_schedules else ""}
-            worker = site.start_worker("proj", ["celery", "reports"], 3 if has_schedules else 2, beat=has_schedules)
+            site.environment |= {"SCHEDULES": "1" if has_schedules else ""}
+            worker = site.start_worker("proj", ["celery", "reports"], 3 if has_schedules else 2)
+            if has_schedules:
+                site.start_beat("proj")
             runs.append((site, worker, site.start("scenarios.py", *scenarios)))
         for site, worker, producer in runs:
             site.finish(producer, 180)

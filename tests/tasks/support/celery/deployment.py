@@ -1,50 +1,49 @@
-"""Runs a Celery project with real workers, either on Celery with Redis or on the adapter with fastcore's broker."""
+"""Runs an unchanged Celery project, either with Celery's worker on Redis or with our worker on our broker."""
 
 import contextlib
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 from tests.support.logged_process import LoggedProcess
-from tests.support.processes import ROOT, kill_tree
+from tests.support.processes import kill_tree
 from tests.support.redis_server import RedisServer
 from tests.tasks.support.broker_process import BrokerProcess
 
 QUEUES = ("celery", "fastcore")
 
 
-def port_imports(directory: Path) -> None:
-    """Rewrite the imports of the Python files in `directory`, with the command that the guide gives."""
-    (command,) = re.findall(r"^```sh\n(grep .*?)^```", (ROOT / "docs/tasks/celery.md").read_text(), re.S | re.M)
-    subprocess.run(command, shell=True, cwd=directory, check=True)  # noqa: S602
-
-
 class Deployment(contextlib.ExitStack):
-    """A broker in `directory`, and the processes that `python` runs there. `queue` is one of `QUEUES`."""
+    """A broker in `directory`, and the processes that `python` runs there. `queue` is one of `QUEUES`.
+
+    The processes get the variables BROKER_URL and REDIS_URL. Redis runs in both cases, as the result backend.
+    """
 
     def __init__(self, queue: str, directory: Path, python: str = sys.executable):
         super().__init__()
         self.queue = queue
         self.directory = directory
         self._python = python
-        self.environment = dict(os.environ)
         self._processes: list[LoggedProcess] = []
-        if queue == "celery":
-            self.url = self.enter_context(contextlib.closing(RedisServer(directory))).url
-        else:
-            broker = BrokerProcess(directory / "broker")
-            self.callback(broker.kill)
-            self.url = f"tcp://127.0.0.1:{broker.port}"
+        redis_url = self.enter_context(contextlib.closing(RedisServer(directory))).url
+        self.url = redis_url
+        if queue == "fastcore":
+            self.broker = BrokerProcess(directory / "broker")
+            self.callback(self.broker.kill)
+            self.url = f"fastcore://127.0.0.1:{self.broker.port}"
+        self.variables = {"BROKER_URL": self.url, "REDIS_URL": redis_url}
+        self.environment = {**os.environ, **self.variables, "C_FORCE_ROOT": "1"}  # Celery refuses pickle as root.
 
-    def start_worker(self, app: str, queues: list[str], concurrency: int, beat: bool = False) -> LoggedProcess:
+    def start_worker(self, app: str, queues: list[str], concurrency: int, *flags: str) -> LoggedProcess:
         if self.queue == "celery":
-            quiet = ["--without-mingle", "--without-gossip", *(["--beat"] if beat else [])]
-            command = ["celery", "-A", app, "worker", "-Q", ",".join(queues), *quiet]
+            command = ["celery", "-A", app, "worker", "-Q", ",".join(queues), "--without-mingle", "--without-gossip"]
         else:
             command = ["fastcore_client", "worker", app, "--queue", ",".join(queues), "--cleanup-timeout=1s"]
-        return self.start("-m", *command, f"--concurrency={concurrency}")
+        return self.start("-m", *command, f"--concurrency={concurrency}", *flags)
+
+    def start_beat(self, app: str, *flags: str) -> LoggedProcess:
+        return self.start("-m", "celery", "-A", app, "beat", "--max-interval=1", *flags)
 
     def start(self, *arguments: str) -> LoggedProcess:
         process = LoggedProcess()

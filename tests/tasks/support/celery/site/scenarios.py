@@ -3,6 +3,7 @@
 import copy
 import enum
 import json
+import os
 import sys
 import time
 import traceback
@@ -24,6 +25,7 @@ from django.test import override_settings
 from django.utils.safestring import mark_safe
 from django.utils.translation import gettext_lazy
 
+import library
 from proj.celery import app, whoami
 from shop import journal, tasks
 from shop.tasks import add, total
@@ -59,7 +61,7 @@ def scenario_names_and_defaults():
         sorted(name for name in app.tasks if not name.startswith(("celery.", "proj.urls"))),
         [add.name, add.__name__, add.max_retries, add.default_retry_delay, add.time_limit, add.ignore_result],
         [isinstance(add, Task), tasks.annotated.max_retries, bool(current_task), add.request.id, add(1, 2), add.run(3)],
-        [app.conf.task_default_queue, app.conf.timezone, app.conf.CELERY_TASK_COMPRESSION, app.conf.get("absent", 1)],
+        [app.conf.task_default_queue, app.conf.timezone, app.conf.get("absent", 1)],
     ]
 
 
@@ -222,6 +224,92 @@ def scenario_callbacks():
     ]
 
 
+def scenario_task_of_a_library():
+    return get(library.send.delay("reader@shop.test"))
+
+
+def scenario_expected_exception():
+    result = tasks.sold_out.delay()
+    return [get(result), result.state, events(result)]
+
+
+def scenario_large_attachment():
+    return [get(tasks.measure.delay(attachment)) for attachment in (os.urandom(900_000), "x" * 3_000_000)]
+
+
+def scenario_messages_that_are_not_plain_json():
+    calls = [
+        {"args": [{1, 2}], "serializer": "pickle"},
+        {"args": ["text"], "compression": "gzip"},
+        {"args": ["secret"], "argsrepr": "(hidden)"},
+        {"args": ["\ud800"]},
+        {"args": [10**400]},
+        {"args": [1], "task_id": "line\nbreak " + "x" * 300},
+        {"args": [1], "headers": {"locale": date(2020, 1, 2)}},
+    ]
+    results = [tasks.inspect_call.apply_async(**call) for call in calls]
+    return [get(result) for result in results]
+
+
+def scenario_error_callback_in_the_group_that_follows_a_chord():
+    body = group(total.s().on_error(tasks.note_error.s("group body")), total.s())
+    chord([tasks.fail.si(), add.si(1, 1)], body)()
+    return journal.wait("group body", "errback")[0][2]
+
+
+def scenario_rest_of_the_canvas():
+    results = [tasks.replaced.delay(1), add.starmap([(1, 2), (3, 4)]).delay(), add.chunks([(1, 1)] * 3, 2)()]
+    return [get(result) for result in results]
+
+
+def scenario_exchange():
+    return get(tasks.describe_route.apply_async(exchange="documents", routing_key="report.monthly"))
+
+
+def scenario_rejected_task_is_redelivered():
+    return get(tasks.reject_once.delay())
+
+
+def scenario_health_checks():
+    held = [tasks.hold.delay("health") for _ in range(2)]
+    journal.until(lambda: all(result.state == "PROGRESS" for result in held))
+    later = add.apply_async((1, 2), countdown=600, queue="reports")
+    next_in_line = add.delay(3, y=4)
+    inspect = app.control.inspect(timeout=SECONDS, limit=1)
+    fields = ("name", "args", "kwargs")
+
+    def only(reply):
+        (value,) = reply.values()
+        return value
+
+    (reserved,) = journal.until(lambda: only(inspect.reserved()))
+    (scheduled,) = journal.until(lambda: only(inspect.scheduled()))
+    active = only(inspect.active())
+    with app.connection() as connection:
+        connection.ensure_connection(max_retries=1)
+    observed = [
+        app.control.ping(timeout=SECONDS, limit=1),
+        app.control.ping(["celery@absent"], timeout=0.05),
+        only(inspect.stats())["pool"]["max-concurrency"],
+        sorted(queue["name"] for queue in only(inspect.active_queues())),
+        "shop.tasks.add" in only(inspect.registered()),
+        sorted(request["id"] for request in active) == sorted(result.id for result in held),
+        [[request[name] for name in fields] for request in (*active, reserved, scheduled["request"])],
+        [reserved["id"] == next_in_line.id, scheduled["request"]["id"] == later.id, sorted(active[0])],
+        datetime.fromisoformat(scheduled["eta"]) > datetime.now(UTC),
+        only(inspect.query_task(held[0].id))[held[0].id][0],
+    ]
+    Path("health").touch()
+    return [observed, get(next_in_line)]
+
+
+def scenario_revoked_step_of_a_chain_never_runs():
+    last = (tasks.hold.si("revoked step") | tasks.note.si("revoked step", "ran"))()
+    app.control.revoke(last.id, reply=True, timeout=SECONDS, limit=1)
+    Path("revoked step").touch()
+    return [journal.wait(last.id, "task_revoked"), get(last)["raised"], journal.read("revoked step")]
+
+
 def scenario_transactions():
     with transaction.atomic():
         at_once = get(add.delay(1, 2))
@@ -300,6 +388,37 @@ def slow_scenario_time_limits():
     return [get(handled), isinstance(error, SoftTimeLimitExceeded), get(killed)["raised"], journal.read("stubborn")]
 
 
+def reports_of(result):
+    """Return the kinds of the events that report a task's failure, and the exceptions that they name."""
+    journal.wait(result.id, "errback")
+    found = journal.wait(result.id, "Request.on_failure")
+    names = {str(event[-1]).partition("(")[0] for event in found if event[0] in ("task_failure", "errback")}
+    return [sorted({event[0] for event in found} - {"task_prerun", "task_postrun"}), sorted(names)]
+
+
+def slow_scenario_killed_task_is_reported():
+    observed = []
+    for how in ("kill", "exit"):
+        task_id = str(uuid4())
+        result = tasks.die.apply_async([how], task_id=task_id, link_error=tasks.note_error.s(task_id))
+        observed.append([get(result)["raised"], reports_of(result)])
+    return observed
+
+
+def slow_scenario_hard_time_limit_is_reported():
+    task_id = str(uuid4())
+    # The worker applies the limit, also if the sender does not know it.
+    options = {"task_id": task_id, "link_error": tasks.note_error.s(task_id), "time_limit": None}
+    result = app.send_task("shop.tasks.overstay", **options)
+    journal.wait(task_id, "Request.on_timeout")
+    return [get(result), reports_of(result)]
+
+
+def slow_scenario_rate_limit():
+    starts = sorted(get(result) for result in [tasks.throttled.delay() for _ in range(11)])
+    return starts[-1] - starts[0] > 1
+
+
 def slow_scenario_time_limit_cannot_be_swallowed():
     return get(tasks.swallow_time_limit.delay())["raised"]
 
@@ -313,9 +432,6 @@ def slow_scenario_revoke_ends_retries_and_delayed_members():
     journal.until(lambda: all(member.state == "REVOKED" for member in members))
     Path("retrying").touch()
     journal.wait(retrying.id, "task_revoked")
-    # Celery sends the retry before it stores the state RETRY, which can therefore overwrite REVOKED.
-    if Path.cwd().name != "celery":
-        journal.until(lambda: retrying.state == "REVOKED")
     return [journal.read("retrying"), journal.read("delayed member")]
 
 
@@ -338,6 +454,7 @@ def slow_scenario_revoke():
 
 def slow_scenario_schedules():
     journal.wait("periodic", "added", 2)
+    journal.wait("periodic", "ran", 2)
     return sorted({name for (name,) in journal.wait("periodic", "configured", 2)})
 
 

@@ -1,11 +1,14 @@
 import contextlib
 import functools
+import os
+import signal
 import time
 from pathlib import Path
 
 from celery import Task, current_app, current_task, shared_task, signals, signature
 from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from celery.utils.log import get_task_logger
+from celery.worker.request import Request
 
 from shop.bases import Audited
 from shop.journal import record, until, wait
@@ -20,6 +23,8 @@ class OutOfStockError(Exception):
 @signals.before_task_publish.connect
 def add_header(sender, headers, body, routing_key, **_):
     headers["tenant"] = "acme"
+    if sender.endswith("periodic"):
+        record("periodic", "before_task_publish")
     if sender.endswith("audited"):
         record(headers["id"], "before_task_publish", sender, headers["task"], body[:2], routing_key)
 
@@ -304,3 +309,67 @@ def retry_when_told(self, name):
     record(name, "ran")
     until(Path(name).exists)
     raise self.retry(countdown=0)
+
+
+@shared_task
+def periodic():
+    record("periodic", "ran")
+
+
+@shared_task(throws=(LookupError,))
+def sold_out():
+    raise LookupError("sold out")
+
+
+@shared_task
+def measure(attachment):
+    return len(attachment)
+
+
+class WatchedRequest(Request):
+    def on_timeout(self, soft, timeout):
+        super().on_timeout(soft, timeout)
+        record(self.id, "Request.on_timeout", soft, timeout)
+
+    def on_failure(self, exc_info, *args, **kwargs):
+        super().on_failure(exc_info, *args, **kwargs)
+        record(self.id, "Request.on_failure", exc_info.type.__name__)
+
+
+@shared_task(Request=WatchedRequest)
+def die(how):
+    if how == "exit":
+        os._exit(3)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@shared_task(Request=WatchedRequest, time_limit=0.5)
+def overstay():
+    time.sleep(30)
+
+
+@shared_task(rate_limit="5/s")
+def throttled():
+    return time.time()
+
+
+@shared_task(bind=True, acks_late=True)
+def reject_once(self):
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject("again", requeue=True)
+    return "redelivered"
+
+
+@shared_task(bind=True)
+def replaced(self, number):
+    return self.replace(add.s(number, 1) | add.s(10))
+
+
+@shared_task(bind=True)
+def inspect_call(self, value):
+    return [ascii(value), repr(self.request.get("locale")), len(self.request.id)]
+
+
+@shared_task(bind=True)
+def describe_route(self):
+    return [self.request.delivery_info[name] for name in ("exchange", "routing_key")]
