@@ -200,7 +200,7 @@ class Child:
             _, resident_pages, *_ = os.pread(self._memory_file, 100, 0).split()
             memory = int(resident_pages) * mmap.PAGESIZE
             if memory > (self._config.settings.max_memory or 0):
-                self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB", is_over_memory=True))
+                self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB"))
         runner.report(index, outcome, seconds)
 
     def _interrupt_cancelled(self, jid: str) -> None:

@@ -110,7 +110,6 @@ class ChildHandle(ProcessHandle):
         """Whether the child has been allowed to fetch jobs."""
         self.retire_reason = "it has run its isolated job" if isolation else ""
         """Why the child is to be stopped or replaced, such as "scaling down". Empty if it should keep running."""
-        self.is_over_memory = False
         self.stop_requested = isolation is not None  # An isolated child exits by itself after its only job.
         self.heartbeat: Heartbeat | None = None
         self._broker: Address | None = None
@@ -169,9 +168,9 @@ class ChildHandle(ProcessHandle):
         return min(self.group.slots, sum(map(self.table.count, (QUEUED, RUNNING, ISOLATED))))
 
     @property
-    def slots_in_use(self) -> int:
-        """The number of jobs that the child may still run at once."""
-        return self.busy_slots if self.stop_requested else self.group.slots
+    def is_draining(self) -> bool:
+        """Whether the child takes no further job, and has both running jobs and free slots."""
+        return self.stop_requested and 0 < self.busy_slots < self.group.slots
 
     @property
     def is_busy(self) -> bool:
@@ -199,7 +198,7 @@ class ChildHandle(ProcessHandle):
         if is_ready and broker != self._broker:
             self._broker = broker
             messages.send(self.control, UseBroker(str(broker)))
-        # `lent[0]` counts the slots that the child's predecessor still uses. The child starts once one is free.
+        # `lent[0]` counts the slots that the child's predecessors still use. The child starts once one is free.
         if not self.is_active and is_ready and self.table.lent[0] < self.group.slots:
             self.is_active = True
             self.table.times[FETCHED] = now

@@ -14,7 +14,7 @@ from fastcore_client._shared.broker_address import Brokers
 from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.inflight import InFlightJobs
-from fastcore_client._worker.job_table import FETCHED
+from fastcore_client._worker.job_table import FETCHED, RUNNING
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.client import Client
 from fastcore_client.errors import RejectedError, TasksError
@@ -105,6 +105,7 @@ class Fetcher:
                 pause = 0.0
             except TasksError as error:
                 if self._stopped:
+                    self._return_undelivered_jobs()
                     break
                 # Log only rejections here. If the broker is unreachable, the supervisor logs that once for all child
                 # processes.
@@ -120,6 +121,20 @@ class Fetcher:
                 self._client.close()
         if self._remaining == 0:
             self._on_max_jobs()
+
+    def _return_undelivered_jobs(self) -> None:
+        """Make the broker requeue the jobs of the fetch that `stop` has interrupted.
+
+        It does so anyway when this process exits, but the running jobs may delay that for hours.
+        """
+        _, longest_pause = RETRY_DELAYS
+        while self._inflight.table.count(RUNNING):
+            try:
+                self._client.close()
+                self._client.beat()  # The new connection's HELLO lists the jobs that this process holds.
+                return
+            except TasksError:
+                time.sleep(longest_pause)
 
     def _next_hello(self) -> dict[str, Any]:
         """Return the HELLO fields for a new connection to the broker.
@@ -159,7 +174,8 @@ class Fetcher:
         now = time.monotonic()
         self._inflight.table.times[FETCHED] = now
         if self._stopped:
-            return  # The broker requeues these jobs when this process exits.
+            self._return_undelivered_jobs()
+            return
         if jobs:
             self._inflight.enqueue(self.divert(jobs), self._prefetch.start_timeout)
             if self._remaining is not None:

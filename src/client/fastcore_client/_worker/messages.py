@@ -74,7 +74,6 @@ class Retiring(Struct, tag=True):
     """The child has stopped fetching of its own accord, and must be replaced."""
 
     reason: str
-    is_over_memory: bool = False
 
 
 class Suspect(Struct, tag=True):

@@ -1,5 +1,6 @@
 """A group of identical children: how many there are, and in which order they are replaced."""
 
+import logging
 import random
 import time
 
@@ -9,8 +10,12 @@ from fastcore_client._worker.job_table import FREE
 from fastcore_client._worker.settings import GroupConfig
 from fastcore_client._worker.template_handle import TemplateHandle
 
+log = logging.getLogger("fastcore.tasks.worker")
+
 RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before a process that has failed to start is started again.
 FORKS_MAX = 16  # Maximum number of requests that wait for the template. Each holds descriptors in its socket.
+# Maximum number of draining children beside each configured one. It bounds the memory that long jobs keep in use.
+DRAINING_PER_CHILD = 3
 
 
 class Backoff:
@@ -27,8 +32,9 @@ class Backoff:
 class ProcessGroup:
     """The runtime state of a group.
 
-    Children that are being replaced count against its limits. One further process may exist, so that a replacement can
-    run its start hooks, but that process uses only the slots that its predecessor has freed.
+    The jobs of all children, including those that are being replaced, never exceed the group's concurrency. There can
+    be more processes than configured: one that runs its start hooks while its predecessor exists, and one for each
+    draining child, whose free slots would otherwise stay empty until its longest job ends.
     """
 
     def __init__(self, group: GroupConfig):
@@ -46,6 +52,8 @@ class ProcessGroup:
         """Why a new template is needed. Empty if none is."""
         self.load_backoff = Backoff()
         self.fork_backoff = Backoff()
+        self._is_blocked = False
+        """Whether the limit on draining children prevents a replacement."""
 
     @property
     def name(self) -> str:
@@ -57,10 +65,25 @@ class ProcessGroup:
         if serving_count >= self.size:
             return False
         max_children = self.group.max_children
-        if any(child.retire_reason and not child.is_over_memory for child in members):
+        draining_max = DRAINING_PER_CHILD * max_children
+        retiring_count = len(members) - serving_count
+        draining_count = sum(child.is_draining for child in members)
+        max_children += min(draining_count, draining_max)
+        if retiring_count > draining_count:
             max_children += 1  # A replacement may run its start hooks while its predecessor still exists.
+        self._set_blocked(draining_count > draining_max and len(members) >= max_children, draining_count)
         forking_count = sum(not child.pid for child in members)
         return len(members) < max_children and forking_count < FORKS_MAX and time.monotonic() >= self.fork_backoff.until
+
+    def _set_blocked(self, is_blocked: bool, draining_count: int) -> None:
+        if is_blocked and not self._is_blocked:
+            log.warning(
+                "%s: %d replaced child processes are still finishing their jobs, so no further one starts until one of "
+                "them exits; raise --max-memory or --max-jobs, or give long jobs a queue with its own pool",
+                self.name,
+                draining_count,
+            )
+        self._is_blocked = is_blocked
 
     def retire(self, members: list[ChildHandle]) -> None:
         """Stop the children that are no longer needed, and keep the running jobs within the group's concurrency."""
@@ -79,9 +102,15 @@ class ProcessGroup:
         surplus = len(retiring) if may_all_stop else ready_count + len(retiring) - self.size
         for child in retiring[: max(0, surplus)]:
             child.stop()
-        # While there is one process too many, the last child leaves as many slots empty as a predecessor still uses.
-        lent_slots = 0
-        if len(members) > self.group.max_children:
-            lent_slots = min(child.slots_in_use for child in members if child.retire_reason)
-        for child in current:
-            child.table.lent[0] = lent_slots if child is current[-1] else 0
+        self._share_slots(members)
+
+    def _share_slots(self, members: list[ChildHandle]) -> None:
+        """Give the slots that no stopping child uses to the other children, the oldest first."""
+        slots = self.group.slots
+        free_slots = self.group.max_children * slots
+        free_slots -= sum(child.busy_slots for child in members if child.stop_requested)
+        for child in members:
+            if not child.stop_requested:
+                own_slots = min(slots, max(0, free_slots))
+                child.table.lent[0] = slots - own_slots
+                free_slots -= own_slots

@@ -59,7 +59,7 @@ class Runner:
             self.reporter.put(index, Released(job.jid, job.token), 0.0)
 
     def stop(self) -> None:
-        """Start no further job, and make the pool stop. A job that is fetched meanwhile is requeued at exit."""
+        """Start no further job, and make the pool stop. A job that is fetched meanwhile is requeued."""
         self.fetcher.stop()
         self.release_queued()
         self.inflight.finish()

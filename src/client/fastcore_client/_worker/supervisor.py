@@ -225,7 +225,6 @@ class Supervisor:
             self._on_ready(child, message)
         elif isinstance(message, Retiring):
             child.retire_reason = message.reason
-            child.is_over_memory = message.is_over_memory
             child.stop_requested = True  # A retiring child stops by itself.
 
     def _on_ready(self, child: ChildHandle, message: Ready) -> None:

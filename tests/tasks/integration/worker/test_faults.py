@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import threading
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -192,6 +193,37 @@ def test_jobs_in_lost_fetch_reply_are_delivered_again(broker: BrokerProcess) -> 
         fetcher.start()
         eventually(lambda: inflight.jids() == [job.id], "the job")
         fetcher.stop()
+        other.bye()
+    inflight.pipe.close()
+    for end in ends:
+        os.close(end)
+
+
+def test_jobs_of_a_fetch_that_a_stop_interrupts_do_not_wait_for_the_running_jobs(broker: BrokerProcess) -> None:
+    ends = os.pipe()
+    inflight = InFlightJobs(JobTable(), JobPipe(*ends), 2, lambda: None)
+    url = f"tcp://127.0.0.1:{broker.port}"
+    with Client(url, wid="draining") as other:  # This connection keeps the worker registered.
+        other.beat()
+        fetcher = Fetcher(url, "draining", {}, ("default",), {}, inflight, Prefetch(2), print, None, print)
+        call = fetcher._client.call
+        has_stopped = threading.Event()
+
+        def stop_during_second_fetch(command: str, argument: bytes, wait: float = 0.0) -> bytes | None:
+            if command != "FETCHB" or not inflight.jids():
+                return call(command, argument, wait=wait)
+            inflight.begin(inflight.next(), 0.0)
+            jobs.quick.enqueue(2)
+            reply = call(command, argument, wait=wait)
+            fetcher.stop()
+            has_stopped.set()
+            return reply
+
+        fetcher._client.call = stop_during_second_fetch  # type: ignore[method-assign, assignment]
+        jobs.quick.enqueue(1)
+        fetcher.start()
+        assert has_stopped.wait(SECONDS)
+        eventually(lambda: broker.counts() == {"leased": 1, "ready": 1}, "the second job to be requeued")
         other.bye()
     inflight.pipe.close()
     for end in ends:

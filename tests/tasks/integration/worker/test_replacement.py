@@ -145,13 +145,11 @@ def test_killed_template_is_replaced_without_disturbing_a_running_job(start: Sta
 @pytest.mark.sampled
 @pytest.mark.skipif(ASAN, reason="the sanitizer's own memory would count towards the limit")
 @pytest.mark.parametrize("pool", ["processes", "asyncio"])
-def test_child_over_its_memory_limit_takes_no_further_job_and_exits_before_it_is_replaced(
-    pool: str, broker: BrokerProcess, start: Start
-) -> None:
+def test_child_over_its_memory_limit_takes_no_further_job(pool: str, broker: BrokerProcess, start: Start) -> None:
     jobs.quick.enqueue_many([(n,) for n in range(500)])  # These make the child prefetch the others.
     jobs.allocate.enqueue_many([(60,)] * 6)
     worker = start("--pool", pool, *SINGLE_PROCESS, "--max-memory", "130MB")
-    eventually(lambda: len(worker.children()) > 1 or not broker.counts(), "the jobs to end")
+    wait_until_empty(broker)
     leaks = Counter(pid for line, pid in zip(worker.lines(), worker.processes(), strict=True) if line == "allocates")
     assert list(leaks.values()) == [2, 2, 2]
     assert "exited: exceeded --max-memory with " in worker.text and "WARNING" not in worker.text
