@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ctypes
+import multiprocessing
 import os
 import re
 import subprocess
@@ -139,6 +140,26 @@ def allocate_and_sleep(megabytes: int) -> None:
 
 
 kept: list[bytes] = []
+
+
+@app.task
+def allocate_in_subprocess(megabytes: int, launcher: str = "") -> None:
+    """Leave a subprocess that holds memory. `launcher` is a prefix for its command line."""
+    code = f"import time; kept = b'x' * ({megabytes} << 20); time.sleep(600)"
+    subprocess.Popen([*launcher.split(), sys.executable, "-c", code])
+    note("started a subprocess")
+
+
+@app.task
+def share_with_forks(megabytes: int, forks: int, seconds: float) -> None:
+    """Allocate memory, and share it with forked processes for some time."""
+    kept.append(b"x" * (megabytes << 20))
+    processes = [multiprocessing.get_context("fork").Process(target=time.sleep, args=[seconds]) for _ in range(forks)]
+    for process in processes:
+        process.start()
+    for process in processes:
+        process.join()
+    note("shared")
 
 
 @app.task

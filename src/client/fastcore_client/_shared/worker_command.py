@@ -148,8 +148,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", summa
         "--heartbeat-timeout", "time without a heartbeat after which the broker requeues a process's jobs", "15s"
     )
     count_flag("--max-jobs", "replace a process after this many jobs")
-    size_flag("--max-memory", "replace a process that uses more memory than this after a job")
-    size_flag("--kill-memory", "kill a process that uses more memory than this, and fail its running jobs")
+    size_flag("--max-memory", "replace a process that, with its subprocesses, uses more memory than this after a job")
+    size_flag("--kill-memory", "kill a process that, with its subprocesses, uses more than this, and fail its jobs")
     flag("--ca", "PEM file of CAs that verify the broker's certificate (default: the system's CAs)", metavar="FILE")
     flag("--certificate", "PEM file with a client certificate and private key for the broker", metavar="FILE")
     flag("--health", "serve /livez, /readyz and /metrics on this address", type=_address, metavar="HOST:PORT")

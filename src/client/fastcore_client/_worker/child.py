@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from fastcore_client._internal import sentry
 from fastcore_client._internal.failover import failover_for
 from fastcore_client._internal.forks import exit_process
-from fastcore_client._worker import messages, process_tree, signals, slots
+from fastcore_client._worker import memory, messages, process_tree, signals, slots
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.isolation import Suspects, read_suspect
 from fastcore_client._worker.job_table import INTERRUPTED, RUNNING, JobPipe, JobTable
@@ -198,9 +198,10 @@ class Child:
         if self._memory_file is not None:
             # The file is /proc/self/statm, whose second number is the resident size in pages.
             _, resident_pages, *_ = os.pread(self._memory_file, 100, 0).split()
-            memory = int(resident_pages) * mmap.PAGESIZE
-            if memory > (self._config.settings.max_memory or 0):
-                self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB"))
+            added = table.subprocess_bytes[0]
+            total = int(resident_pages) * mmap.PAGESIZE + added
+            if total > (self._config.settings.max_memory or 0):
+                self._retire(Retiring(f"exceeded --max-memory with {memory.describe(total, added)}"))
         runner.report(index, outcome, seconds)
 
     def _interrupt_cancelled(self, jid: str) -> None:

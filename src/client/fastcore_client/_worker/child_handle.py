@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from fastcore_client._shared.broker_address import Address, Brokers
 from fastcore_client._shared.masking import mask_secrets
-from fastcore_client._worker import crash_report, messages
+from fastcore_client._worker import memory, messages
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.heartbeat import Heartbeat, Report
 from fastcore_client._worker.isolation import REQUEUE_SECONDS
@@ -139,7 +139,7 @@ class ChildHandle(ProcessHandle):
         self.wid = wid
 
         def resident_kib() -> int:
-            return crash_report.resident_bytes(self.pid) // 1024
+            return memory.resident_bytes(self.pid) // 1024
 
         self.heartbeat = Heartbeat(brokers, wid, hello, resident_kib)
         self.heartbeat.processes[self.tag] = None  # Only the process of an isolated job has a job id as its value.

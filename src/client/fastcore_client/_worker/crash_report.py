@@ -1,15 +1,11 @@
 """Diagnostics for a child process that died: exit reason, memory use and the tail of its standard error."""
 
-import resource
 import signal
 from collections import deque
 from pathlib import Path
 
-from fastcore_client._worker.process_tree import has_own_proc
-
 LINES = 50  # Lines of standard error to keep. Matches the broker's backtrace limit.
 LINE_MAX = 1000
-PAGE = resource.getpagesize()
 
 
 class Tail:
@@ -44,17 +40,6 @@ def describe_exit(status: int, peak_kb: int, oom_kills: int) -> tuple[str, str]:
         plural = "es" if oom_kills > 1 else ""
         memory += f"; the OOM killer killed {oom_kills} process{plural} on this machine"
     return name, f"worker process was killed by {name}; {memory}"
-
-
-def resident_bytes(pid: int) -> int:
-    """Return a process's resident memory in bytes, or 0 if it has exited or /proc does not describe it."""
-    if not has_own_proc():
-        return 0
-    try:
-        _, resident_pages, *_ = Path(f"/proc/{pid}/statm").read_text().split()
-        return int(resident_pages) * PAGE
-    except (OSError, ValueError):
-        return 0
 
 
 def oom_kills() -> int:

@@ -11,8 +11,8 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
-from fastcore_client._worker import crash_report
 from fastcore_client._worker.job_table import RUNNING
+from fastcore_client._worker.memory import resident_bytes
 from fastcore_client._worker.output import outputs
 from fastcore_client._worker.supervisor import Supervisor
 
@@ -64,7 +64,7 @@ class Health:
         jobs = {f'{{outcome="{name}"}}': count for name, count in zip(OUTCOMES, self._jobs, strict=True)}
         exits = {f'{{reason="{name}"}}': count for name, count in supervisor.exit_counts.copy().items()}
         running = sum(child.table.count(RUNNING) for child in children)
-        memory = sum(crash_report.resident_bytes(child.pid) for child in children)
+        memory = sum(resident_bytes(child.pid) for child in children)
         dropped = sum(output.dropped for output in set(outputs()))
         lines = []
         for name, description, samples in (

@@ -57,7 +57,7 @@ class JobTable:
     """The table in the shared memory `fd`. If that is -1, only this process uses the table."""
 
     def __init__(self, fd: int = -1):
-        # The default of -1 maps anonymous memory. The header has six values of 8 bytes: `times`, `counts` and `lent`.
+        # The default of -1 maps anonymous memory. The header has seven values of 8 bytes, up to `subprocess_bytes`.
         memory = mmap.mmap(fd, SIZE)
         self._entries = memoryview(memory)[_ENTRIES:]
         self.times = memoryview(memory)[:16].cast("d")
@@ -70,6 +70,8 @@ class JobTable:
         """The numbers of jobs that succeeded, failed and were requeued, in that order."""
         self.lent = memoryview(memory)[40:48].cast("Q")
         """One number: the slots that must stay empty, because a process that this one replaces still uses them."""
+        self.subprocess_bytes = memoryview(memory)[48:56].cast("Q")
+        """One number: the memory that the child's subprocesses added to its own at the supervisor's last check."""
         self.deadlines = memoryview(memory)[_DEADLINES:_INTERRUPTED].cast("d")
         """The monotonic deadline of each running job, by index. It also distinguishes the jobs that use one entry."""
         self._interrupted = memoryview(memory)[_INTERRUPTED:_CLEANUPS].cast("d")

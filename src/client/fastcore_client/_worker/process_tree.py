@@ -12,7 +12,7 @@ import os
 import signal
 import socket
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 TAG_VARIABLE = "FASTCORE_PROCESS_TAG"
@@ -82,12 +82,22 @@ def _started_since(ticks: float) -> list[_Status]:
     return [status for status in statuses if status and status.process.started >= ticks]
 
 
+def _to_ticks(monotonic: float) -> float:
+    """Convert a monotonic time to clock ticks since boot."""
+    # /proc counts from the boot, including the time in suspension, which the monotonic clock leaves out.
+    suspended = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    return (monotonic + suspended) * os.sysconf("SC_CLK_TCK")
+
+
+def _has_tag(environment: bytes, tag: str) -> bool:
+    """Return whether the content of /proc/PID/environ, in which NUL bytes separate the variables, has `tag`."""
+    return f"\0{TAG_VARIABLE}={tag}".encode() in b"\0" + environment
+
+
 def children_of_thread(since: float) -> list[Process]:
     """Return the live processes that the calling thread has started since a monotonic time."""
     found = []
-    # /proc counts from the boot, including the time in suspension, which the monotonic clock leaves out.
-    suspended = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
-    since_ticks = (since + suspended) * os.sysconf("SC_CLK_TCK") - 1  # /proc rounds start times down to a tick.
+    since_ticks = _to_ticks(since) - 1  # /proc rounds start times down to a tick.
     for status in _started_since(since_ticks):
         with contextlib.suppress(OSError):  # The process is not a child of this thread.
             # This call neither blocks nor reaps the process.
@@ -103,12 +113,11 @@ def _members(roots: Collection[Process], tag: str | None, since: int) -> Iterato
     # A session's id is the pid of its leader, and the kernel does not reuse that pid while the session exists. The
     # session of a root that has just exited thus still counts. It does not if another process now has the root's pid.
     sessions = {root.pid for root in roots if root.pid not in candidates or candidates[root.pid].process == root}
-    marker = f"\0{TAG_VARIABLE}={tag}".encode()  # NUL bytes separate the variables in /proc/PID/environ.
     others_by_parent: dict[int, list[_Status]] = {}
     found = []
     for pid, status in candidates.items():
         is_in_session = pid in sessions or status.session in sessions
-        if is_in_session or (tag and marker in b"\0" + _read(pid, "environ")):
+        if is_in_session or (tag and _has_tag(_read(pid, "environ"), tag)):
             found.append(status)
         else:
             others_by_parent.setdefault(status.parent, []).append(status)
@@ -123,6 +132,36 @@ def _members(roots: Collection[Process], tag: str | None, since: int) -> Iterato
 def has_subprocesses(root: Process, tag: str) -> bool:
     """Return whether `kill_tree` would find a process other than `root`."""
     return any(process != root for process in _members([root], tag, root.started))
+
+
+def subprocesses_by_child(tags: Mapping[int, str], started_before: float) -> dict[int, list[int]]:
+    """Return the ids of the subprocesses of several children of this process, from a single scan of /proc.
+
+    The caller must be a subreaper, so that the subprocesses that have lost their parent are its own children.
+
+    Args:
+        tags: The tag of each child, by its process id.
+        started_before: Leave out the processes that have started after this monotonic time.
+    """
+    by_parent: dict[int, list[_Status]] = {}
+    for status in _started_since(0):
+        by_parent.setdefault(status.parent, []).append(status)
+    own_children = by_parent.pop(os.getpid(), [])
+    orphans = {
+        status: _read(status.process.pid, "environ") for status in own_children if status.process.pid not in tags
+    }
+    latest_start = _to_ticks(started_before)
+    found: dict[int, list[int]] = {}
+    for pid, tag in tags.items():
+        found[pid] = []
+        pending = by_parent.pop(pid, [])
+        pending += [status for status, environ in orphans.items() if status.session == pid or _has_tag(environ, tag)]
+        while pending:
+            status = pending.pop()
+            pending += by_parent.pop(status.process.pid, ())
+            if status.process.started <= latest_start:
+                found[pid].append(status.process.pid)
+    return found
 
 
 def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: int = 0) -> None:

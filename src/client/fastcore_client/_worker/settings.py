@@ -44,9 +44,9 @@ class Settings(Struct, frozen=True, kw_only=True):
     max_jobs: int | None = None
     """Number of jobs after which a child is replaced."""
     max_memory: int | None = None
-    """Resident bytes above which a child takes no further job. They are measured after each job."""
+    """Resident bytes of a child and its subprocesses above which it is replaced after its next job."""
     kill_memory: int | None = None
-    """Resident bytes above which a child is killed."""
+    """Resident bytes of a child and its subprocesses above which it is killed."""
     health: tuple[str, int] | None = None
     """Host and port of /livez, /readyz, /metrics."""
     health_tls: str | None = None

@@ -13,7 +13,7 @@ from collections import Counter, deque
 
 from fastcore_client._shared.broker_address import Address, describe
 from fastcore_client._shared.exits import CONFIG
-from fastcore_client._worker import crash_report, messages
+from fastcore_client._worker import memory, messages, process_tree
 from fastcore_client._worker.child_handle import ChildHandle, Isolation
 from fastcore_client._worker.escalation import Shutdown
 from fastcore_client._worker.file_watcher import FileWatcher
@@ -35,6 +35,8 @@ BUSY_TICK = 0.02
 IDLE_TICK = 0.2
 """Seconds between checks of the child processes: BUSY_TICK if any has recently fetched jobs, otherwise IDLE_TICK."""
 CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
+# The memory of a younger subprocess is not counted. Between vfork and exec, it reports its parent's memory as its own.
+SUBPROCESS_AGE_MIN = 0.5
 EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to exit.
 # Maximum seconds that shutdown waits while the last job outcomes of exited child processes are sent to the broker.
 FINAL_REPORT_SECONDS = 5.0
@@ -399,8 +401,8 @@ class Supervisor:
         self._update_guardian()
         if self._file_watcher is not None and self._file_watcher.has_changes():
             self.restart_children("a file has changed")
+        self._check_memory(now)
         for child in self.children:
-            self._check_memory(child)
             if child.heartbeat is not None:
                 self._check_liveness(child, child.heartbeat, now)
 
@@ -440,11 +442,19 @@ class Supervisor:
             reason = "worker process stopped fetching jobs although the broker is reachable"
             child.kill(ExitCause("Stuck", reason, fails_jobs=False))
 
-    def _check_memory(self, child: ChildHandle) -> None:
-        limit = self.settings.kill_memory
-        if limit is None:
+    def _check_memory(self, now: float) -> None:
+        """Tell each child how much memory its subprocesses use, and kill those that exceed --kill-memory."""
+        kill_limit = self.settings.kill_memory
+        limits = [limit for limit in (self.settings.max_memory, kill_limit) if limit is not None]
+        if not limits:
             return
-        memory = crash_report.resident_bytes(child.pid)
-        if memory > limit:
-            reason = f"worker process exceeded --kill-memory with {memory >> 20} MB"
-            child.kill(ExitCause("MemoryLimit", reason, crash=True))
+        children = [child for child in self.children if child.pid]
+        tags = {child.pid: child.tag for child in children}
+        subprocesses = process_tree.subprocesses_by_child(tags, now - SUBPROCESS_AGE_MIN)
+        for child in children:
+            added = memory.subprocess_bytes(child.pid, subprocesses[child.pid], min(limits))
+            child.table.subprocess_bytes[0] = added
+            total = memory.resident_bytes(child.pid) + added
+            if kill_limit is not None and total > kill_limit:
+                reason = f"worker process exceeded --kill-memory with {memory.describe(total, added)}"
+                child.kill(ExitCause("MemoryLimit", reason, crash=True))

@@ -11,7 +11,7 @@ NAMESPACE = ["unshare", *(["--map-root-user"] if os.geteuid() else []), "--pid",
 
 PRELUDE = """
 import os, subprocess
-from fastcore_client._worker import crash_report, process_tree
+from fastcore_client._worker import memory, process_tree
 """
 
 # In /proc, this process has the id of the job's subprocess, and one of its children has that of an unrelated one.
@@ -22,7 +22,7 @@ assert int(os.readlink("/proc/self")) == own.pid
 process_tree.kill_tree([process_tree.Process(own.pid, 0)], "tag", 0)
 unrelated.terminate()
 assert unrelated.wait() == -15, "the unrelated process was killed"
-assert crash_report.resident_bytes(own.pid) == 0, "the memory is that of another process"
+assert memory.resident_bytes(own.pid) == 0, "the memory is that of another process"
 """
 
 
