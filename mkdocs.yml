@@ -122,7 +122,6 @@ nav:
           - tasks/grpc.md
           - tasks/faktory.md
           - tasks/celery.md
-          - tasks/sidekiq.md
       - Reference:
           - tasks/configuration.md
           - tasks/protocol.md
