@@ -62,6 +62,10 @@ BENCHMARKS = {
         "perf.load.tasks.end_to_end", "Task queue, Python workers and clients", "--seconds 0.5 --pairs 1",
         "fastcore syncs to disk before it replies. Redis does so only with --synced-peers.",
     ),
+    "tasks-celery": Benchmark(
+        "perf.load.tasks.celery_bridge", "Task queue, Celery's tasks on the bridge", "--seconds 0.5 --pairs 1",
+        "fastcore syncs to disk before it replies. Redis does so only in the row with appendfsync always.",
+    ),
     "tasks-enqueue": Benchmark(
         "perf.load.tasks.durable_enqueue", "Task queue, sequential durable enqueue", "--seconds 0.5 --pairs 1",
         "fastcore syncs to disk before it replies. Redis does so only in the row with appendfsync always.",

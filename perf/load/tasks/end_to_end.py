@@ -177,25 +177,27 @@ def enqueue(bench: Bench) -> None:
         bench.compare(f"enqueue, {label}", measure)
 
 
-def done(bench: Bench) -> None:
-    def measure(deployment: Deployment) -> Results:
-        total = int(deployment.queue.rate * (bench.seconds + WARMUP_SECONDS)) + 1
-        deployment.send("fill", total)
-        with deployment.worker() as worker:
-            time.sleep(WARMUP_SECONDS)
-            pids = worker.pid, deployment.broker.pid
-            cpu = sum(map(loadlib.cpu_seconds, pids))
-            (first, begin) = deployment.progress()
-            until = time.monotonic() + bench.seconds
-            while time.monotonic() < until and deployment.progress()[0] < total:
-                time.sleep(0.01)
-            (last, end) = deployment.progress()
-            cpu = sum(map(loadlib.cpu_seconds, pids)) - cpu
-        if last == first:
-            raise RuntimeError(f"{deployment.queue.name} drained its queue during the warm-up; increase its `rate`")
-        return {"tasks/s": (last - first) / (end - begin) * 1e9, "tasks per CPU-second": (last - first) / cpu}
+def measure_backlog(deployment: Deployment, seconds: float, backend: Service | None = None) -> Results:
+    """Work off a full queue for `seconds`. The CPU time is that of the worker, the broker and the result `backend`."""
+    total = int(deployment.queue.rate * (seconds + WARMUP_SECONDS)) + 1
+    deployment.send("fill", total)
+    with deployment.worker() as worker:
+        time.sleep(WARMUP_SECONDS)
+        pids = {worker.pid, deployment.broker.pid, (backend or deployment.broker).pid}
+        cpu = sum(map(loadlib.cpu_seconds, pids))
+        (first, begin) = deployment.progress()
+        until = time.monotonic() + seconds
+        while time.monotonic() < until and deployment.progress()[0] < total:
+            time.sleep(0.01)
+        (last, end) = deployment.progress()
+        cpu = sum(map(loadlib.cpu_seconds, pids)) - cpu
+    if last == first:
+        raise RuntimeError(f"{deployment.queue.name} drained its queue during the warm-up; increase its `rate`")
+    return {"tasks/s": (last - first) / (end - begin) * 1e9, "tasks per CPU-second": (last - first) / cpu}
 
-    bench.compare("execute", measure)
+
+def done(bench: Bench) -> None:
+    bench.compare("execute", lambda deployment: measure_backlog(deployment, bench.seconds))
 
 
 def pickup(bench: Bench) -> None:

@@ -25,6 +25,14 @@ class TimeLimit(NamedTuple):
     cleanup: float
 
 
+class WorkerDefaults(NamedTuple):
+    """An application's own values for --concurrency of the processes pool, --max-jobs and --max-memory."""
+
+    processes: int | None = None
+    max_jobs: int | None = None
+    max_memory: int | None = None
+
+
 class Executor(Protocol):
     """Runs the jobs of another framework, in place of the App's tasks and middleware."""
 
@@ -38,6 +46,7 @@ class Executor(Protocol):
 class Hooks:
     def __init__(self) -> None:
         self.executor: Executor | None = None
+        self.defaults = WorkerDefaults()
         self.labels = ["python"]
         """The labels with which the worker describes itself to the broker."""
         self.loaded: list[Callable[[str], object]] = []

@@ -245,7 +245,8 @@ def settings(arguments: argparse.Namespace) -> "Settings":
     dedicated_queues: list[str] = []
     for group in dedicated_groups:
         dedicated_queues += group.queues
-    main_group = replace(main_group, excluded_queues=tuple(dedicated_queues))
+    has_default_size = arguments.pool == "processes" and not arguments.concurrency and not arguments.autoscale
+    main_group = replace(main_group, excluded_queues=tuple(dedicated_queues), has_default_size=has_default_size)
     other_fields = [name for name in Settings.__struct_fields__ if name not in ("app", "groups")]
     return Settings(
         app=arguments.app,

@@ -28,6 +28,9 @@ The URLs may contain passwords, so they must not appear on its command line.
 class Loaded(Struct, tag=True):
     """The template has loaded the App."""
 
+    processes: int | None = None
+    """The number of processes that the application's settings ask for."""
+
 
 class Fork(Struct, tag=True):
     """The template must fork a child.

@@ -40,6 +40,7 @@ class ProcessGroup:
     def __init__(self, group: GroupConfig):
         self.group = group
         self.size = max(1, group.min_children)
+        self._max_children = group.max_children
         self.queues = group.queues
         self.brokers: list[Address] = []
         self.busy_slots = 0
@@ -59,12 +60,20 @@ class ProcessGroup:
     def name(self) -> str:
         return ",".join(self.queues) or "the App's queues"
 
+    def adopt_default_size(self, processes: int | None) -> None:
+        """Use the number of processes that the application's settings give, if any, unless a flag has set it."""
+        if self.group.has_default_size:
+            self.size = processes or self.group.max_children
+            self._max_children = self.size
+            if processes:
+                log.info("the application's settings set the number of processes to %d", processes)
+
     def needs_child(self, members: list[ChildHandle]) -> bool:
         """Return whether another child should start now. `members` has the group's children but the isolated ones."""
         serving_count = sum(not child.retire_reason for child in members)
         if serving_count >= self.size:
             return False
-        max_children = self.group.max_children
+        max_children = self._max_children
         draining_max = DRAINING_PER_CHILD * max_children
         retiring_count = len(members) - serving_count
         draining_count = sum(child.is_draining for child in members)
@@ -107,7 +116,7 @@ class ProcessGroup:
     def _share_slots(self, members: list[ChildHandle]) -> None:
         """Give the slots that no stopping child uses to the other children, the oldest first."""
         slots = self.group.slots
-        free_slots = self.group.max_children * slots
+        free_slots = self._max_children * slots
         free_slots -= sum(child.busy_slots for child in members if child.stop_requested)
         for child in members:
             if not child.stop_requested:

@@ -24,6 +24,8 @@ class GroupConfig(Struct, frozen=True, kw_only=True):
     min_children: int = 1
     max_children: int = 1
     """Autoscaling is enabled if this exceeds `min_children`."""
+    has_default_size: bool = False
+    """Whether this is the main group, has the processes pool, and no flag has given their number."""
 
 
 class Settings(Struct, frozen=True, kw_only=True):

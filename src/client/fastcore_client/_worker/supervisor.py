@@ -198,10 +198,10 @@ class Supervisor:
         elif isinstance(process, TemplateHandle) and isinstance(message, ManifestPart):
             process.manifest += message.text
         elif isinstance(message, Loaded):
-            self._on_loaded(process)
+            self._on_loaded(process, message)
         return message is not None
 
-    def _on_loaded(self, process: ProcessHandle) -> None:
+    def _on_loaded(self, process: ProcessHandle, message: Loaded) -> None:
         """Make a template that has loaded the App the current one of its group, and retire the older children."""
         process_group = self._group_of(process)
         if process is not process_group.loading:  # This template was abandoned while it was loading.
@@ -209,6 +209,7 @@ class Supervisor:
         for child in self._members(process_group):
             child.retire_reason = child.retire_reason or process_group.load_reason
         process_group.template = process_group.loading
+        process_group.adopt_default_size(message.processes)
         process_group.loading = None
         process_group.load_reason = ""
         process_group.fork_backoff = Backoff()  # The old template's failures do not count against the new one.

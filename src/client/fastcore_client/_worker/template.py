@@ -54,6 +54,10 @@ def main() -> None:
     pool_class = getattr(importlib.import_module(f"fastcore_client._worker.{module}"), name)
     settings = replace(config.settings, broker=os.environ.get(messages.BROKER_VARIABLE))
     app, broker, manifest = load(settings, config.group)
+    defaults = app.hooks.defaults
+    max_jobs = settings.max_jobs or defaults.max_jobs
+    max_memory = settings.max_memory or defaults.max_memory
+    config.settings = replace(config.settings, max_jobs=max_jobs, max_memory=max_memory)
     if is_django_project():
         from fastcore_client._worker.django_connections import close_before_fork
 
@@ -64,7 +68,7 @@ def main() -> None:
         control.settimeout(None)  # The application may have set a default.
         for start in range(0, len(manifest), PART_CHARACTERS):
             messages.send(control, ManifestPart(manifest[start : start + PART_CHARACTERS]))
-        messages.send(control, Loaded())
+        messages.send(control, Loaded(defaults.processes))
         while True:
             packet, fds, _, _ = socket.recv_fds(control, messages.PACKET_MAX, DESCRIPTORS_MAX)
             if not packet:

@@ -1,6 +1,7 @@
 """Runs jobs through Celery's tracer, and tells the application about the jobs that end without it."""
 
 import contextlib
+import inspect
 import logging
 import os
 import signal
@@ -127,7 +128,8 @@ class CeleryExecutor:
         if prepared.has_rate_limit and "limit" not in job.custom:
             self._resend_with_rate_limit(job, request)
             return Done(job.jid, job.token)
-        if kept_steps := job.custom.get("celery_steps"):
+        self._postpone_if_for_another_release(job, request)
+        if kept_steps := job.custom.get(messages.KEPT_STEPS):
             job.checkpoints = [*(Checkpoint(*step) for step in kept_steps.items()), *job.checkpoints]
         return self._trace(job, prepared, request)
 
@@ -175,10 +177,21 @@ class CeleryExecutor:
             return Done(job.jid, job.token)
         return _reported_failure(job, error)
 
+    def _postpone_if_for_another_release(self, job: ReceivedJob, request: Any) -> None:
+        """Raise Snooze during a deploy if the sender's version of the task takes arguments that this one does not."""
+        parameters = messages.parameters_of(request.task)
+        if parameters == job.custom.get(messages.PARAMETERS, parameters):
+            return
+        try:
+            inspect.signature(request.task.run).bind(*request.args, **request.kwargs)
+        except TypeError as error:
+            deploys.postpone(self._app, job, error)
+
     def _refuse_unknown_task(self, job: ReceivedJob, message: Any) -> Outcome:
-        """Leave the job to another release during a deploy. Afterwards, fail it as Celery does."""
+        """Fail a job as Celery does. If its sender has the task, first leave it to that release during a deploy."""
         error = NotRegistered(job.jobtype)
-        deploys.postpone(self._app, job, LookupError(f"this worker has no task {job.jobtype!r}"))
+        if messages.PARAMETERS in job.custom:
+            deploys.postpone(self._app, job, LookupError(f"unknown task {job.jobtype!r}"))
         task_id = message.headers["id"]
         log.error("%s %s is dead, because this worker has no such task; import its module", job.jobtype, task_id)
         self._celery.backend.mark_as_failure(task_id, error)

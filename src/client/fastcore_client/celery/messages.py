@@ -7,7 +7,9 @@ them. A job without `custom.celery`, as from the HTTP API, is a plain call of th
 """
 
 import base64
+import functools
 import hashlib
+import inspect
 import math
 import os
 from collections.abc import Callable, Collection
@@ -31,6 +33,10 @@ from fastcore_client.job import Job, format_time
 from fastcore_client.received_job import ReceivedJob
 
 JSON = "application/json"
+PARAMETERS = "celery_parameters"
+"""The field of `custom` with the task's parameters in the sender's release. It is absent if that lacks the task."""
+KEPT_STEPS = "celery_steps"
+"""The field of `custom` in which a retry has the results of the steps that earlier attempts have finished."""
 ID_SEPARATOR = "~"
 TASK_ID_BYTES_MAX = 200  # A job id has at most 255 bytes, and may need a suffix.
 REPR_CHARACTERS = 1024  # Celery cuts `argsrepr` at this length.
@@ -66,6 +72,15 @@ def further_job_id(task_id: object) -> str:
 def is_job_of(jid: str, task_id: object) -> bool:
     first_id = first_job_id(task_id)
     return jid == first_id or jid.rpartition(ID_SEPARATOR)[0] == first_id
+
+
+@functools.cache
+def parameters_of(task: Any) -> str:
+    """Return the names of a task's parameters, by which a worker recognizes a sender of another release."""
+    try:
+        return ",".join(inspect.signature(task.run).parameters)
+    except (TypeError, ValueError):  # Some built-in functions have no signature.
+        return ""
 
 
 def rate_limit_of(task: Any) -> Limit | None:

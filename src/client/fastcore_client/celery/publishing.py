@@ -7,7 +7,7 @@ from kombu import Message
 
 from fastcore_client.celery import messages
 from fastcore_client.celery.brokers import outlast_outage
-from fastcore_client.celery.messages import OutgoingMessage
+from fastcore_client.celery.messages import KEPT_STEPS, PARAMETERS, OutgoingMessage
 from fastcore_client.client import Client
 from fastcore_client.context import Context, running
 from fastcore_client.errors import IdInUseError, RejectedError
@@ -18,16 +18,17 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
     """Enqueue a message, and return once the broker has stored it durably. Raises TasksError."""
     task_id = message.headers["id"]
     job = messages.build_job(message, queue, priority_offset)
-    # If this process does not know the task, the worker adds the limit.
-    task = current_app.tasks.get(job.jobtype)
-    if task is not None and (limit := messages.rate_limit_of(task)):
-        job.custom["limit"] = limit
+    if (task := current_app.tasks.get(job.jobtype)) is not None:
+        job.custom[PARAMETERS] = messages.parameters_of(task)
+        # If this process does not know the task, the worker adds the limit.
+        if limit := messages.rate_limit_of(task):
+            job.custom["limit"] = limit
     context = running()
     if context is not None and messages.is_job_of(context.id, task_id):
         # The first id may be free again, but only jobs with further ids ask whether their task has been revoked.
         job.jid = messages.further_job_id(task_id)
         if steps := _steps_to_keep(context, message):
-            job.custom["celery_steps"] = steps
+            job.custom[KEPT_STEPS] = steps
     if messages.put_readable(job, message):
         try:
             push(client, job, task_id)

@@ -10,6 +10,7 @@ from celery.backends.rpc import RPCBackend
 from celery.utils.log import task_logger
 
 from fastcore_client._compat import celery as internals
+from fastcore_client._internal.hooks import WorkerDefaults
 from fastcore_client._shared.broker_address import read_addresses
 from fastcore_client._shared.urls import mask_url
 from fastcore_client.app import App
@@ -59,6 +60,7 @@ class CeleryApp(App):
             if not name.startswith("celery."):
                 self.tasks[name] = self.external_task(name)
         self.hooks.executor = CeleryExecutor(self, celery, self._worker)
+        self.hooks.defaults = _worker_defaults(celery.conf)
         self.hooks.labels.append(LABEL)
         self.hooks.loaded.append(self._start_worker)
         self.on_worker_start(self._start_process)
@@ -81,7 +83,7 @@ class CeleryApp(App):
         signals.worker_init.send(sender=worker)
         _send_logging_signals(celery)
         _create_bootsteps(worker)
-        _explain_settings(celery)
+        _explain_settings(celery, worker.pool_cls)
         signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=celery.conf)
         signals.worker_ready.send(sender=worker)
         atexit.register(self._stop_worker)
@@ -119,6 +121,17 @@ def _fastcore_connection(celery: Any) -> Any:
     return connection
 
 
+def _worker_defaults(conf: Any) -> WorkerDefaults:
+    """Read the settings that have a flag in our worker. Projects often take them from the environment, as text."""
+    processes = str(conf.worker_concurrency)
+    kibibytes = int(conf.worker_max_memory_per_child or 0)
+    return WorkerDefaults(
+        processes=int(processes) if processes.isdecimal() else None,
+        max_jobs=int(conf.worker_max_tasks_per_child or 0) or None,
+        max_memory=kibibytes * 1024 or None,
+    )
+
+
 def _send_logging_signals(celery: Any) -> None:
     """Let the application adjust the logging that our worker has configured."""
     # Celery's tracer logs the end of each task, and knows more about it.
@@ -146,11 +159,15 @@ def _create_bootsteps(worker: Worker) -> None:
             )
 
 
-def _explain_settings(celery: Any) -> None:
+def _explain_settings(celery: Any, pool: str) -> None:
     """Log what the application expects from a process or a flag that this worker lacks."""
     conf = celery.conf
     if conf.beat_schedule or conf.beat_scheduler != "celery.beat:PersistentScheduler":
         log.warning("this worker starts no periodic tasks; `celery beat` must run beside it, as one process")
+    if conf.worker_pool not in ("prefork", pool):
+        log.warning("worker_pool has no effect; pass --pool")
+    if conf.worker_direct:
+        log.warning("worker_direct has no effect; give each worker a queue of its own with --queue")
     options = conf.broker_transport_options
     if options.get("queue_order_strategy") == "priority":
         log.warning("queue_order_strategy has no effect; to serve queues in order, pass --queue-order strict")
