@@ -122,6 +122,7 @@ nav:
           - tasks/grpc.md
           - tasks/faktory.md
           - tasks/celery.md
+          - tasks/celery-reference.md
       - Reference:
           - tasks/configuration.md
           - tasks/protocol.md

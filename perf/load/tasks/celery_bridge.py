@@ -40,9 +40,8 @@ def results(bench: Bench) -> None:
         with contextlib.ExitStack() as stack:
             backend = deployment.broker
             if deployment.queue.name == BRIDGE.name:
-                backend = stack.enter_context(
-                    loadlib.running(servers.redis(deployment.directory), deployment.directory)
-                )
+                redis = servers.redis(deployment.directory)
+                backend = stack.enter_context(loadlib.running(redis, deployment.directory))
             deployment.environ["TASKS_BACKEND"] = f"redis://127.0.0.1:{backend.port}/1"
             return measure_backlog(deployment, bench.seconds, backend)
 

@@ -15,6 +15,11 @@ def register_transport(scheme: str, path: str) -> None:
     TRANSPORT_ALIASES[scheme] = path
 
 
+def find_task(app: Any, name: str) -> Any:
+    """Return the registered task of this name, or None. Unlike `app.tasks`, this does not finalize the application."""
+    return app._tasks.get(name)
+
+
 def set_up_worker(app: Any, hostname: str) -> None:
     """Make `app` the default application, and keep a task's own `__call__` from hiding its request."""
     from celery.app import trace
@@ -86,13 +91,6 @@ def wrap_body(task: Any, wrap: Callable[[Callable[..., Any]], Callable[..., Any]
     """Replace the task's own function with `wrap` of it. That happens inside `autoretry_for`, which thus sees it."""
     name = "_orig_run" if hasattr(task, "_orig_run") else "run"
     setattr(task, name, wrap(getattr(task, name)))
-
-
-def has_own_call(task: Any) -> bool:
-    """Return whether the task's class overrides `__call__`, which the tracer then calls instead of `run`."""
-    from celery.app import trace
-
-    return bool(trace.task_has_custom(task, "__call__"))
 
 
 def allow_another_call(task: Any) -> None:

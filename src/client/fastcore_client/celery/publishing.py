@@ -5,6 +5,7 @@ from typing import Any
 from celery import current_app
 from kombu import Message
 
+from fastcore_client._compat import celery as internals
 from fastcore_client.celery import messages
 from fastcore_client.celery.brokers import outlast_outage
 from fastcore_client.celery.messages import KEPT_STEPS, PARAMETERS, OutgoingMessage
@@ -18,7 +19,7 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
     """Enqueue a message, and return once the broker has stored it durably. Raises TasksError."""
     task_id = message.headers["id"]
     job = messages.build_job(message, queue, priority_offset)
-    if (task := current_app.tasks.get(job.jobtype)) is not None:
+    if (task := internals.find_task(current_app, job.jobtype)) is not None:
         job.custom[PARAMETERS] = messages.parameters_of(task)
         # If this process does not know the task, the worker adds the limit.
         if limit := messages.rate_limit_of(task):

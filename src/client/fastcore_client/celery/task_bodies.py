@@ -7,9 +7,11 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from celery import Task
 from celery.exceptions import Ignore
 
 from fastcore_client._compat import celery as internals
+from fastcore_client._internal.eventloop import WAKE_SECONDS
 from fastcore_client._internal.middleware import RunMiddleware
 from fastcore_client.context import Context, Snooze, current
 
@@ -27,7 +29,7 @@ class Snoozed(Ignore):  # type: ignore[misc]
 
 def extend(task: Any, middleware: list[RunMiddleware[Context]]) -> None:
     """Make the worker await what `task` returns, inside `middleware`. A direct call still returns the coroutine."""
-    if internals.has_own_call(task):
+    if type(task).__call__ is not Task.__call__:
         _extend_call(task, middleware)
     else:
         internals.wrap_body(task, functools.partial(_finishing, task, middleware))
@@ -95,7 +97,9 @@ def _run_on_this_thread(coroutine: Any) -> Any:
         loop = asyncio.new_event_loop()
     running = loop.create_task(coroutine)
     try:
-        return loop.run_until_complete(running)
+        while not running.done():  # A thread that waits in a system call cannot receive an exception.
+            loop.run_until_complete(asyncio.wait([running], timeout=WAKE_SECONDS))
+        return running.result()
     finally:
         if not running.done():
             running.cancel()

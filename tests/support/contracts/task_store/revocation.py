@@ -57,9 +57,20 @@ class Revocation(Contract):
             (fail, ["dead"]),
             (lambda harness: fail(harness, notified=True), []),
             (lambda harness: harness.ack(harness.fetch_jid()), []),
-            (lambda harness: harness.store.discard("a", harness.now), []),
+            (lambda harness: harness.store.discard("a", harness.now), ["cancelled"]),
+            (lambda harness: harness.store.remove_queues(["default"]), []),
         ],
-        ids=["cancelled", "revoked", "killed", "interrupted", "dead", "dead but notified", "success", "discarded"],
+        ids=[
+            "cancelled",
+            "revoked",
+            "killed",
+            "interrupted",
+            "dead",
+            "dead but notified",
+            "success",
+            "deleted",
+            "purged",
+        ],
     )
     def test_job_with_notify_gets_a_notice_unless_its_worker_knows_its_end(
         self, harness: StoreHarness, end: Callable[[StoreHarness], object], endings: list[str]

@@ -360,11 +360,18 @@ class Lifecycle(ABC, Generic[S]):
                 self._save_status(jid, Tracked(self.now, "cancelled"), seconds)
         return outcomes
 
-    def abandon(self, stored: S) -> None:
-        """Move a waiting job to the dead set at an operator's request. To the application, that is a cancellation."""
-        if not stored.job.died and stored.job.wants_notice:
-            self._enqueue_notice(stored.job, "cancelled")
+    def kill_on_request(self, stored: S) -> None:
+        self._notify_of_removal(stored.job)
         self.kill(stored)
+
+    def discard_on_request(self, stored: S) -> None:
+        self._notify_of_removal(stored.job)
+        self.discard(stored)
+
+    def _notify_of_removal(self, job: Job) -> None:
+        """Tell the application that an operator has taken a waiting job away. To it, that is a cancellation."""
+        if not job.died and job.wants_notice:
+            self._enqueue_notice(job, "cancelled")
 
     def discard(self, stored: S) -> None:
         """Delete a waiting or dead job."""

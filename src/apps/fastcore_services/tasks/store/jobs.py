@@ -77,10 +77,10 @@ class JobsMixin(HistoryMixin):
         return self._change_job(jid, now, Lifecycle.retry)
 
     def kill(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, Lifecycle.abandon)
+        return self._change_job(jid, now, Lifecycle.kill_on_request)
 
     def discard(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, Lifecycle.discard)
+        return self._change_job(jid, now, Lifecycle.discard_on_request)
 
     def _resolve_queues(self, queues: Iterable[str], wildcard: bool = True) -> list[str]:
         names = list(queues)

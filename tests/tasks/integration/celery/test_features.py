@@ -1,0 +1,228 @@
+"""What Celery's tasks gain on the bridge. test_differential.py has what must stay the same."""
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from celery.exceptions import NotRegistered, SoftTimeLimitExceeded, WorkerLostError
+
+from tests.support.waiting import SECONDS, eventually
+from tests.tasks.support.celery.bridge import Bridge
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bridge]:
+    with Bridge(tmp_path_factory.mktemp("bridge"), worker_concurrency=1) as bridge:
+        bridge.worker = bridge.work()
+        yield bridge
+
+
+@pytest.fixture
+def bridge(shared: Bridge) -> Bridge:
+    shared.app.set_current()
+    return shared
+
+
+def job_state(bridge: Bridge, jid: str) -> str:
+    with bridge.broker.connect() as peer:
+        return str(json.loads(peer.call("TRACK", f"GET {jid}"))["state"])
+
+
+@pytest.mark.parametrize(("task", "tenant"), [("flaky", None), ("flaky_in_context", "acme")])
+def test_async_task_is_awaited_with_retries_and_signals(bridge: Bridge, task: str, tenant: str | None) -> None:
+    task_id = bridge.send(task)
+    assert bridge.result(task_id) == [2, tenant]
+    assert bridge.events(task_id, "task_success") == [["task_success", [2, tenant]]]
+
+
+def test_task_class_that_runs_coroutines_by_itself_still_receives_them(bridge: Bridge) -> None:
+    assert bridge.result(bridge.send("with_own_loop")) == 7
+
+
+def test_soft_time_limit_cancels_an_async_task(bridge: Bridge) -> None:
+    task_id = bridge.send("sleep_for_ever")
+    assert isinstance(bridge.result(task_id, "FAILURE"), SoftTimeLimitExceeded)
+    assert ["cleaned up"] in bridge.events(task_id)
+
+
+@pytest.mark.parametrize(
+    ("ending", "orders"), [("crash", [1]), ("snooze", [1]), ("retry", [1]), ("retry another order", [1, 2])]
+)
+def test_finished_step_is_repeated_only_for_other_arguments(bridge: Bridge, ending: str, orders: list[int]) -> None:
+    task_id = bridge.send("charge", 1, ending)
+    assert bridge.result(task_id) == f"receipt {orders[-1]}"
+    assert [event[1] for event in bridge.events(task_id) if event[0] == "charged"] == orders
+
+
+def test_failed_task_is_dead_and_reported_once_and_can_be_retried(bridge: Bridge) -> None:
+    task_id = bridge.send("fail_until", "repaired")
+    assert isinstance(bridge.result(task_id, "FAILURE"), OSError)
+    eventually(lambda: job_state(bridge, task_id) == "dead")
+    job = bridge.broker.get(f"/jobs/{task_id}")
+    assert job["args"] == ["repaired"] and job["failure"]["errtype"] == "OSError"
+    bridge.open_gate("repaired")
+    bridge.broker.post(f"/jobs/{task_id}/retry", None)
+    assert bridge.events(task_id, "task_success") == [["task_failure", "OSError"], ["task_success", "repaired"]]
+    assert sum(task_id in line and " ERROR " in line for line in bridge.worker.log) == 1
+
+
+def test_expected_exception_leaves_no_dead_job_and_no_error_in_the_log(bridge: Bridge) -> None:
+    task_id = bridge.send("fail_until", "never", True)
+    assert isinstance(bridge.result(task_id, "FAILURE"), LookupError)
+    eventually(lambda: job_state(bridge, task_id) == "unknown")
+    bridge.worker.wait_log(f"[{task_id}] raised expected")
+    assert not any(task_id in line and " ERROR " in line for line in bridge.worker.log)
+
+
+def test_task_that_neither_side_knows_fails_at_once(bridge: Bridge) -> None:
+    assert isinstance(bridge.result(bridge.send("misspelt"), "FAILURE"), NotRegistered)
+
+
+def test_task_of_a_newer_release_waits_for_its_worker(bridge: Bridge) -> None:
+    newer = bridge.producer(bridge.url, task_ignore_result=True)
+
+    @newer.task(name="jobs.added", shared=False)
+    def added() -> None: ...
+
+    @newer.task(name="jobs.echo", shared=False)
+    def extended(value: int, unit: str) -> None: ...
+
+    for result in (added.delay(), extended.delay(1, unit="kg")):
+        bridge.worker.wait_log(f"{result.id} is requeued for 1 s, for another release to run")
+        result.revoke()
+
+
+def test_console_shows_the_description_of_hidden_arguments_instead_of_them(bridge: Bridge) -> None:
+    task_id = bridge.send("echo", "4111-1111", argsrepr="(card number)", countdown=3600)
+    job = bridge.broker.get(f"/jobs/{task_id}")
+    assert job["args"] == ["(card number)", "{}"]
+    assert job["custom"]["celery"]["body"] == "$fastcore-secret:**********"
+
+
+def test_pickle_is_not_loaded_unless_the_worker_accepts_it(bridge: Bridge) -> None:
+    class Exploit:
+        def __reduce__(self) -> tuple[object, ...]:
+            return os.mkdir, (str(bridge.directory / "exploited"),)
+
+    task_id = bridge.send("echo", Exploit(), serializer="pickle")
+    assert "ContentDisallowed" in str(bridge.result(task_id, "FAILURE"))
+    assert not (bridge.directory / "exploited").exists()
+
+
+@pytest.mark.parametrize(("method", "action"), [("POST", "/cancel"), ("POST", "/kill"), ("DELETE", "")])
+def test_waiting_task_that_an_operator_removes_is_revoked(bridge: Bridge, method: str, action: str) -> None:
+    task_id = bridge.send("echo", 1, countdown=3600)
+    bridge.broker.request(method, f"/jobs/{task_id}{action}")
+    assert bridge.events(task_id, "task_revoked") == [["task_revoked", False]]
+    bridge.result(task_id, "REVOKED")
+
+
+def test_revocation_is_stored_while_no_slot_is_free(bridge: Bridge) -> None:
+    running = bridge.send("hold", "never")
+    bridge.events(running, "started")
+    waiting = bridge.send("note", "revoked", "ran")
+    bridge.app.control.revoke(waiting)
+    assert bridge.app.backend.get_state(waiting) == "REVOKED"
+    bridge.app.control.terminate(running)
+    assert bridge.events(running, "task_revoked")[-1] == ["task_revoked", True]
+    assert bridge.events(waiting, "task_revoked") == [["task_revoked", False]]
+    assert bridge.events("revoked") == []
+
+
+def test_task_that_is_revoked_while_it_runs_is_not_redelivered(bridge: Bridge) -> None:
+    task_id = bridge.send("hold", "never")
+    [(_, pid)] = bridge.events(task_id, "started")
+    bridge.app.control.revoke(task_id)
+    os.kill(pid, signal.SIGKILL)
+    assert bridge.events(task_id, "task_revoked") == [["started", pid], ["task_revoked", False]]
+
+
+def test_rate_limit_applies_although_the_sender_does_not_know_it(bridge: Bridge) -> None:
+    first = bridge.send("hourly")
+    bridge.result(first)
+    second = bridge.send("hourly")
+    eventually(lambda: bridge.broker.counts().get("held_back") == 1)
+    assert bridge.app.backend.get_state(second) == "PENDING"
+
+
+@pytest.mark.parametrize(("settings", "order"), [({}, [0, 5, 9]), ({"task_queue_max_priority": 9}, [9, 5, 0])])
+def test_priorities_follow_redis_unless_the_queue_has_a_maximum(
+    bridge: Bridge, settings: dict[str, int], order: list[int]
+) -> None:
+    app = bridge.producer(bridge.url, task_default_queue=f"unserved{order[0]}", **settings)
+    for priority in (5, 9, 0):
+        app.send_task("jobs.echo", [priority], priority=priority, ignore_result=True)
+    with app.connection() as connection:
+        queue = app.conf.task_default_queue
+        assert connection.default_channel.queue_declare(queue, passive=True).message_count == 3
+    with bridge.broker.connect() as peer:
+        page = json.loads(peer.call("JOBS", {"state": "ready", "queue": queue}))
+    assert [job["args"][0] for job in page["jobs"]] == order
+    assert app.control.purge() == 3
+    assert bridge.broker.get(f"/jobs?state=ready&queue={queue}") == []
+
+
+def test_plain_job_from_the_http_api_runs_a_celery_task(bridge: Bridge) -> None:
+    bridge.broker.post("/jobs", {"jid": "from-http", "jobtype": "jobs.echo", "queue": "celery", "args": [5]})
+    assert bridge.result("from-http") == 5
+
+
+def test_worker_follows_the_settings_and_names_the_bootstep_that_does_not_run(bridge: Bridge) -> None:
+    bridge.result(bridge.send("echo", 1))
+    (stats,) = bridge.app.control.inspect().stats().values()
+    assert stats["pool"]["max-concurrency"] == 1
+    assert bridge.events("worker") == [["bootstep", "jobs"]]
+    assert "Timed" in bridge.worker.log_text()
+
+
+@pytest.mark.full
+def test_task_of_a_killed_worker_runs_again_and_its_chain_outlasts_an_outage(tmp_path: Path) -> None:
+    with Bridge(tmp_path, worker_max_tasks_per_child=1) as bridge:
+        worker = bridge.work("--concurrency=1")
+        pids = [bridge.result(bridge.send("pid")) for _ in range(2)]
+        assert pids[0] != pids[1]
+        next_step = bridge.app.signature("jobs.echo", task_id="next step")
+        task_id = bridge.send("hold", "gate", chain=[next_step])
+        bridge.events(task_id, "started")
+        worker.kill()
+        worker = bridge.work("--concurrency=1")
+        eventually(lambda: len(bridge.events(task_id)) == 2, "the redelivery")
+        bridge.broker.kill()
+        bridge.open_gate("gate")
+        worker.wait_log("no response from the task queue")
+        bridge.broker.start()
+        assert bridge.result("next step") is True
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("pool", ["threads", "greenlets", "asyncio"])
+def test_tasks_run_concurrently_in_each_pool(tmp_path: Path, pool: str) -> None:
+    with Bridge(tmp_path) as bridge:
+        bridge.work(f"--pool={pool}", "--concurrency=4")
+        held = [bridge.send("hold", "never") for _ in range(2)]
+        flaky = [bridge.send(task) for task in ("flaky", "flaky_in_context") * 10]
+        assert [bridge.result(task_id) for task_id in flaky] == [[2, None], [2, "acme"]] * 10
+        assert isinstance(bridge.result(bridge.send("sleep_for_ever"), "FAILURE"), SoftTimeLimitExceeded)
+        bridge.app.control.terminate(held[0])
+        assert bridge.events(held[0], "task_revoked")[-1] == ["task_revoked", True]
+        bridge.open_gate("never")
+        assert bridge.result(held[1]) is False
+
+
+@pytest.mark.full
+def test_task_whose_workers_keep_dying_is_reported(tmp_path: Path) -> None:
+    with Bridge(tmp_path) as bridge:
+        bridge.broker.stop()
+        bridge.broker.file.write_text(bridge.broker.file.read_text() + "limits: {crashes: 1}\n")
+        bridge.broker.start()
+        worker = bridge.work("--concurrency=1")
+        task_id = bridge.send("hold", "never")
+        bridge.events(task_id, "started")
+        worker.kill()
+        eventually(lambda: job_state(bridge, task_id) == "dead", seconds=2 * SECONDS)
+        bridge.work("--concurrency=1")
+        assert isinstance(bridge.result(task_id, "FAILURE"), WorkerLostError)
+        assert bridge.events(task_id, "task_failure")[1:] == [["task_failure", "WorkerLostError"]]
