@@ -16,6 +16,7 @@ from fastcore_services.common.clients.postgres.pool import ConnectionPool
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool as StorePool
 from tests.support.contracts.task_store import workflow_graphs
 from tests.support.contracts.task_store.declared_schedules import undeclared
 from tests.support.contracts.task_store.harness import StoreHarness
@@ -277,3 +278,14 @@ def test_blocked_statement_fails_readiness_and_is_logged(server: PostgresServer,
         eventually(broker.ready, "readiness")
     finally:
         broker.stop()
+
+
+@pytest.mark.full
+def test_broker_that_freezes_while_it_receives_a_large_result_loses_its_locks(server: PostgresServer) -> None:
+    """The database commits a statement only after it has sent the rows, and these do not fit in the socket buffers."""
+    dsn = make_conninfo(server.dsn, host="127.0.0.1", port=server.port)
+    with closing(StorePool(dsn)) as db, closing(db.connect()) as frozen:
+        frozen.pgconn.send_query_params(b"SELECT pg_advisory_xact_lock(7), repeat('x', 16 << 20)", None)
+        locks = "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND objid = 7"
+        eventually(lambda: server.run(locks), "the statement to take its lock")
+        eventually(lambda: not server.run(locks), "the database to end the session")

@@ -17,6 +17,12 @@ from fastcore_services.tasks.store.postgres.constants import CONFLICT_SQLSTATE, 
 
 BLOCKED_SECONDS = 9.0
 """A statement counts as blocked after this long, which is just before the SDK's default timeout of 10 seconds."""
+UNREAD_MS = 5000
+"""The database ends a session whose broker has accepted no data for this long.
+
+A statement keeps its locks until all its rows are sent, so a broker that freezes during a large result would otherwise
+keep them until it returns.
+"""
 
 P = TypeVar("P")
 T = TypeVar("T")
@@ -48,6 +54,15 @@ class ConnectionPool(pool.ConnectionPool):
     def connect(self) -> psycopg.Connection[Row]:
         connection = super().connect()
         self._is_utf8 = connection.info.parameter_status("server_encoding") == "UTF8"
+        try:
+            # Behind a pooler, the process ids differ. The setting would outlast this session there, so it is left out.
+            connection.execute(
+                "SELECT set_config('tcp_user_timeout', %s, false) WHERE pg_backend_pid() = %s",
+                (str(UNREAD_MS), connection.info.backend_pid),
+            )
+        except psycopg.Error as error:
+            connection.close()
+            raise self._failed(error) from error
         return connection
 
     def storable_json(self, text: str) -> str:
