@@ -181,7 +181,7 @@ def lose_next_change(monkeypatch: pytest.MonkeyPatch, *, commits: bool = True, r
         raise psycopg.OperationalError("connection refused")
 
     def lose_result(connection: psycopg.Connection[Any], query: Any, *parameters: Any, **options: Any) -> Any:
-        if not (isinstance(query, bytes) and (b"delete_jobs" in query or b"change(" in query)):
+        if not (isinstance(query, bytes) and (b"delete_jobs" in query or b"fastcore.change(" in query)):
             return execute(connection, query, *parameters, **options)
         monkeypatch.undo()
         if commits:

@@ -1,8 +1,8 @@
-"""Conditional changes to jobs, batched into calls of the SQL function `fastcore.apply_change`."""
+"""Conditional changes to jobs, batched into calls of the SQL function `fastcore.change`."""
 
 from collections.abc import Sequence
 from itertools import compress
-from typing import Any, LiteralString
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -67,7 +67,7 @@ class Push(Struct, omit_defaults=True):
 class Change(Struct):
     """A set of job store updates that PostgreSQL applies atomically.
 
-    Each field is a parameter of the SQL function `fastcore.apply_change`, which documents it.
+    Each field is a section. `fastcore.change` passes it to an SQL function of its own, which documents its entries.
     """
 
     terms: list[dict[str, Any]] = []
@@ -82,14 +82,14 @@ class Change(Struct):
     uniques: list[dict[str, Any]] = []
     guards: list[dict[str, Any]] = []
     pushes: list[Push] = []
-    steps: list[str] = []
+    required: list[str] = []
+    """The ids of the pushes that must not be refused."""
     receipts: list[dict[str, Any]] = []
     tracks: list[dict[str, Any]] = []
     fairness_keys: list[dict[str, str]] = []
-    """The pushed and requeued jobs that have a fairness key, for the SQL function `fastcore.index_shares`."""
+    """The pushed and requeued jobs that have a fairness key."""
     workflows: list[dict[str, Any]] = []
     step_records: list[dict[str, Any]] = []
-    """The parameters of `fastcore.change_workflows`."""
     reserved_ids: list[str] = []
     """The ids of new workflows, which must still belong to no job."""
 
@@ -103,7 +103,7 @@ class Change(Struct):
             for job in jobs:
                 names.add(job.jid)
         names.update(self.reserved_ids)
-        for jid in self.steps:
+        for jid in self.required:
             names.add(f"id {jid}")
         for tick in self.ticks:
             names.add(f"tick {tick['name']}")
@@ -129,9 +129,7 @@ class Change(Struct):
             getattr(self, name).extend(getattr(other, name))
 
 
-SECTIONS: tuple[LiteralString, ...] = Change.__struct_fields__
-CHANGE_PARAMETERS = SECTIONS[:-4]
-"""The sections that `fastcore.apply_change` takes. The last four go to other SQL functions."""
+SECTIONS = Change.__struct_fields__
 
 
 class Outcome(Struct):
@@ -226,12 +224,19 @@ class ChangeWriter:
             return Outcome({}, [])
         for track in change.tracks:
             track["status"] = self._db.storable_json(track["status"])
-        sections = [(name, getattr(change, name)) for name in used_sections if name in CHANGE_PARAMETERS]
-        if not sections and not change.workflows:
+        if not used_sections:
             return Outcome({}, [])
-        statement, values = _build_statement(change, sections)
-        [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
-        refusals = {entry["jid"]: _refusal(**entry) for entry in refused or ()}
+        sections = {name: getattr(change, name) for name in used_sections}
+        if change.pushes:
+            sections["unguarded"] = _unguarded(change)
+        if change.reserved_ids:
+            # Leave out the ids that this change itself inserts as jobs. Reserving one would fail on every attempt.
+            sections["reserved_ids"] = set(change.reserved_ids).difference(push.jid for push in change.pushes)
+        statement = "SELECT * FROM fastcore.change(%s::jsonb)"
+        [(taken, not_unique, key_holders, limits)] = self._db.run(statement, (_encode(sections).decode(),))
+        refusals = {jid: _id_taken() for jid in taken or ()}
+        for jid, holder in zip(not_unique or (), key_holders or (), strict=True):
+            refusals[jid] = RejectedError("NOTUNIQUE", f"job is not unique: the unique key is held by job {holder}")
         return Outcome(refusals, limits or [])
 
     def _insert_job(self, push: Push) -> Outcome:
@@ -239,31 +244,7 @@ class ChangeWriter:
         values = push.jid.encode(), push.lane.to_bytes(4), push.run_at.to_bytes(8), push.job
         if self._db.run_binary("SELECT fastcore.insert_job($1, $2, $3, $4)", values) == b"\1":
             return Outcome({}, [])
-        return Outcome({push.jid: _refusal(push.jid, ID_TAKEN, "")}, [])
-
-
-def _build_statement(change: Change, sections: list[tuple[LiteralString, Any]]) -> tuple[LiteralString, list[Any]]:
-    """Return the statement that applies `change`, and its values."""
-    parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
-    statement: LiteralString = "SELECT c.* FROM fastcore.apply_change(" + parameters + ") c"  # noqa: S608
-    values = [section for _, section in sections]
-    if change.workflows:
-        # Each further function takes `c.refused`, which also makes it run after `fastcore.apply_change`.
-        statement += ", fastcore.change_workflows(%s, %s, c.refused)"
-        values += [change.workflows, change.step_records]
-    if unguarded := _unguarded(change):
-        statement += ", fastcore.check_unguarded(%s, c.refused)"
-        values.append(unguarded)
-    # Leave out the ids that this change itself inserts as jobs. Reserving one would fail on every attempt.
-    if change.reserved_ids:
-        ids = set(change.reserved_ids).difference(push.jid for push in change.pushes)
-        if ids:
-            statement += ", fastcore.reserve_ids(%s, c.refused)"
-            values.append(ids)
-    if change.fairness_keys:
-        statement += ", fastcore.index_shares(%s, c.refused)"
-        values.append(change.fairness_keys)
-    return statement, values
+        return Outcome({push.jid: _id_taken()}, [])
 
 
 def _unguarded(change: Change) -> list[str]:
@@ -271,7 +252,5 @@ def _unguarded(change: Change) -> list[str]:
     return [push.jid for push in change.pushes if push.jid not in guarded]
 
 
-def _refusal(jid: str, code: str, holder: str) -> RejectedError:
-    if code == ID_TAKEN:
-        return RejectedError(code, "the id is in use")
-    return RejectedError(code, f"job is not unique: the unique key is held by job {holder}")
+def _id_taken() -> RejectedError:
+    return RejectedError(ID_TAKEN, "the id is in use")

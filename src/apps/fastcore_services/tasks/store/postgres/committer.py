@@ -86,7 +86,7 @@ class Committer:
             outcome = self._changes.apply(txn.change)
         except ConflictError as conflict:
             # The name "id JID" means that a step's id is in use. The next attempt looks up what holds it.
-            self.ids.suspected.update(jid for jid in txn.change.steps if f"id {jid}" in conflict.names)
+            self.ids.suspected.update(jid for jid in txn.change.required if f"id {jid}" in conflict.names)
             raise
         self._after_commit(txn, outcome)
         return outcome

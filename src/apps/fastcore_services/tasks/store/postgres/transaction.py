@@ -126,7 +126,7 @@ class Transaction(Lifecycle[JobRow]):
 
         By default, the database skips such a job (for example, one with a duplicate id) and commits the rest.
         """
-        self.change.steps.append(job.jid)  # `steps` lists the ids whose insert must succeed.
+        self.change.required.append(job.jid)
 
     def unique_holder(self, job: Job) -> str:
         if job.unique in self._unique_keys:

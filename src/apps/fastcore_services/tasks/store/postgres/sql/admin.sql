@@ -19,6 +19,19 @@ BEGIN
     in_inbox := EXISTS (SELECT FROM fastcore.inbox WHERE jid = a_jid);
 END $$;
 
+-- Store the outcomes of the tracked jobs that a `change` ends.
+CREATE OR REPLACE FUNCTION fastcore.store_tracks(outcomes jsonb) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN SELECT * FROM jsonb_to_recordset(outcomes) AS t (jid text, until bigint, status text) ORDER BY jid LOOP
+        INSERT INTO fastcore.tracks (jid, until, ended, status) VALUES (item.jid, item.until, true, item.status)
+        ON CONFLICT (jid) DO UPDATE SET until = excluded.until, ended = true, status = excluded.status;
+    END LOOP;
+END $$;
+
 CREATE OR REPLACE VIEW fastcore.purged_lanes AS
     SELECT l.id AS lane, p.last_id FROM fastcore.purges p JOIN fastcore.lanes l USING (queue);
 

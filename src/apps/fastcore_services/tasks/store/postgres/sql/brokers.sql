@@ -28,6 +28,21 @@ BEGIN
     brokers := (SELECT count(*) FROM fastcore.brokers);
 END $$;
 
+-- Keep the leadership from changing until a `change` commits. Return "term" if one of the terms has ended.
+CREATE OR REPLACE FUNCTION fastcore.check_terms(terms jsonb, OUT conflicts text[])
+LANGUAGE plpgsql STRICT
+AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN SELECT * FROM jsonb_to_recordset(terms) AS t (broker integer, term bigint) LOOP
+        PERFORM FROM fastcore.leader WHERE broker = item.broker AND term = item.term FOR SHARE;
+        IF NOT FOUND THEN
+            conflicts := ARRAY['term'];
+        END IF;
+    END LOOP;
+END $$;
+
 -- Notify the other brokers. NOTIFY holds a global lock during commit, so this commit is asynchronous.
 CREATE OR REPLACE FUNCTION fastcore.notify_brokers(channel text, message text) RETURNS void LANGUAGE sql AS
     $$ SELECT set_config('synchronous_commit', 'off', true); SELECT pg_notify(channel, message) $$;

@@ -28,14 +28,14 @@ DECLARE
     in_turn boolean;
     found_jobs integer;
     found_bytes bigint;
-    rejected json;
+    rejected text[];
 BEGIN
     PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), :CLAIMS_LOCK);  -- See `fence`.
-    SELECT json_agg(e.value || ' ' || e.key) INTO rejected FROM json_each_text(epochs) e WHERE (
+    SELECT array_agg(e.value || ' ' || e.key) INTO rejected FROM json_each_text(epochs) e WHERE (
         SELECT w.state <> '' OR w.departed OR e.value::bigint BETWEEN 1 AND w.epoch - 1
         FROM fastcore.workers w WHERE w.wid = e.key);
     IF rejected IS NOT NULL THEN
-        RAISE EXCEPTION 'these workers must not get jobs' USING ERRCODE = :CONFLICT, DETAIL = rejected;
+        PERFORM fastcore.raise_conflict(rejected);
     END IF;
     FOR part IN SELECT * FROM json_to_recordset(parts)
         AS p (slot integer, size integer, lanes json, max_rows integer)

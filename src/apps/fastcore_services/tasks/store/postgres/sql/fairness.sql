@@ -59,21 +59,20 @@ BEGIN
     ) shares;
 END $$;
 
--- Complete a call of `change` that pushed or requeued jobs with a fairness key. `keys` has the fields jid and key,
--- which is null unless the job is new.
-CREATE OR REPLACE FUNCTION fastcore.index_shares(keys json, refused json) RETURNS void
+-- Give turns to the jobs with a fairness key that a `change` has pushed or requeued. An entry's `key` is null unless
+-- its job is new. `refused` has the jids of the pushes that were not inserted.
+CREATE OR REPLACE FUNCTION fastcore.index_shares(keys jsonb, refused text[]) RETURNS void
 LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     item record;
 BEGIN
-    FOR item IN SELECT * FROM json_to_recordset(keys) AS t (jid text, key text)
-        WHERE t.key IS NOT NULL AND t.jid NOT IN (SELECT r.jid FROM json_to_recordset(refused) AS r (jid text))
+    FOR item IN SELECT * FROM jsonb_to_recordset(keys) AS t (jid text, key text)
+        WHERE t.key IS NOT NULL AND t.jid NOT IN (SELECT unnest(refused))
     LOOP
         UPDATE fastcore.jobs SET fairness_key = item.key WHERE jid = item.jid;
     END LOOP;
-    PERFORM fastcore.add_turns(ARRAY(SELECT t.jid FROM json_to_recordset(keys) AS t (jid text)));
+    PERFORM fastcore.add_turns(ARRAY(SELECT t.jid FROM jsonb_to_recordset(keys) AS t (jid text)));
 END $$;
 
 -- Return the first `max_rows` jobs of a share, due or not. `plain` is the lane of the jobs without a key.

@@ -1,4 +1,4 @@
--- Keeping jobs and workflows from taking an id that is in use.
+-- Keeping jobs and workflows from taking an id that is in use. The functions are parts of `change`.
 
 -- `Workflow.holds_id`: the workflow has failed, or it is unfinished.
 CREATE OR REPLACE VIEW fastcore.held_ids AS
@@ -6,48 +6,59 @@ CREATE OR REPLACE VIEW fastcore.held_ids AS
 
 -- Return the jids to which a receipt applies (see `Receipt.applies_to`), or that a workflow holds if the guard has
 -- `is_held`.
-CREATE OR REPLACE FUNCTION fastcore.with_receipts(guards json) RETURNS text[]
-LANGUAGE sql
-SET jit = off SET enable_seqscan = off
+CREATE OR REPLACE FUNCTION fastcore.with_receipts(guards jsonb) RETURNS text[]
+LANGUAGE plpgsql STRICT
 AS $$
-    SELECT ARRAY(
-        SELECT DISTINCT g.jid FROM json_to_recordset(guards) AS g (jid text, token text, now bigint, is_held boolean)
+BEGIN
+    RETURN ARRAY(
+        SELECT DISTINCT g.jid FROM jsonb_to_recordset(guards) AS g (jid text, token text, now bigint, is_held boolean)
         WHERE CASE WHEN g.is_held THEN (SELECT true FROM fastcore.held_ids WHERE id = g.jid) ELSE (
             SELECT g.now < r.blocks_until OR (g.now < r.until AND r.token = g.token)
-            FROM fastcore.receipts r WHERE r.jid = g.jid) END)
-$$;
+            FROM fastcore.receipts r WHERE r.jid = g.jid) END);
+END $$;
 
--- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`. If a
--- workflow holds the id of a push without such a guard, the call fails with CONFLICT and the detail "guard JID".
-CREATE OR REPLACE FUNCTION fastcore.check_unguarded(jids json, refused json) RETURNS void
+-- Store the receipts of jobs that end.
+CREATE OR REPLACE FUNCTION fastcore.store_receipts(new_receipts jsonb) RETURNS void
 LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    conflicts json;
+    item record;
 BEGIN
-    SELECT json_agg('guard ' || id) INTO conflicts FROM fastcore.held_ids
-    WHERE id = ANY (ARRAY(SELECT json_array_elements_text(jids)));
+    FOR item IN SELECT * FROM jsonb_to_recordset(new_receipts)
+        AS t (jid text, token text, blocks_until bigint, until bigint) ORDER BY jid
+    LOOP
+        INSERT INTO fastcore.receipts VALUES (item.jid, item.token, item.blocks_until, item.until)
+        ON CONFLICT (jid) DO UPDATE SET token = item.token, blocks_until = item.blocks_until, until = item.until;
+    END LOOP;
+END $$;
+
+-- Fail with the conflict "guard JID" if a workflow holds the id of one of the pushes that have no guard with `is_held`.
+CREATE OR REPLACE FUNCTION fastcore.check_unguarded(jids jsonb) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    conflicts text[];
+BEGIN
+    SELECT array_agg('guard ' || id) INTO conflicts FROM fastcore.held_ids
+    WHERE id = ANY (ARRAY(SELECT jsonb_array_elements_text(jids)));
     IF conflicts IS NOT NULL THEN
-        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = :CONFLICT, DETAIL = conflicts;
+        PERFORM fastcore.raise_conflict(conflicts);
     END IF;
 END $$;
 
--- Called in the same statement as `change`, like `check_unguarded`. It fails if a job has the id of a new workflow. The
--- temporary row makes a concurrent push of that id wait for the commit, so that its own check sees the workflow.
-CREATE OR REPLACE FUNCTION fastcore.reserve_ids(ids json, refused json) RETURNS void
+-- Fail with the conflict "workflow ID" if a job has the id of a new workflow. The temporary row makes a concurrent push
+-- of that id wait for the commit, so that its own check sees the workflow.
+CREATE OR REPLACE FUNCTION fastcore.reserve_ids(ids jsonb) RETURNS void
 LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     item text;
 BEGIN
-    FOR item IN SELECT * FROM json_array_elements_text(ids) ORDER BY 1 LOOP
+    FOR item IN SELECT * FROM jsonb_array_elements_text(ids) ORDER BY 1 LOOP
         INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job) VALUES (0, 0, 0, :DEAD, item, '')
         ON CONFLICT (jid) DO NOTHING;
         IF NOT FOUND THEN
-            RAISE EXCEPTION 'a precondition no longer holds'
-            USING ERRCODE = :CONFLICT, DETAIL = json_build_array('workflow ' || item);
+            PERFORM fastcore.raise_conflict(ARRAY['workflow ' || item]);
         END IF;
         DELETE FROM fastcore.jobs WHERE jid = item;
     END LOOP;

@@ -124,6 +124,22 @@ BEGIN
     FROM new_rows c ORDER BY c.id;
 END $$;
 
+-- Delete the rows whose jobs a `change` imports. Return "inbox ID" for each that another broker has imported.
+CREATE OR REPLACE FUNCTION fastcore.delete_imported(imported jsonb, OUT conflicts text[])
+LANGUAGE plpgsql STRICT
+AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN SELECT * FROM jsonb_to_recordset(imported) AS t (xid xid8, id bigint) LOOP
+        DELETE FROM fastcore.inbox WHERE xid = item.xid AND id = item.id;
+        IF NOT FOUND THEN
+            conflicts := conflicts || ('inbox ' || item.id);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Record that all rows which are visible in the snapshot have been imported.
 CREATE OR REPLACE FUNCTION fastcore.record_inbox_snapshot(seen pg_snapshot) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off

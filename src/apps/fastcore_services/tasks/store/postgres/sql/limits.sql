@@ -23,6 +23,45 @@ AS $$
     ) r
 $$;
 
+-- Store the usage of the limits under which a `change` starts jobs. Return "limit NAME" for each whose version is not
+-- the expected one, because other jobs have started since its usage was read.
+CREATE OR REPLACE FUNCTION fastcore.record_starts(usages jsonb, OUT conflicts text[])
+LANGUAGE plpgsql STRICT
+AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN SELECT * FROM jsonb_to_recordset(usages)
+        AS t (name text, expected bigint, starts text, until bigint, since bigint) ORDER BY name
+    LOOP
+        UPDATE fastcore.limits SET starts = item.starts, until = item.until, since = item.since, version = version + 1
+        WHERE name = item.name AND version = item.expected;
+        IF NOT FOUND THEN
+            conflicts := conflicts || ('limit ' || item.name);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Store the rules of the jobs that a `change` pushes; the last one for a name applies. Return the names of the limits
+-- that are new or have changed.
+CREATE OR REPLACE FUNCTION fastcore.define_limits(rules jsonb, OUT changed text[])
+LANGUAGE plpgsql STRICT
+AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN SELECT DISTINCT ON (name) *
+        FROM ROWS FROM (jsonb_to_recordset(rules) AS (name text, rule text)) WITH ORDINALITY AS t (name, rule, place)
+        ORDER BY name, place DESC
+    LOOP
+        INSERT INTO fastcore.limits AS l (name, rule) VALUES (item.name, item.rule)
+        ON CONFLICT (name) DO UPDATE SET rule = excluded.rule WHERE l.rule <> excluded.rule;
+        IF FOUND THEN
+            changed := changed || item.name;
+        END IF;
+    END LOOP;
+END $$;
+
 -- Unpark a limit's jobs until each queue and priority has `capacity` of them due at the time `at`. Return the affected
 -- lanes.
 CREATE OR REPLACE FUNCTION fastcore.unpark_jobs(name text, capacity integer, at bigint) RETURNS SETOF integer

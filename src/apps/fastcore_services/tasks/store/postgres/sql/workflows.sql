@@ -1,19 +1,14 @@
 -- Workflows and their steps.
 
--- Called in the same statement as `change`. It runs afterwards, because it takes that function's `refused`.
-CREATE OR REPLACE FUNCTION fastcore.change_workflows(
-    workflows json,  -- id, expected, clears, and the columns: `expected` is a version, or null for a new workflow;
-                     -- `clears` deletes its steps; without a record, the workflow is deleted too
-    steps json,      -- the columns: a step with a definition is new; a null output keeps the stored one
-    refused json
-) RETURNS void
+-- Store the workflows that a `change` affects, or fail with the conflict "workflow ID". `expected` is a version, or
+-- null for a new workflow. `clears` deletes its steps. Without a record, the workflow is deleted too.
+CREATE OR REPLACE FUNCTION fastcore.store_workflows(workflows jsonb) RETURNS void
 LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     item record;
 BEGIN
-    FOR item IN SELECT * FROM json_to_recordset(workflows) AS t (
+    FOR item IN SELECT * FROM jsonb_to_recordset(workflows) AS t (
         id text, expected bigint, clears boolean, version bigint, created bigint, wake_at bigint, blocks_until bigint,
         record text
     ) ORDER BY id LOOP
@@ -30,14 +25,22 @@ BEGIN
             WHERE id = item.id AND version = item.expected;
         END IF;
         IF NOT FOUND THEN
-            RAISE EXCEPTION 'a precondition no longer holds'
-            USING ERRCODE = :CONFLICT, DETAIL = json_build_array('workflow ' || item.id);
+            PERFORM fastcore.raise_conflict(ARRAY['workflow ' || item.id]);
         END IF;
         IF item.clears THEN
             DELETE FROM fastcore.steps WHERE workflow = item.id;
         END IF;
     END LOOP;
-    FOR item IN SELECT * FROM json_to_recordset(steps)
+END $$;
+
+-- Store the steps that a `change` affects. One with a definition is new. A null output keeps the stored one.
+CREATE OR REPLACE FUNCTION fastcore.store_steps(steps jsonb) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    item record;
+BEGIN
+    FOR item IN SELECT * FROM jsonb_to_recordset(steps)
         AS t (workflow text, number integer, jid text, state text, definition text, output text)
     LOOP
         IF item.definition IS NULL THEN
