@@ -8,8 +8,10 @@ defined, so changing one needs a migration.
 import functools
 import re
 
-from fastcore_client.job import WORKFLOW_JOBTYPE
+from fastcore_client._shared.job_options import NAME_MAX
+from fastcore_client.job import WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.tasks.core import lifecycle
+from fastcore_services.tasks.core.job import RETRIES_MAX
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 
 KEYED = 256
@@ -38,7 +40,10 @@ _CONSTANTS: dict[str, str | int | tuple[str, ...]] = {
     "CLAIMS_LOCK": 1,
     "TURNS_LOCK": 2,
     "KEYED": KEYED,
+    "NAME_MAX": NAME_MAX,
+    "RETRIES_MAX": RETRIES_MAX,
     "WORKFLOW_JOBTYPE": WORKFLOW_JOBTYPE,
+    "WORKFLOW_STEPS_MAX": WORKFLOW_STEPS_MAX,
     # The values of `blocks_until` with which a workflow holds its id.
     "WORKFLOW_FAILED": -1,
     "WORKFLOW_UNFINISHED": TIME_MAX,

@@ -75,19 +75,21 @@ AS $$
 DECLARE
     fault text;
     step jsonb;
-    is_workflow boolean := job ->> 'jobtype' = 'fast' || 'core.workflow';
+    is_workflow boolean := job ->> 'jobtype' = :WORKFLOW_JOBTYPE;
 BEGIN
-    SELECT format('%s must be printable text of 1 to 255 bytes, not %s', name, left(value::text, 60)) INTO fault
+    SELECT format('%s must be printable text of 1 to %s bytes, not %s', name, :NAME_MAX, left(value::text, 60))
+    INTO fault
     FROM (VALUES ('jid', job -> 'jid'), ('jobtype', job -> 'jobtype'),
         ('queue', nullif(nullif(job -> 'queue', 'null'), '""'))) names (name, value)
-    WHERE jsonb_typeof(value) <> 'string' OR octet_length(value #>> '{}') NOT BETWEEN 1 AND 255
+    WHERE jsonb_typeof(value) <> 'string' OR octet_length(value #>> '{}') NOT BETWEEN 1 AND :NAME_MAX
         OR value #>> '{}' ~ '[\x01-\x1f\x7f]'
     UNION ALL
     SELECT format('%s must be an integer from %s to %s, not %s', name, minimum, maximum, left(value::text, 60))
     FROM (VALUES
-        ('retry', job -> 'retry', -1, 1000000),
+        ('retry', job -> 'retry', -1, :RETRIES_MAX),
         ('priority', job -> 'priority', 0, 9),
-        ('the number of steps', CASE WHEN is_workflow THEN jsonb_path_query_first(job, '$.args.size()') END, 1, 25000)
+        ('the number of steps', CASE WHEN is_workflow THEN jsonb_path_query_first(job, '$.args.size()') END,
+            1, :WORKFLOW_STEPS_MAX)
     ) numbers (name, value, minimum, maximum)
     WHERE value <> 'null' AND (value::text !~ '^-?[0-9]+$' OR value < to_jsonb(minimum) OR value > to_jsonb(maximum))
     UNION ALL
