@@ -1,10 +1,4 @@
-"""The PostgreSQL implementation of `JobStore`.
-
-Invariants:
- 1. Each job is one row, so all brokers agree on its state.
- 2. Decisions are made in Python. The database applies a change only if its preconditions still hold.
- 3. A method's changes are durable when it returns, so `sync` is a no-op.
-"""
+"""The PostgreSQL implementation of `JobStore`. The package's docstring states its invariants."""
 
 import contextlib
 import logging

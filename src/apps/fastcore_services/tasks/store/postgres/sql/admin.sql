@@ -107,7 +107,10 @@ BEGIN
             AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = :PARKED))
         AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = :WAITING)
         AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN :RUNNING
-            AND j.token >= (SELECT leased FROM fastcore.token_floors));
+            AND j.token >= (SELECT leased FROM fastcore.token_floors))
+        AND l.name NOT IN (  -- A broker may have read the version of such a limit, which a new row could repeat.
+            SELECT j.limited FROM fastcore.jobs j WHERE j.state = :TAKEN AND j.limited IS NOT NULL
+                AND j.token >= (SELECT leased FROM fastcore.token_floors));
 END $$;
 
 -- Delete all jobs. A long-running reader, such as a backup, must not make this block every broker.
