@@ -2,19 +2,16 @@
 
 import functools
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import faktory_commands, protocol
+from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.protocol import OK, BadRequestError
 from fastcore_services.tasks.data.replies import Reply, error_reply, fetching_worker
 from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-
-Requests = Sequence[tuple["ClientConnection", bytes]]
+Requests = Sequence[tuple[ClientConnection, bytes]]
 
 
 def push(store: JobStore, requests: Requests, now: int) -> list[Reply]:

@@ -1,23 +1,22 @@
 """A client connection: request framing, reply buffering and backpressure."""
 
 import secrets
+import typing
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 import gevent
 
 from fastcore.reactor import Connection, Protocol, WriteState
 from fastcore_client._shared.requests import WORKFLOW_PUSH
 from fastcore_client.job import WORKFLOW_BYTES_MAX
-from fastcore_services.common.runtime.budget import account_of
+from fastcore_services.common.runtime.budget import Budget, Permits, account_of
 from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.protocol import LineSplitter
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.server import TaskServer
 
 PENDING_MAX = 1000  # Reading pauses while a connection has more outstanding requests than this.
 HASH_ROUNDS = 4000, 4095
@@ -25,10 +24,34 @@ LINE_OVERHEAD = 64  # Estimated size of the object for a line, or for a part of 
 REJECTION = b"-UNAVAILABLE too many connections\r\n"
 
 
+class RequestReceiver(typing.Protocol):
+    """An executor, as a connection sees it."""
+
+    def on_requests(self, client: "ClientConnection") -> None:
+        """Execute the client's queued requests, now or later."""
+
+
+class ConnectionOwner(typing.Protocol):
+    """The part of `TaskServer` that its connections use."""
+
+    passwords: Sequence[str]
+    line_bytes: int
+    result_bytes: int
+    hello_seconds: float
+    logins: Budget
+    login_bytes: Budget
+    hashing: Permits
+
+    @property
+    def executor(self) -> RequestReceiver: ...
+
+    def on_disconnect(self, client: "ClientConnection") -> None: ...
+
+
 class ClientConnection(Protocol):
     """The protocol state of one producer or worker connection."""
 
-    def __init__(self, server: "TaskServer"):
+    def __init__(self, server: ConnectionOwner):
         self._server = server
         self._lines = LineSplitter(server.line_bytes)
         self.requests: deque[bytes] = deque()

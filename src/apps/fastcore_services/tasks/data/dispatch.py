@@ -1,24 +1,26 @@
 """Handles the HELLO handshake and dispatches requests to command handlers."""
 
 import logging
-import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
-from fastcore.cache import LRUCache
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.timestamps import TIME_MAX
-from fastcore_services.tasks.data import batching, extension_commands, faktory_commands, listings, protocol, watches
+from fastcore_services.tasks.data import (
+    batching,
+    extension_commands,
+    faktory_commands,
+    listing_commands,
+    protocol,
+    watch_commands,
+)
 from fastcore_services.tasks.data.batching import Requests
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.context import CommandContext
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, Hello, JsonReader
 from fastcore_services.tasks.data.replies import Reply, error_reply
 from fastcore_services.tasks.store.interface import JobStore, LocalStore, RejectedError, StoreUnavailableError
-from fastcore_services.tasks.store.round_robin import RoundRobin
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-    from fastcore_services.tasks.data.server import TaskServer
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -27,8 +29,12 @@ S = TypeVar("S", bound=JobStore)
 # Minimum heartbeat timeout in seconds. It must exceed the 2 seconds for which a worker can block in FETCH.
 BEAT_TIMEOUT_MIN = 3.0
 BEAT_TIMEOUT_MAX = TIME_MAX // 1000
-ROTATION_QUEUES_MAX = 100_000  # Maximum total number of queues in the remembered round-robin rotations.
-HANDLERS = {**faktory_commands.HANDLERS, **extension_commands.HANDLERS, **listings.HANDLERS, **watches.HANDLERS}
+HANDLERS = {
+    **faktory_commands.HANDLERS,
+    **extension_commands.HANDLERS,
+    **listing_commands.HANDLERS,
+    **watch_commands.HANDLERS,
+}
 # Handlers that combine many requests of the same type, such as PUSH, into one store call. They run in this order.
 BATCH_HANDLERS: dict[bytes, Callable[[LocalStore, Requests, int], list[Reply]]] = {
     b"PUSH": batching.push,
@@ -41,30 +47,10 @@ read_hello = JsonReader(Hello)
 read_members = JsonReader(dict[str, Any])
 
 
-class Dispatcher:
-    """Routes requests to command handlers, and gives the handlers access to the store and server."""
+class Dispatcher(CommandContext):
+    """Routes requests to command handlers, whose context it is."""
 
-    def __init__(self, store: JobStore, server: "TaskServer"):
-        self.store = store
-        self.server = server
-        self.started = time.time()
-        self.command_count = 0
-        self.watches = watches.Watches()
-        # The key is the (queue, weight) pairs. The size of a rotation is its number of queues.
-        self._rotations: LRUCache[tuple[tuple[str, int], ...], RoundRobin] = LRUCache(
-            ROTATION_QUEUES_MAX, getsizeof=len
-        )
-
-    def round_robin(self, weights: dict[str, int]) -> RoundRobin:
-        """Return the rotation that all workers with these queues and weights share."""
-        key = tuple(weights.items())
-        rotation = self._rotations.get(key)
-        if rotation is None:
-            rotation = RoundRobin(self.store, weights)
-            self._rotations[key] = rotation
-        return rotation
-
-    def execute(self, client: "ClientConnection", request: bytes, now: int) -> Reply:
+    def execute(self, client: ClientConnection, request: bytes, now: int) -> Reply:
         """Execute one request and return its reply. All errors except StoreUnavailableError become error replies."""
         try:
             return self._dispatch(client, request, now)
@@ -94,7 +80,7 @@ class Dispatcher:
             log.exception("unexpected error while executing a batch of requests")
             return [INTERNAL_ERROR] * len(requests)
 
-    def _dispatch(self, client: "ClientConnection", request: bytes, now: int) -> Reply:
+    def _dispatch(self, client: ClientConnection, request: bytes, now: int) -> Reply:
         """Run the handler of the request's command. Until the client is authenticated, only HELLO is accepted."""
         command, _, rest = request.partition(b" ")
         self.command_count += 1
@@ -109,7 +95,7 @@ class Dispatcher:
             raise BadRequestError(f"unknown command {command[:20].decode('ascii', 'replace')}")
         return handler(self, client, rest, now)
 
-    def _hello(self, client: "ClientConnection", command: bytes, rest: bytes, now: int) -> bytes:
+    def _hello(self, client: ClientConnection, command: bytes, rest: bytes, now: int) -> bytes:
         """Handle a connection's first command: check the password, and register the client if it is a worker."""
         if command.upper() != b"HELLO":
             raise BadRequestError("the first command must be HELLO")
@@ -127,7 +113,7 @@ class Dispatcher:
             client.connection.set_deadline(None)  # Cancel the deadline for HELLO.
         return OK
 
-    def _register_worker(self, client: "ClientConnection", hello: Hello, rest: bytes, now: int) -> None:
+    def _register_worker(self, client: ClientConnection, hello: Hello, rest: bytes, now: int) -> None:
         """Validate a worker's HELLO, whose JSON is `rest`, and requeue its jobs that it says it does not hold."""
         assert hello.wid
         if len(hello.wid) > 255 or "\0" in hello.wid:

@@ -1,7 +1,7 @@
 """Commands beyond open-source Faktory: bulk fetch and report, cancellation, tracking, workflows, cron and scaling."""
 
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Raw, Struct
@@ -15,16 +15,14 @@ from fastcore_services.tasks.core.reports import Done, Report, reject_result, re
 from fastcore_services.tasks.core.timestamps import parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker, cancellation_topic
 from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.context import CommandContext, CommandHandler
 from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
-from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, fetching_worker, require_worker
+from fastcore_services.tasks.data.replies import DeferredReply, Reply, fetching_worker, require_worker
 from fastcore_services.tasks.data.watches import LOOKUPS_MAX, REPLY_BYTES
 from fastcore_services.tasks.store.interface import JobStore, RejectedError
 from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 FETCH_JOBS_MAX = 10_000
 REVOKED_MAX = 1000
@@ -102,7 +100,7 @@ read_schedule = JsonReader(Schedule)
 read_scale = JsonReader(Scale)
 
 
-def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+def fetch(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> Reply:
     """Handle FETCHB: lease several jobs, blocking if none is available."""
     request = read_fetch(rest)
     queues = tuple(dict.fromkeys(request.queues))
@@ -133,7 +131,7 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     return reply or protocol.bulk(b"[]")
 
 
-def report(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def report(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle the REPORT command: record a worker's job outcomes, and reply with an error for each rejected outcome."""
     worker = require_worker(client)
     outcomes = read_report(rest)
@@ -166,7 +164,7 @@ def _store_report(store: JobStore, worker: Worker, outcomes: Report, now: int) -
     return refused
 
 
-def bye(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def bye(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle BYE: requeue the worker's jobs without counting a failure, and close the connection."""
     context.store.disconnect(require_worker(client), now, graceful=True)
     client.worker = None
@@ -174,13 +172,13 @@ def bye(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int
     return OK
 
 
-def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def cancel(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle the CANCEL command: cancel the jobs whose ids are in `rest`, as a JSON array or separated by spaces."""
     jids = read_jids(rest) if rest.startswith(b"[") else protocol.utf8(rest).decode().split()
     return protocol.bulk(to_json(context.store.cancel(jids, now)))
 
 
-def revoke(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def revoke(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle REVOKE: cancel the jobs that wait, and block the ids that are free."""
     request = read_revocation(rest)
     if not all(jid.isprintable() and len(jid.encode()) <= NAME_MAX for jid in request.jids):
@@ -188,7 +186,7 @@ def revoke(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     return protocol.bulk(to_json(context.store.revoke(request.jids, request.seconds, now)))
 
 
-def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+def cancelled(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> Reply:
     """Handle CANCELLED: list the worker's cancelled jobs, blocking until there is one that it does not know."""
     request = read_cancellation_poll(rest)
     worker = require_worker(client)
@@ -204,7 +202,7 @@ def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, no
     return reply
 
 
-def checkpoint(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+def checkpoint(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> Reply:
     """Handle CHECKPOINT: store the result of a running job's step."""
     step = read_step(rest)
     # A result that workers cannot parse would make the job unreadable.
@@ -219,7 +217,7 @@ def checkpoint(context: "Dispatcher", client: "ClientConnection", rest: bytes, n
     return OK
 
 
-def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+def track(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> Reply:
     """Handle TRACK: set a job's progress, get statuses or the job itself, or wait for it to end."""
     action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
@@ -248,7 +246,7 @@ def _is_status_request(request: bytes) -> bool:
     return request.startswith(TRACK_GET) and request.isascii()  # Other bytes may be invalid UTF-8.
 
 
-def _get_status(store: JobStore, client: "ClientConnection", jid: str, now: int) -> bytes:
+def _get_status(store: JobStore, client: ClientConnection, jid: str, now: int) -> bytes:
     """Return the reply to TRACK GET. One lookup also serves the TRACK GET requests that are queued directly next."""
     # `client.statuses` holds (job id, reply) pairs that an earlier lookup has prepared, in the order of the requests.
     is_prepared = bool(client.statuses) and client.statuses[0][0] == jid
@@ -275,7 +273,7 @@ def _encode_statuses(store: JobStore, jids: list[str], now: int) -> list[bytes]:
     return statuses
 
 
-def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
+def _wait(context: CommandContext, jid: str, now: int) -> Reply:
     """Handle TRACK WAIT: reply with the job's status once it is final, or with the current one after TRACK_SECONDS."""
 
     def poll(now: int) -> bytes | None:
@@ -290,14 +288,14 @@ def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
     return DeferredReply(TRACK_SECONDS, poll, reply, ids=tuple({jid, track.waits_for or jid}))
 
 
-def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def batch(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Refuse BATCH, a command of Faktory's commercial edition, with the alternative."""
     raise BadRequestError(
         "batches are not supported; to run a job after several others, push a workflow with a join (WORKFLOW PUSH)"
     )
 
 
-def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def workflow(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle WORKFLOW: enqueue, describe, cancel or resume a workflow."""
     action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
@@ -318,7 +316,7 @@ def workflow(context: "Dispatcher", client: "ClientConnection", rest: bytes, now
     raise BadRequestError("WORKFLOW subcommand must be PUSH, GET, CANCEL or RESUME")
 
 
-def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def cron(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle CRON: set, declare, remove or list schedules."""
     action, _, argument = rest.lstrip().partition(b" ")
     match action.upper():
@@ -347,7 +345,7 @@ def _listed(schedule: Schedule) -> dict[str, Raw | str]:
     return members | ({"declared_by": schedule.declared_by} if schedule.declared_by else {})
 
 
-def scale(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def scale(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle SCALE: reply with the number of jobs in the given queues that only wait for a worker."""
     request = read_scale(rest)
     startable = sum(queue.startable for queue in context.store.queues(now) if queue.name in request.queues)

@@ -2,7 +2,7 @@
 
 import resource
 import time
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
@@ -14,8 +14,10 @@ from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.context import CommandContext, CommandHandler
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
-from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, error_reply, fetching_worker
+from fastcore_services.tasks.data.replies import DeferredReply, Reply, error_reply, fetching_worker
 from fastcore_services.tasks.store.interface import (
     Filter,
     JobStore,
@@ -25,10 +27,6 @@ from fastcore_services.tasks.store.interface import (
     all_jobs,
     count_states,
 )
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 FETCH_SECONDS = 2.0
 
@@ -91,7 +89,7 @@ read_mutation = JsonReader(Mutation)
 read_limit = JsonReader(QueueLimit)
 
 
-def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def push(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle PUSH: enqueue one job."""
     try:
         context.store.push_text(protocol.utf8(rest), now)
@@ -100,7 +98,7 @@ def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     return OK
 
 
-def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedError) -> bytes:
+def push_reply(client: ClientConnection, error: InvalidJobError | RejectedError) -> bytes:
     """Return the reply to a PUSH command whose job was rejected with `error`.
 
     A duplicate job id is normally not an error, because the client may have resent its request after losing the reply.
@@ -114,7 +112,7 @@ def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedErro
     return error_reply(error)
 
 
-def push_bulk(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def push_bulk(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle the PUSHB command: enqueue a JSON array of jobs. The reply maps each rejected job's ID to its error."""
     replies = context.store.push_array(protocol.utf8(rest), now)
     if replies and not client.supports_extensions:
@@ -134,7 +132,7 @@ def read_queues(text: bytes) -> tuple[str, ...]:
     return queues
 
 
-def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+def fetch(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> Reply:
     """Handle FETCH: lease one job, blocking for up to FETCH_SECONDS."""
     queues = read_queues(rest)
     worker = fetching_worker(client, queues)
@@ -153,23 +151,23 @@ def deferred_fetch(store: JobStore, worker: Worker, queues: tuple[str, ...]) -> 
     return DeferredReply(FETCH_SECONDS, poll, protocol.bulk(None), queues)
 
 
-def ack(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def ack(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle ACK: mark a job as successful."""
     return _report(context, client, Report(done=[read_ack(rest)]), now)
 
 
-def fail(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def fail(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle FAIL: record a failed attempt."""
     return _report(context, client, Report(failed=[read_fail(rest)]), now)
 
 
-def _report(context: "Dispatcher", client: "ClientConnection", report: Report, now: int) -> bytes:
+def _report(context: CommandContext, client: ClientConnection, report: Report, now: int) -> bytes:
     for refused in context.store.report(client.worker, report, now).values():
         raise refused
     return OK
 
 
-def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def beat(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle the BEAT command: record a worker's heartbeat.
 
     The reply says whether the worker must stop fetching or exit, and which of its jobs have been cancelled.
@@ -197,7 +195,7 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     return protocol.bulk(to_json(reply)) if reply else OK
 
 
-def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def info(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle INFO: reply with statistics in Faktory's format."""
     queues = context.store.queues(now)
     counters = context.store.counters
@@ -236,13 +234,13 @@ def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
     return protocol.bulk(to_json(stats))
 
 
-def flush(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def flush(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle FLUSH: delete all jobs."""
     context.store.flush()
     return OK
 
 
-def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def mutate(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle the MUTATE command: delete, requeue or mark as dead all jobs that match a filter.
 
     The request selects one set of jobs to search: scheduled, awaiting a retry, or dead.
@@ -273,7 +271,7 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     return OK
 
 
-def _latencies(context: "Dispatcher", names: list[str], now: int) -> dict[str, float]:
+def _latencies(context: CommandContext, names: list[str], now: int) -> dict[str, float]:
     """Return the seconds for which the oldest ready job of each queue has waited. The name `*` selects all queues."""
     oldest_by_queue = {queue.name: queue.oldest for queue in context.store.queues(now)}
     if "*" in names:
@@ -285,7 +283,7 @@ def _latencies(context: "Dispatcher", names: list[str], now: int) -> dict[str, f
     return latencies
 
 
-def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def queue(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle QUEUE: pause, resume, remove or limit queues, or report their latency."""
     words = rest.decode("utf-8", "replace").split()[: QUEUES_MAX + 1]  # The subcommand is the extra word.
     if len(words) < 2:
@@ -309,7 +307,7 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     return OK
 
 
-def end(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def end(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle END: close the connection."""
     # Disconnect the client: the broker closes an unauthenticated connection once it has sent the reply.
     client.authenticated = False

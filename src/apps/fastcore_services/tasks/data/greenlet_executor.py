@@ -213,12 +213,10 @@ class GreenletExecutor:
             self._log_blocking()
             now = self._clock()
             self._checked_at = now
-            for jid in list(self._store.ended):
-                self._store.ended.discard(jid)
-                for waiter in self._waiters.for_job(jid):
-                    # A poll that is in progress may have read the job before it ended, so it must be repeated.
-                    waiter.is_outdated = waiter.is_polling
-                    self._start_poll(waiter)
+            for waiter in self._waiters.for_ended(self._store.ended):
+                # A poll that is in progress may have read the job before it ended, so it must be repeated.
+                waiter.is_outdated = waiter.is_polling
+                self._start_poll(waiter)
             for queue in self._waiters.queues():
                 due = self._call_store(self._store.next_due, [queue], now)
                 if due is not None and due <= now:

@@ -313,9 +313,9 @@ class InlineExecutor:
                     was_served = self._poll(waiter, now)
                     if not was_served:
                         break
-            while self._store.ended:  # This comes second, because a fetch ends the expired jobs that it finds.
-                for waiter in self._waiters.for_job(self._store.ended.pop()):
-                    self._poll(waiter, now)
+            # This comes second, because a fetch ends the expired jobs that it finds.
+            for waiter in self._waiters.for_ended(self._store.ended):
+                self._poll(waiter, now)
         for waiter in self._waiters.expire(now):
             self._resume(waiter, waiter.deferred.timeout_reply)
 

@@ -1,19 +1,15 @@
 """Reply types and helpers for command handlers."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec import Struct
 
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.workers import ANONYMOUS, QUEUES_MAX, Worker
+from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.protocol import BadRequestError, error
 from fastcore_services.tasks.store.interface import RejectedError
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 
 class DeferredReply(Struct, frozen=True, eq=False):
@@ -34,7 +30,6 @@ class DeferredReply(Struct, frozen=True, eq=False):
 
 
 Reply = bytes | DeferredReply
-CommandHandler = Callable[["Dispatcher", "ClientConnection", bytes, int], Reply]
 
 
 class _Custom(Struct):
@@ -65,14 +60,14 @@ def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> byt
     return error(str(cause), cause.code if isinstance(cause, RejectedError) else "ERR")
 
 
-def require_worker(client: "ClientConnection") -> Worker:
+def require_worker(client: ClientConnection) -> Worker:
     """Return the worker that owns the connection. Raises BadRequestError if the client sent no worker ID."""
     if client.worker is None:
         raise BadRequestError("this command is for workers: HELLO must include a wid (worker ID)")
     return client.worker
 
 
-def fetching_worker(client: "ClientConnection", queues: Sequence[str]) -> Worker:
+def fetching_worker(client: ClientConnection, queues: Sequence[str]) -> Worker:
     """Return the worker that gets the leases of the client's fetch. Raises BadRequestError for too many `queues`."""
     if len(queues) > QUEUES_MAX:
         raise BadRequestError(f"FETCH must name at most {QUEUES_MAX} queues")

@@ -1,6 +1,7 @@
 """The registry of blocked requests, which wait for a job to become available or to end."""
 
 import math
+from collections.abc import Iterator
 
 from fastcore.timers import Timer, TimerWheel
 from fastcore_services.tasks.data.connection import ClientConnection
@@ -85,7 +86,15 @@ class WaiterRegistry:
         """Return the requests blocked on `queue`, oldest first."""
         return list(self._by_queue.get(queue, ()))
 
-    def for_job(self, jid: str) -> list[Waiter]:
+    def for_ended(self, ended: set[str]) -> Iterator[Waiter]:
+        """Empty `ended`, the store's set of the ids that have ended, and yield the requests that wait for them.
+
+        The caller may serve each request at once, even if that adds ids to the set.
+        """
+        while ended:
+            yield from self._for_job(ended.pop())
+
+    def _for_job(self, jid: str) -> list[Waiter]:
         """Record that this job has ended, and return the requests that wait for it."""
         watchers = self._watches.notify(jid)
         waiters = list(self._by_jid.get(jid, ()))

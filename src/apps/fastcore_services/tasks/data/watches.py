@@ -1,47 +1,28 @@
-"""The WATCH and UNWATCH commands, with which one connection waits for many jobs to end.
+"""The jobs that connections watch with the WATCH command.
 
 A watched job costs nothing until the store reports its id in `JobStore.ended`. Its status is then looked up once.
 """
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated
 
-from msgspec import Meta, Raw, Struct
+from msgspec import Raw
 
-from fastcore_client._shared.job_options import Name
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.data import protocol
-from fastcore_services.tasks.data.protocol import OK, JsonReader
-from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply
+from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.store.interface import JobStore, RejectedError
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 CONNECTION_JOBS_MAX = 100_000
 BROKER_JOBS_MAX = 1_000_000
 LOOKUPS_MAX = 200  # Maximum number of status lookups for one reply.
 REPLY_BYTES = 1 << 20  # A reply ends with the status that makes it larger than this.
-# The store does not report every end: FLUSH names no jobs, and PostgreSQL notifications can be lost. Each connection
-# therefore looks up AUDIT_JOBS of its jobs in rotation, at most once in AUDIT_MS.
-AUDIT_JOBS = 16
-AUDIT_MS = 1000
-EMPTY = protocol.bulk(b"{}")
-
-
-class WatchRequest(Struct, forbid_unknown_fields=True):
-    """The payload of WATCH: the jobs to add, and the seconds for which to wait until a watched job ends."""
-
-    jids: list[Name] = []
-    wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
 
 
 class Watch:
     """The jobs that one connection watches."""
 
-    def __init__(self, client: "ClientConnection", now: int):
+    def __init__(self, client: ClientConnection, now: int):
         self.client = client
         self.audited_at = now
         self.jobs: dict[str, str] = {}
@@ -62,7 +43,7 @@ class Watches:
     def __len__(self) -> int:
         return self._count
 
-    def add(self, client: "ClientConnection", jids: list[str], now: int) -> Watch:
+    def add(self, client: ClientConnection, jids: list[str], now: int) -> Watch:
         """Watch more jobs. Raises RejectedError, and adds none, if that would exceed a limit."""
         watch = self._by_client.setdefault(client, Watch(client, now))
         new = [jid for jid in dict.fromkeys(jids) if jid not in watch.jobs]
@@ -77,20 +58,20 @@ class Watches:
         watch.changed |= dict.fromkeys(jids)  # Have all of them looked up, because they may have ended already.
         return watch
 
-    def remove(self, client: "ClientConnection", jids: Iterable[str]) -> None:
+    def remove(self, client: ClientConnection, jids: Iterable[str]) -> None:
         watch = self._by_client.get(client)
         if watch is not None:
             for jid in jids:
                 if jid in watch.jobs:
                     self._unlink(watch, jid)
 
-    def disconnect(self, client: "ClientConnection") -> None:
+    def disconnect(self, client: ClientConnection) -> None:
         watch = self._by_client.get(client)
         if watch is not None:
             self.remove(client, list(watch.jobs))
             del self._by_client[client]
 
-    def notify(self, id: str) -> "set[ClientConnection]":
+    def notify(self, id: str) -> set[ClientConnection]:
         """Record that the job or workflow `id` has ended, and return the connections that this concerns."""
         affected = self._by_id.get(id, ())
         for watch, jid in affected:
@@ -149,34 +130,3 @@ class Watches:
             self._by_id[id].remove((watch, jid))
             if not self._by_id[id]:
                 del self._by_id[id]
-
-
-read_watch = JsonReader(WatchRequest)
-read_jids = JsonReader(list[str])
-
-
-def watch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
-    """Handle WATCH: add jobs to the connection's watched jobs, and reply with those that have ended."""
-    request = read_watch(rest)
-    watches = context.watches
-    watch = watches.add(client, request.jids, now)
-    audited: list[str] = []
-    # From time to time, look up some jobs even though the store has not reported their end.
-    if abs(now - watch.audited_at) >= AUDIT_MS:  # `abs` covers a clock that was set back.
-        watch.audited_at = now
-        audited = list(islice(watch.jobs, AUDIT_JOBS))
-        for jid in audited:
-            watch.jobs[jid] = watch.jobs.pop(jid)  # Move it to the end, so that the next audit takes other jobs.
-    reply = watches.collect(watch, context.store, now, audited)
-    if reply is not None or not request.wait or client.requests:  # Waiting would delay the requests queued behind.
-        return reply or EMPTY
-    return DeferredReply(request.wait, lambda now: watches.collect(watch, context.store, now), EMPTY, is_watch=True)
-
-
-def unwatch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
-    """Handle UNWATCH: stop watching the jobs in a JSON array."""
-    context.watches.remove(client, read_jids(rest))
-    return OK
-
-
-HANDLERS: dict[bytes, CommandHandler] = {b"WATCH": watch_jobs, b"UNWATCH": unwatch_jobs}

@@ -1,6 +1,6 @@
 """The commands that list workers and jobs, for clients that cannot reach the control plane."""
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 from msgspec import Meta, Raw, Struct
 
@@ -8,13 +8,10 @@ from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import DESCRIPTION_FIELDS, Worker
 from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.context import CommandContext, CommandHandler
 from fastcore_services.tasks.data.protocol import BadRequestError, JsonReader
-from fastcore_services.tasks.data.replies import CommandHandler
 from fastcore_services.tasks.store.interface import Filter, State
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import ClientConnection
-    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 PAGE_JOBS_MAX = 100
 
@@ -31,7 +28,7 @@ class JobQuery(Struct, forbid_unknown_fields=True):
 read_job_query = JsonReader(JobQuery)
 
 
-def workers(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def workers(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle WORKERS: list the live workers of all brokers, with the ids of their jobs."""
     found = context.store.list_workers(now, with_jobs=True)
     return protocol.bulk(to_json([_describe(worker) for worker in found]))
@@ -49,7 +46,7 @@ def _describe(worker: Worker) -> dict[str, Any]:
     }
 
 
-def jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+def jobs(context: CommandContext, client: ClientConnection, rest: bytes, now: int) -> bytes:
     """Handle JOBS: return a page of the jobs in one state."""
     query = read_job_query(rest)
     try:
