@@ -73,16 +73,16 @@ class ProcessGroup:
         serving_count = sum(not child.retire_reason for child in members)
         if serving_count >= self.size:
             return False
-        max_children = self._max_children
-        draining_max = DRAINING_PER_CHILD * max_children
+        draining_max = DRAINING_PER_CHILD * self._max_children
         retiring_count = len(members) - serving_count
         draining_count = sum(child.is_draining for child in members)
-        max_children += min(draining_count, draining_max)
+        members_max = self._max_children + min(draining_count, draining_max)
         if retiring_count > draining_count:
-            max_children += 1  # A replacement may run its start hooks while its predecessor still exists.
-        self._set_blocked(draining_count > draining_max and len(members) >= max_children, draining_count)
+            members_max += 1  # A replacement may run its start hooks while its predecessor still exists.
+        has_room = len(members) < members_max
+        self._set_blocked(draining_count > draining_max and not has_room, draining_count)
         forking_count = sum(not child.pid for child in members)
-        return len(members) < max_children and forking_count < FORKS_MAX and time.monotonic() >= self.fork_backoff.until
+        return has_room and forking_count < FORKS_MAX and time.monotonic() >= self.fork_backoff.until
 
     def _set_blocked(self, is_blocked: bool, draining_count: int) -> None:
         if is_blocked and not self._is_blocked:
