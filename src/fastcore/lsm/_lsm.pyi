@@ -353,13 +353,20 @@ class Writer(Reader):
             durability, sync: See `put`.
         """
     def write(
-        self, batch: WriteBatch, *, durability: _Durability = "written", sync: bool = False, urgent: bool = False
+        self,
+        batch: WriteBatch,
+        *,
+        durability: _Durability = "written",
+        sync: bool = False,
+        urgent: bool = False,
+        throttle: bool = True,
     ) -> None:
         """Apply all operations in `batch` atomically.
 
         Args:
             durability, sync: See `put`.
             urgent: On a full disk, allow use of the space reserved for deletions. Intended for writes that free space.
+            throttle: Pause after the write if background work is behind. Without it, only full buffers block a writer.
 
         Raises:
             ConflictError: A condition added with `WriteBatch.expect` failed. Nothing was written.
@@ -420,7 +427,8 @@ class Store(Writer):
         error_if_exists: Fail if the store already exists.
         cache_bytes: Size of the block cache, which all keyspaces share. None means 64 MiB.
         log_bytes_max: Write-ahead log size at which memtables are flushed so that the log can be truncated.
-        segment_bytes, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
+        segment_bytes, record_bytes_max, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
+            A write batch is one record.
         threaded: Use background threads. Defaults to True except on a SimDisk. If False, background work runs in
             `step()` and in calls that wait for it.
         clock: A replacement for `time.time` that controls key expiry, for tests.
@@ -444,6 +452,7 @@ class Store(Writer):
         cache_bytes: int | None = None,
         log_bytes_max: int = ...,
         segment_bytes: int = ...,
+        record_bytes_max: int | None = None,
         buffer_bytes_max: int | None = None,
         ballast: bool = True,
         threaded: bool | None = None,

@@ -89,7 +89,8 @@ cdef bytes keyspace_name(object name):
 @cython.no_gc_clear
 cdef class Store(Writer):
     """Store(location, *, create_if_missing=True, error_if_exists=False, cache_bytes=None, log_bytes_max=1_073_741_824,
-        segment_bytes=67_108_864, buffer_bytes_max=None, ballast=True, threaded=None, clock=None, **options)\n--\n
+        segment_bytes=67_108_864, record_bytes_max=None, buffer_bytes_max=None, ballast=True, threaded=None, clock=None,
+        **options)\n--\n
     A persistent, ordered key-value store. Its read and write methods use the keyspace "default".
 
     A store is safe to share between threads and greenlets. Using it in a forked child raises ForkedError. After a
@@ -102,7 +103,8 @@ cdef class Store(Writer):
         error_if_exists: Fail if the store already exists.
         cache_bytes: Size of the block cache, which all keyspaces share. None means 64 MiB.
         log_bytes_max: Write-ahead log size at which memtables are flushed so that the log can be truncated.
-        segment_bytes, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
+        segment_bytes, record_bytes_max, buffer_bytes_max, ballast: Write-ahead log options; see `fastcore.wal.Log`.
+            A write batch is one record.
         threaded: Use background threads. Defaults to True except on a SimDisk. If False, background work runs in
             `step()` and in calls that wait for it.
         clock: A replacement for `time.time` that controls key expiry, for tests.
@@ -125,15 +127,16 @@ cdef class Store(Writer):
         self.keyspace_name = "default"
 
     def __init__(self, location, *, bint create_if_missing=True, bint error_if_exists=False, cache_bytes=None,
-                 log_bytes_max=1 << 30, segment_bytes=64 << 20, buffer_bytes_max=None, bint ballast=True, threaded=None,
-                 clock=None, **options):
+                 log_bytes_max=1 << 30, segment_bytes=64 << 20, record_bytes_max=None, buffer_bytes_max=None,
+                 bint ballast=True, threaded=None, clock=None, **options):
         cdef fc_store_options c_options = FC_STORE_OPTIONS
         cdef fc_damage damage
         cdef Core core = self.core
         cdef int error
         if core.s != NULL:
             raise RuntimeError("the store is already open; __init__ must not be called twice")
-        for name, value in (("segment_bytes", segment_bytes), ("buffer_bytes_max", buffer_bytes_max)):
+        for name, value in (("segment_bytes", segment_bytes), ("record_bytes_max", record_bytes_max),
+                            ("buffer_bytes_max", buffer_bytes_max)):
             if value is not None and not 0 < value <= 1 << 30:
                 raise ValueError(f"{name} must be from 1 to 2**30, not {value}")
         c_options.create = create_if_missing
@@ -146,7 +149,9 @@ cdef class Store(Writer):
         c_options.cache_bytes = checked_uint(cache_bytes, "cache_bytes", 1 << 50)
         c_options.log_bytes_max = checked_uint(log_bytes_max, "log_bytes_max", 1 << 50)
         c_options.log.segment_bytes = segment_bytes
-        c_options.log.record_bytes_max = min(16 << 20, segment_bytes // 4)
+        if record_bytes_max is None:
+            record_bytes_max = min(16 << 20, segment_bytes // 4)
+        c_options.log.record_bytes_max = record_bytes_max
         if buffer_bytes_max is None:
             buffer_bytes_max = min(32 << 20, segment_bytes // 2)
         c_options.log.buffer_bytes_max = buffer_bytes_max

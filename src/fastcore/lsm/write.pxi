@@ -173,12 +173,14 @@ cdef class Writer(Reader):
         self.core.use()
         return new_batch(self, transaction, level_of(durability, sync))
 
-    def write(self, WriteBatch batch not None, *, durability="written", bint sync=False, bint urgent=False):
+    def write(self, WriteBatch batch not None, *, durability="written", bint sync=False, bint urgent=False,
+              bint throttle=True):
         """Apply all operations in `batch` atomically.
 
         Args:
             durability, sync: See `put`.
             urgent: On a full disk, allow use of the space reserved for deletions. Intended for writes that free space.
+            throttle: Pause after the write if background work is behind. Without it, only full buffers block a writer.
 
         Raises:
             ConflictError: A condition added with `WriteBatch.expect` failed. Nothing was written.
@@ -198,6 +200,8 @@ cdef class Writer(Reader):
             exc.key = batch.expected[result.conflict]
             raise exc
         self.core.check(error)
+        if not throttle:
+            result.delay_ns = 0
         self.finish_write(&result, level)
 
     def compare_and_set(self, key, version, value, *, ttl=None, durability="written", bint sync=False):
