@@ -1,0 +1,3 @@
+__all__ = ["is_portable"]
+
+def is_portable(text: bytes) -> bool: ...
