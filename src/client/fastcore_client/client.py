@@ -24,7 +24,7 @@ from fastcore_client._shared.broker_address import Address, Brokers, describe, r
 from fastcore_client._shared.requests import check_long_request, to_json
 from fastcore_client.commands import WAIT_SECONDS, Commands, JobStatus, from_json
 from fastcore_client.errors import RejectedError, UnavailableError
-from fastcore_client.job import WORKFLOW_JOBTYPE, Job
+from fastcore_client.job import LARGE_BYTES, WORKFLOW_JOBTYPE, Job
 
 # For each long-polling command, the maximum seconds for which the broker may delay its reply.
 BLOCKING_SECONDS = {"FETCHB": 30.0, "CANCELLED": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS, "WATCH": WAIT_SECONDS}
@@ -117,6 +117,12 @@ class Client(Commands):
             RejectedError: The broker rejected the command.
             UnavailableError: No broker executed the command within the timeout, or the reply to a fetch was lost.
         """
+        if _is_large_push(command, argument):
+            with Client(self.addresses, timeout=self.timeout) as client:
+                return client._call(command, argument, wait)
+        return self._call(command, argument, wait)
+
+    def _call(self, command: str, argument: bytes, wait: float | None) -> bytes | None:
         request = _encode_request(command, argument)
         started = time.monotonic()
         retries = None
@@ -148,6 +154,9 @@ class Client(Commands):
         """Send a command like `call`, on the running event loop. A cancelled command may still be executed."""
         if _lacks_readers(asyncio.get_running_loop()):
             return await asyncio.to_thread(self.call, command, argument)
+        if _is_large_push(command, argument):
+            with Client(self.addresses, timeout=self.timeout) as client:
+                return await client._acall(command, lambda _: argument)
         return await self._acall(command, lambda _: argument)
 
     async def _acall(self, command: str, argument_for: Callable[[AsyncConnection], bytes]) -> bytes | None:
@@ -437,6 +446,11 @@ def _run_within(seconds: float, operation: Operation[T]) -> T:
         return run(operation)
     finally:
         _deadline.reset(token)
+
+
+def _is_large_push(command: str, argument: bytes) -> bool:
+    """Return whether a request needs a connection of its own, because the calls of other threads would wait for it."""
+    return len(argument) > LARGE_BYTES and command in ("PUSH", "PUSHB", "WORKFLOW")
 
 
 def _encode_request(command: str, argument: bytes) -> bytes:

@@ -14,7 +14,9 @@ WORKFLOW_JOBTYPE = "fastcore.workflow"
 """The type of a job that describes a workflow. Its id is the workflow's id, and its arguments are the steps."""
 WORKFLOW_STEPS_MAX = 25_000
 """Maximum number of steps in a workflow. Each job is a step, and so is the end of each group."""
-WORKFLOW_BYTES_MAX = 8 << 20
+JOB_BYTES_MAX = 16 << 20  # The default of the broker's `limits.line_bytes`.
+LARGE_BYTES = 1 << 20  # A larger job or request is never batched with others, and must not delay them.
+WORKFLOW_BYTES_MAX = JOB_BYTES_MAX
 """Maximum size of a workflow's JSON, and of the combined results of a group."""
 STEPS_MAX = 1000
 """Maximum number of a job's own steps. The broker rewrites the job for each, so their cost grows quadratically."""

@@ -130,7 +130,7 @@ def test_ids_and_names_that_differ_in_trailing_spaces_are_distinct(
 
 def test_id_that_cannot_be_sent_is_unknown_and_injects_no_command(app: App, echo: Task[..., Any]) -> None:
     existing = echo.options(id="a").enqueue(1)
-    for id in ("\r\nFLUSH", "a\nFLUSH", "a\r", "a\0", "a\ud800", "a" * 2_000_000):
+    for id in ("\r\nFLUSH", "a\nFLUSH", "a\r", "a\0", "a\ud800", "a" * 17_000_000):
         for handle in (app.handle(id), app.workflow(id)):
             assert (handle.state, handle.cancel()) == ("unknown", "unknown")
             with pytest.raises(JobFailedError, match="is unknown"):
@@ -346,8 +346,8 @@ def test_watch_replies_when_a_job_ends_or_another_request_arrives(broker: Broker
 def test_oversized_job_is_rejected_on_every_path_without_closing_the_connection(
     app: Any, echo: Task[..., Any], broker: BrokerProcess
 ) -> None:
-    large = "x" * (1 << 20)
-    limit = r"at most 1048576 \(limits.line_bytes\)"
+    large = "x" * (16 << 20)
+    limit = r"at most 16777216 \(limits.line_bytes\)"
     echo.enqueue(0)
     connection = app.broker._connection
     for send in (
@@ -390,7 +390,7 @@ def test_chord_whose_results_exceed_one_write_does_not_harm_the_broker(
     make = app.task(name="make", track=True)(lambda size: "x" * size)
     handle = chord([make.job(5_000_000)] * 4, app.task(name="count", track=True)(lambda texts: 0).job()).enqueue()
     work(app, worker, batch_size=1)
-    with pytest.raises(JobFailedError, match="results of a group must have at most 8388608 bytes"):
+    with pytest.raises(JobFailedError, match="results of a group must have at most 16777216 bytes"):
         handle.get(SECONDS)
     assert make.enqueue(1).created
 

@@ -214,7 +214,7 @@ def test_api_shows_steps_without_secrets_and_a_dead_job_resumes_after_them(
         (lambda: [current().step("a", int) for _ in range(2)], "'a' has already run in this attempt"),
         (lambda: [current().step(str(n), int) for n in range(11)], "at most 10 steps"),
         (lambda: current().step("a", lambda: [object()]), r"step 'a' cannot be stored: at result\[0\]"),
-        (lambda: current().step("a", lambda: "x" * 2_000_000), "step 'a' cannot be stored: .*line_bytes"),
+        (lambda: current().step("a", lambda: "x" * 17_000_000), "step 'a' cannot be stored: .*line_bytes"),
         (lambda: [current().step(str(n), lambda: "x" * 900_000) for n in range(5)], "step '4' .*4194304 bytes"),
         (lambda: current().step("a", asyncio.sleep, 0), "astep"),
     ],

@@ -101,7 +101,7 @@ def invalid_jobs() -> Any:
 
 
 def large_jobs() -> Any:
-    return len(result(jobs.echo.enqueue("x" * 800_000))), rejection(lambda: jobs.echo.enqueue("x" * 2_000_000))
+    return len(result(jobs.echo.enqueue("x" * 2_000_000))), rejection(lambda: jobs.echo.enqueue("x" * 17_000_000))
 
 
 def large_results() -> Any:

@@ -74,7 +74,7 @@ def test_pushed_job_is_fetched_and_removed_by_ack(broker: BrokerProcess) -> None
         assert json.loads(producer.greeting[3:]) == {
             "v": 2,
             "fastcore": 1,
-            "line_bytes": 1 << 20,
+            "line_bytes": 16 << 20,
             "result_bytes": 5 << 20,
         }
         producer.push("a", args=[1, "é"], queue="q")

@@ -108,10 +108,10 @@ def test_failed_workflow_is_described_and_resumed_until_it_succeeds(client: Clie
         client.call("Queue/CancelWorkflow", id="w")
 
 
-def test_workflow_longer_than_a_request_line_is_enqueued_and_cancelled(client: Client, broker: BrokerProcess) -> None:
+def test_large_workflow_is_enqueued_and_cancelled(client: Client, broker: BrokerProcess) -> None:
     step = {"job": {"job_type": "t", "args": b'["%b"]' % (b"x" * 600_000)}}
     with pytest.raises(RpcError, match=r"INVALID_ARGUMENT .* a workflow must have at most"):
-        client.call("Queue/EnqueueWorkflow", steps=[step] * 14)
+        client.call("Queue/EnqueueWorkflow", steps=[step] * 28)
     id = client.call("Queue/EnqueueWorkflow", steps=[step] * 3)["id"]
     assert [step["number"] for step in client.call("Queue/GetWorkflow", id=id, start=1, limit=1)["steps"]] == [1]
     client.call("Queue/CancelWorkflow", id=id)
@@ -192,7 +192,7 @@ def test_backoff_policy_is_converted_to_json(
         ({"backoff": {"max_age": {"seconds": 1}}}, "backoff: the kind must be set"),
         ({"priority": 256}, "priority"),
         ({"expires_at": {"seconds": 1 << 50}}, "a timestamp must be between"),
-        ({"args": b'["' + b"x" * (1 << 20) + b'"]'}, "limits.line_bytes"),
+        ({"args": b'["' + b"x" * (16 << 20) + b'"]'}, "limits.line_bytes"),
         ({"id": "a\r\nFLUSH"}, "printable"),
     ],
 )
@@ -286,14 +286,22 @@ def test_failed_job_is_retried_unless_failure_is_final(client: Client) -> None:
     assert work.end() == "OK"
 
 
+@pytest.mark.full
+def test_largest_job_reaches_a_worker(client: Client) -> None:
+    client.enqueue("a", args=b'["%b"]' % (b"x" * ((16 << 20) - 1000)))
+    work = client.work()
+    work.send(done=[lease(work.job())])
+    assert work.end() == "OK"
+
+
 def test_oversized_result_fails_the_job_permanently(client: Client) -> None:
     client.enqueue("a", retries=5)
     work = client.work()
-    work.send(done=[{**lease(work.job()), "result": b'"%b"' % (b"x" * (1 << 20))}])
+    work.send(done=[{**lease(work.job()), "result": b'"%b"' % (b"x" * (5 << 20))}])
     assert work.end() == "OK"
     job = client.call("Queue/GetJob", id="a")
     assert (job["state"], job["failure"]["error_type"]) == ("JOB_STATE_DEAD", "ResultTooLarge")
-    assert "limits.line_bytes" in job["failure"]["message"]
+    assert "limits.result_bytes" in job["failure"]["message"]
 
 
 def test_invalid_and_stale_job_outcomes_are_rejected_without_ending_the_grpc_stream(client: Client) -> None:

@@ -301,8 +301,8 @@ def test_oversized_job_and_wrong_password_raise_errors(app: App, broker: BrokerP
     @app.task
     def keep(text: str) -> None: ...
 
-    with pytest.raises(RejectedError, match=r"at most 1048576 \(limits.line_bytes\)"):
-        keep.enqueue("x" * 2_000_000)
+    with pytest.raises(RejectedError, match=r"at most 16777216 \(limits.line_bytes\)"):
+        keep.enqueue("x" * 17_000_000)
     assert keep.enqueue("x").state == "enqueued"
     with pytest.raises(AuthenticationError):
         App(f"tcp://:wrong@127.0.0.1:{broker.port}").task(name="p")(print).enqueue()

@@ -1,7 +1,10 @@
 """A broker subprocess and a minimal protocol client for tests."""
 
 import json
+import re
 import socket
+import urllib.parse
+import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +25,13 @@ class BrokerProcess(ServiceProcess):
 
     def counts(self) -> dict[str, int]:
         return {state: number for state, number in self.get("/status")["jobs"].items() if number}
+
+    def get_page(self, path: str) -> tuple[list[Any], str | None]:
+        """Return one page of a listing, and the path of the next page, if there is one."""
+        request = urllib.request.Request(f"http://127.0.0.1:{self.control}{path}", headers=self._authorization())
+        with urllib.request.urlopen(request, timeout=SECONDS) as response:  # noqa: S310
+            link = re.match("<(.+?)>", response.headers.get("Link", ""))
+            return json.load(response), urllib.parse.urljoin(path, link[1]) if link else None
 
     def connect(self, wid: str | None = None, **hello: Any) -> "Peer":
         return Peer(self.port, wid, **hello)

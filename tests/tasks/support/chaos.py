@@ -27,7 +27,7 @@ from tests.tasks.support.chaos_client import REPLY_SECONDS, ClientConfig
 HERE = Path(__file__).parent
 SETTINGS = "timeouts: {worker: 3s}\nlimits: {crashes: 1000}\n"
 DISK_BYTES = 330 << 20
-"""The write-ahead log preallocates four segments of 64 MB."""
+"""The write-ahead log preallocates four segments of 66 MB."""
 LARGE = 150_000
 """Job padding in bytes, for runs that must fill the disk."""
 DRAINED_WITHIN = 90.0

@@ -65,7 +65,7 @@ class Calls:
             credentials = grpc.ssl_channel_credentials(Path(options["authority"]).read_bytes())
             self.channel = grpc.secure_channel(address, credentials)
         else:
-            self.channel = grpc.insecure_channel(address)
+            self.channel = grpc.insecure_channel(address, [("grpc.max_receive_message_length", -1)])
         self.services = {"Queue": stubs.QueueStub(self.channel)}
         self.metadata = [("authorization", f"Bearer {options['password']}")] if "password" in options else []
         self.metadata += [(name, options[name]) for name in ("traceparent", "baggage") if name in options]

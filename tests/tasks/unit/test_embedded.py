@@ -7,10 +7,12 @@ import pytest
 
 from fastcore import lsm
 from fastcore.disk import SimDisk
-from fastcore_client.job import DEAD_LETTER_SUFFIX
+from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, JOB_BYTES_MAX, LARGE_BYTES
+from fastcore_services.tasks.core import checkpoints
+from fastcore_services.tasks.core.job import Checkpoint
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
-from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
+from fastcore_services.tasks.store.interface import Filter, JobStore, StoreRules, StoreUnavailableError
 from tests.support.contracts.task_store.harness import NOW, S, StoreHarness
 from tests.support.contracts.task_store.redelivery import outlast_lease
 
@@ -30,7 +32,8 @@ def open_harness(disk: SimDisk, dead_days: float = 180) -> StoreHarness:
 def is_empty(harness: StoreHarness) -> bool:
     """Return whether the database has no job records."""
     db = harness.store._db  # type: ignore[attr-defined]
-    return all(list(space.scan()) == [] for space in (db.jobs, db.leases, db.dead, db.unique, db.limits))
+    spaces = db.jobs, db.store.keyspace("payloads"), db.leases, db.dead, db.unique, db.limits
+    return all(list(space.scan()) == [] for space in spaces)
 
 
 @pytest.mark.parametrize("keyspaces", [["jobs"], ["format-2", "jobs"]], ids=["unversioned", "newer"])
@@ -45,18 +48,43 @@ def test_directory_with_another_format_is_refused_untouched(tmp_path: Path, keys
     assert contents == {"default": [], **{name: [(b"a", b"record")] for name in keyspaces}}
 
 
-def test_job_that_is_too_large_for_a_dead_letter_notice_still_dies(
-    disk: SimDisk, caplog: pytest.LogCaptureFixture
-) -> None:
-    """A rejected write would be tried again at each tick, and no other lease would ever expire."""
+def test_largest_job_with_the_largest_checkpoints_gets_a_dead_letter_notice(disk: SimDisk) -> None:
     harness = StoreHarness(
         lambda rules, clock: EmbeddedStore(disk, rules, clock(), ballast=False), "w" + DEAD_LETTER_SUFFIX, crashes_max=1
     )
-    harness.push("large", args=["x" * 9_000_000], reserve_for=60, retry=-1)
+    text = "x" * (JOB_BYTES_MAX - 200)
+    harness.push("large", args=[text], reserve_for=60, retry=-1)
     assert harness.fetch_jid() == "large"
+    harness.store.checkpoint("large", 0, Checkpoint("step", NOW, b"1" * (checkpoints.BYTES_MAX - len("step"))))
     outlast_lease(harness)
-    assert harness.counts() == {"dead": 1}
-    assert "no dead-letter notice" in caplog.text
+    assert harness.counts() == {"ready": 1, "dead": 1}
+    [notice] = harness.store.jobs("ready", Filter(), harness.now).jobs
+    assert notice.jobtype == DEAD_LETTER_TASK and text.encode() in notice.members
+
+
+def test_large_job_is_written_once_and_leaves_no_records(disk: SimDisk) -> None:
+    harness = StoreHarness(lambda rules, clock: EmbeddedStore(disk, rules, clock(), ballast=False))
+    text = "x" * LARGE_BYTES
+    harness.push("large", args=[text], retry=-1, custom={"body": text, "priority": 3})
+    harness.restart()
+    harness.store.checkpoint(harness.fetch_jid(), 0, Checkpoint("step", NOW, b"1"))
+    harness.fail("large")
+    assert harness.store.requeue("large", harness.now)
+    job = harness.fetch()
+    assert job is not None and (job["args"], job["custom"]["body"], job["custom"]["priority"]) == ([text], text, 3)
+    harness.ack("large")
+    assert harness.store._db.store.stats().written_bytes < 100_000  # type: ignore[attr-defined]
+    assert is_empty(harness)
+
+
+def test_large_job_that_has_lost_part_of_its_payload_is_dead_lettered(disk: SimDisk) -> None:
+    harness = StoreHarness(lambda rules, clock: EmbeddedStore(disk, rules, clock(), ballast=False))
+    harness.push("large", args=["x" * LARGE_BYTES])
+    payloads = harness.store._db.store.keyspace("payloads")  # type: ignore[attr-defined]
+    [key] = payloads.scan(limit=1, include_value=False)
+    payloads.delete(key)
+    assert harness.fetch() is None and harness.counts() == {"dead": 1}
+    assert harness.store.discard("large", harness.now) and is_empty(harness)
 
 
 def test_completed_job_leaves_no_records(disk: SimDisk) -> None:

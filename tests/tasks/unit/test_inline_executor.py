@@ -27,6 +27,7 @@ class FakeConnection:
         self.ended = False
         self.authenticated = True
         self.worker = None
+        self.epoch = 0
         self.replies: Any = gevent.event.AsyncResult()
 
     def send_replies(self, replies: list[bytes]) -> None:

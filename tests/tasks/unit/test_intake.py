@@ -1,6 +1,7 @@
 """The compiled fast path for plain jobs agrees with `read_job` and accepts only valid JSON."""
 
 import json
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -9,6 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fastcore.disk import SimDisk
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core.job import RESERVED_OPTIONS, InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from tests.support.short_runs import runs
@@ -69,6 +71,14 @@ def test_fast_path_parser_and_full_parser_produce_the_same_job(
     found = parse_with_fast_path(store, text)
     if found is not None:
         assert normalize(found) == normalize(read_job(text, NOW))
+
+
+@pytest.mark.parametrize("size", [LARGE_BYTES, LARGE_BYTES + 1])
+def test_fast_path_leaves_a_large_job_to_the_full_parser(size: int) -> None:
+    text = b'{"jid":"a","jobtype":"t","args":[]'.ljust(size - 1) + b"}"
+    with closing(EmbeddedStore(SimDisk(1), ballast=False)) as store:
+        _, slow_path = store._intake.push_array(b"[%b]" % text, NOW, 1) or ({}, [])
+    assert bool(slow_path) == (size > LARGE_BYTES)
 
 
 @pytest.mark.parametrize("push", ["push_text", "push_texts", "push_array"])

@@ -72,7 +72,7 @@ def test_grpc_server_settings_are_derived_from_broker_settings() -> None:
     assert settings is not None
     derived = server_settings(settings, "/run/x y/broker")
     assert (derived["broker_path"], derived["passwords"]) == ("/run/x y/broker", ["a/b:c@d", "e"])
-    assert (derived["listen"], derived["line_bytes"]) == (["0.0.0.0:7"], 1 << 20)
+    assert (derived["listen"], derived["line_bytes"]) == (["0.0.0.0:7"], 16 << 20)
 
 
 def test_put_into_a_full_message_queue_waits_until_the_consumer_takes_the_messages() -> None:

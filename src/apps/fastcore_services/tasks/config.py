@@ -7,6 +7,7 @@ from typing import Annotated, ClassVar
 from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_client._shared.units import Address
+from fastcore_client.job import JOB_BYTES_MAX
 from fastcore_services.common.config.addresses import check_addresses, collide
 from fastcore_services.common.config.base import Finding, Listed, Section, short_for
 from fastcore_services.common.config.postgres import PostgresUrl, SchemaName, check_postgres
@@ -28,7 +29,10 @@ def _check_worker_timeout(milliseconds: int) -> int:
     return milliseconds
 
 
-EMBEDDED_RESULT_BYTES_MAX = 15 << 20  # The embedded store writes at most 16 MB at once.
+# The embedded store writes at most 33 MB at once. That must hold a dead-letter notice and two copies of its job's
+# checkpoints, or two copies of a result.
+EMBEDDED_LINE_BYTES_MAX = 16 << 20
+EMBEDDED_RESULT_BYTES_MAX = 15 << 20
 
 
 class Timeouts(Section):
@@ -47,9 +51,9 @@ class Limits(Section):
     connections: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of connections to each address of `listen`. Further ones receive `-UNAVAILABLE` and are closed.
     The limit on open files can lower it. It is also the maximum number of concurrent gRPC calls."""
-    line_bytes: Size = 1 << 20
+    line_bytes: Size = JOB_BYTES_MAX
     """Maximum size of a request, such as a job or an array of jobs. A larger request is rejected and its connection is
-    closed. It also limits jobs that are enqueued through HTTP, gRPC or SQL.
+    closed. It also limits jobs that are enqueued through HTTP, gRPC or SQL. Without `store`, the maximum is 16MB.
     """
     result_bytes: Annotated[Size, Field(ge=1024, le=64 << 20)] = 5 << 20
     """Maximum size of a job's result as JSON, from 1KB to 64MB. A job with a larger result is dead. Without `store`,
@@ -135,6 +139,8 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
             "setting for the embedded store"
         )
         yield from check_postgres(settings.store, ("store",), advice)
+    if settings.store is None and settings.limits.line_bytes > EMBEDDED_LINE_BYTES_MAX:
+        yield ("limits", "line_bytes"), "must be at most 16MB, unless the jobs are stored in PostgreSQL"
     if settings.store is None and settings.limits.result_bytes > EMBEDDED_RESULT_BYTES_MAX:
         yield ("limits", "result_bytes"), "must be at most 15MB, unless the jobs are stored in PostgreSQL"
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():

@@ -136,6 +136,7 @@ class Reporter:
         self._log.write(finished)
         for index, outcome, _ in finished:
             self._count_and_log(index, outcome, rejected)
+            self._inflight.jobs[index] = None  # A large job must not stay in memory until its entry is reused.
             self._states[index] = FREE
         self._on_reported()
 

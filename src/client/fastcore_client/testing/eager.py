@@ -21,7 +21,7 @@ from fastcore_client._shared.requests import check_long_request, to_json
 from fastcore_client.commands import JobStatus, from_json
 from fastcore_client.context import Retry, active_contexts
 from fastcore_client.errors import JobFailedError, RejectedError
-from fastcore_client.job import TIMEOUT_ERRORS, WORKFLOW_JOBTYPE, Job, format_time
+from fastcore_client.job import JOB_BYTES_MAX, TIMEOUT_ERRORS, WORKFLOW_JOBTYPE, Job, format_time
 from fastcore_client.outcome import Done, Failed, Outcome
 from fastcore_client.received_job import Checkpoint, Failure, ReceivedJob
 from fastcore_client.testing._eager_jobs import EagerJob, EagerWorkflow
@@ -37,7 +37,6 @@ GENERATIONS_MAX = 10_000
 # Limits on memory use, for development servers that stay in eager mode.
 HISTORY_JOBS_MAX = 10_000
 HISTORY_BYTES_MAX = 32 << 20
-LINE_BYTES = 1 << 20  # The broker's default limit for a job.
 
 
 class _Run:
@@ -460,8 +459,8 @@ class EagerMode(LocalBroker):
 
 
 def _check_size(request: bytes) -> None:
-    if len(request) >= LINE_BYTES:
-        check_long_request(request, LINE_BYTES, result_bytes=0)
+    if len(request) >= JOB_BYTES_MAX:
+        check_long_request(request, JOB_BYTES_MAX, result_bytes=0)
 
 
 def _check_options(custom: dict[str, Any]) -> None:

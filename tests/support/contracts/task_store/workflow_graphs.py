@@ -347,13 +347,16 @@ class WorkflowGraphs(Contract):
         assert len(run_all(harness)) == 4
         assert [info.state for info in harness.store.workflows().workflows] == ["success"] * 2
 
-    def test_oversized_group_result_fails_only_its_workflow(self, harness: StoreHarness) -> None:
+    def test_oversized_group_result_fails_only_its_workflow(
+        self, harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(workflow_run, "WORKFLOW_BYTES_MAX", 8000)
         submit(harness, *[job(None)] * 10, join(*range(10)), job("b", 10))
         submit(harness, job("c"), id="other")
-        large = Raw(json.dumps("x" * 850_000).encode())
+        large = Raw(json.dumps("x" * 850).encode())
         harness.report(done=[Done(jid, result=large) for jid in harness.fetch_jids()])
         failure = harness.store.track("w", harness.now).failure or {}
-        assert (failure["errtype"], "at most 8388608 bytes" in failure["message"]) == ("ResultTooLarge", True)
+        assert (failure["errtype"], "at most 8000 bytes" in failure["message"]) == ("ResultTooLarge", True)
         assert (states(harness), describe(harness, "other").state) == (f"failed: {'success ' * 10}blocked", "success")
 
     @pytest.mark.parametrize("limit", ["FAN_OUT_BYTES_MAX", "WORKFLOW_BYTES_MAX"])

@@ -158,5 +158,5 @@ def test_bad_connection_or_job_is_rejected_before_the_commit(server: PostgresSer
             with pytest.raises(RejectedError, match="priority"):
                 jobs.task.options(custom={"priority": 999}).enqueue_with(connection, 1)
         with pytest.raises(RejectedError, match="line_bytes"):
-            jobs.task.enqueue_with(connection, "x" * 2_000_000)
+            jobs.task.enqueue_with(connection, "x" * 17_000_000)
     assert jobs.ran() == []

@@ -94,4 +94,4 @@ def test_invalid_start_time_is_rejected(task: Any) -> None:
 def test_in_process_broker_has_the_size_limits_of_a_real_one(task: Task[..., Any]) -> None:
     assert len(task.enqueue("x", 2_500_000).get()) == 2_500_000
     with pytest.raises(TooLargeError, match=r"limits\.line_bytes"):
-        task.enqueue("x" * 2_000_000)
+        task.enqueue("x" * 17_000_000)

@@ -289,8 +289,8 @@ def test_chain_of_a_thousand_steps_runs(app: App) -> None:
 def test_workflow_beyond_a_limit_is_rejected_with_that_limit(step: Any) -> None:
     with pytest.raises(TooLargeError, match="at most 25000 jobs and groups, not 25001"):
         group([step.job()] * 25_000).enqueue()
-    with pytest.raises(TooLargeError, match="at most 8388608 bytes"):
-        group([step.job("x" * 900_000)] * 10).enqueue()
+    with pytest.raises(TooLargeError, match="at most 16777216 bytes"):
+        group([step.job("x" * 900_000)] * 19).enqueue()
     with pytest.raises(ValueError, match="at most 200 levels"):
         functools.reduce(lambda inner, _: chord([inner], step.job()), range(200), step.job())
     with pytest.raises(TypeError, match=r"must consist of task.job\(...\)"):

@@ -46,11 +46,12 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         *StatisticsViews(service).endpoints,
         *pages.endpoints("tasks"),
     ]
+    endpoints = [access.admit_in_turns(idempotency.protect(endpoint)) for endpoint in endpoints]
     app = create_control_app(
         "tasks",
         BrokerStatus(service, access),
         # A backup is a stream, which cannot be stored for replay, so it does not honour Idempotency-Key.
-        [*map(idempotency.protect, endpoints), *BackupViews(access).endpoints],
+        [*endpoints, *BackupViews(access).endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(accepted_values(service.settings, "password"), service.settings.tls),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, exclude=PRODUCER_PATHS)],

@@ -1,6 +1,6 @@
 """Request and response schemas of the job endpoints."""
 
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -12,6 +12,8 @@ from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Out
 from fastcore_services.tasks.core.job import RETRIES_MAX, InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
+
+T = TypeVar("T")
 
 ARGS_PREVIEW_CHARS = 200  # Number of characters of a job's arguments shown in listings.
 
@@ -53,22 +55,26 @@ def check_job_request(text: bytes) -> None:
         raise InvalidJobError(
             "the job contains a masked secret, as shown in API responses; replace it with the real value"
         )
-    try:
-        pending = [msgspec.json.decode(text)]
-    except (msgspec.DecodeError, RecursionError):
-        return
+    pending: list[bytes | Raw] = [text]
     while pending:
-        job = pending.pop()
-        if not isinstance(job, dict):
-            continue
+        job = _split(pending.pop(), dict[str, Raw]) or {}
         if unknown := sorted(job.keys() - _REQUEST_FIELDS):
             raise InvalidJobError(
                 f"the job has an unknown field {unknown[0]!r}; put a start time in `at`, and put options (such as "
                 "`priority`) and your own data in `custom`"
             )
-        if job.get("jobtype") == WORKFLOW_JOBTYPE and isinstance(job.get("args"), list):
+        if _split(job.get("jobtype", b""), str) == WORKFLOW_JOBTYPE:
             # A workflow carries its steps in `args`, and their jobs need the same check.
-            pending += [step.get("job") for step in job["args"] if isinstance(step, dict)]
+            steps = _split(job.get("args", b""), list[dict[str, Raw]]) or []
+            pending += [step["job"] for step in steps if "job" in step]
+
+
+def _split(text: bytes | Raw, kind: type[T]) -> T | None:
+    """Decode the outer level of JSON as `kind`, or return None. Decoding all of a large job would take seconds."""
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except (msgspec.DecodeError, RecursionError):
+        return None
 
 
 class EnqueueResponse(Struct, omit_defaults=True):
@@ -175,7 +181,7 @@ def preview_arguments(args: str, kwargs: str) -> str:
 
 def _preview_text(raw: Raw) -> str:
     """Decode only as much JSON as a preview can show. A character has at most four bytes in UTF-8."""
-    return bytes(raw)[: ARGS_PREVIEW_CHARS * 4].decode(errors="ignore")
+    return bytes(memoryview(raw)[: ARGS_PREVIEW_CHARS * 4]).decode(errors="ignore")
 
 
 def job_summary(job: Job, wid: str | None) -> JobSummary:

@@ -21,6 +21,7 @@ from fastcore_services.tasks.control.job_schemas import (
     job_summary,
 )
 from fastcore_services.tasks.control.store_access import (
+    BODY_BYTES_MAX,
     INVALID_CURSOR,
     StoreAccess,
     to_http_error,
@@ -31,7 +32,6 @@ from fastcore_services.tasks.core.trace_context import read_trace_context, with_
 from fastcore_services.tasks.store.interface import STATES, Filter, JobStore, Page, State, Track
 
 JOBS_MAX = 1000  # Maximum number of jobs listed or enqueued per request.
-BODY_BYTES_MAX = 16 << 20
 NO_SUCH_JOB = "no such job: it has finished or was never enqueued"
 
 FILTERS = {
@@ -100,17 +100,17 @@ class JobViews:
         if query["order"] and state != "dead":
             raise falcon.HTTPBadRequest(description="order=newest requires state=dead")
         job_filter = build_filter(query["queue"], query["jobtype"], query["text"], newest_first=bool(query["order"]))
-
-        def read(store: JobStore, now: int, cursor: str | None, count: int) -> tuple[list[Job], str | None]:
-            page = store.jobs(state, job_filter, now, cursor, count)
-            return page.jobs, page.after
-
-        found = self._access.read_pages(req, resp, read, limit, after)
         wid_by_jid: dict[str, str] = {}
         if state == "leased":
             for worker in self._access.read(lambda store, now: store.list_workers(now, with_jobs=True)):
                 wid_by_jid |= dict.fromkeys(worker.jobs, worker.wid)
-        resp.media = [job_summary(job, wid_by_jid.get(job.jid)) for job in found]
+
+        def read(store: JobStore, now: int, cursor: str | None, count: int) -> tuple[list[JobSummary], str | None]:
+            page = store.jobs(state, job_filter, now, cursor, count)
+            # Only the summaries are collected, because the jobs of all pages may not fit into memory.
+            return [job_summary(job, wid_by_jid.get(job.jid)) for job in page.jobs], page.after
+
+        resp.media = self._access.read_pages(req, resp, read, limit, after)
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         # Applications expose this route to clients that poll for a result. It must not reveal the arguments of a

@@ -13,7 +13,7 @@ from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import check_job_request
-from fastcore_services.tasks.control.store_access import StoreAccess, require_found, to_http_error
+from fastcore_services.tasks.control.store_access import BODY_BYTES_MAX, StoreAccess, require_found, to_http_error
 from fastcore_services.tasks.core.cron import Schedule as StoredSchedule
 from fastcore_services.tasks.core.job import read_job, to_json
 from fastcore_services.tasks.core.timestamps import format_time
@@ -53,12 +53,13 @@ class ScheduleViews:
         declared = {409: "the schedule is declared in code"}
         done = {204: "the change was applied"}
         change = partial(Endpoint, responses=done, errors=not_found)
+        put = partial(change, method="PUT", body=Schedule, body_bytes=BODY_BYTES_MAX)
         pause = partial(self.set_paused, paused=True)
         resume = partial(self.set_paused, paused=False)
         self.endpoints = (
             Endpoint("/schedules", "List schedules, sorted by name.", self.list_all, schema=list[Schedule]),
             Endpoint(path, "Get a schedule.", self.show, schema=Schedule, errors=not_found),
-            change(path, "Create or replace a schedule.", self.put, method="PUT", body=Schedule, errors=declared),
+            put(path, "Create or replace a schedule.", self.put, errors=declared),
             change(path, "Delete a schedule.", self.remove, method="DELETE", errors=not_found | declared),
             change(f"{path}/pause", "Pause a schedule, skipping its runs.", pause, method="PUT"),
             change(f"{path}/pause", "Resume a schedule.", resume, method="DELETE"),

@@ -1,13 +1,16 @@
 """Store access for HTTP handlers: locking, syncing before the response, and mapping store errors to HTTP errors."""
 
+import dataclasses
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import falcon
 import gevent
 
-from fastcore_services.common.control.inputs import link_next_page
+from fastcore_client.job import JOB_BYTES_MAX, LARGE_BYTES
+from fastcore_services.common.control.inputs import link_next_page, read_body
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.service_state import ServiceState
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.data.server import TaskServer
@@ -19,6 +22,9 @@ PageReader = Callable[[JobStore, int, str | None, int], tuple[list[T], str | Non
 
 # Seconds that a request may spend listing or changing jobs. It then returns a partial result and a pagination cursor.
 TIME_BUDGET_SECONDS = 2.0
+
+BODY_BYTES_MAX = JOB_BYTES_MAX + LARGE_BYTES
+"""Maximum size of a body with jobs. A job that is slightly too large fits, so that its error names the setting."""
 
 INVALID_CURSOR = "`after` is not a valid cursor for this listing; use the one from the previous page"
 
@@ -49,6 +55,21 @@ class StoreAccess:
             raise InvalidJobError(
                 f"the job has {len(job)} bytes, but the broker accepts at most {limit} (limits.line_bytes)"
             )
+
+    def admit_in_turns(self, endpoint: Endpoint) -> Endpoint:
+        """Return a copy of `endpoint` that waits for a turn before it reads a large body. See `Turns`."""
+
+        def handle(req: falcon.Request, resp: falcon.Response, **names: Any) -> None:
+            if (req.content_length or 0) <= LARGE_BYTES:
+                endpoint.handler(req, resp, **names)
+                return
+            turns = self.server.turns
+            with turns.wait(req):
+                read_body(req)
+                turns.mark_received(req)
+                endpoint.handler(req, resp, **names)
+
+        return dataclasses.replace(endpoint, handler=handle) if endpoint.body_bytes > LARGE_BYTES else endpoint
 
     def read(self, query: Callable[[JobStore, int], T]) -> T:
         """Call `query(store, now)` under the store lock and return its result."""

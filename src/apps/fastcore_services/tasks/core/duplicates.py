@@ -115,4 +115,9 @@ def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:
 
 
 def _is_same(job: Job, existing: Job) -> bool:
-    return (job.members, job.custom) == (existing.members, existing.custom)
+    # A store may change the order of the fields in `custom`.
+    return job.members == existing.members and _custom_fields(job) == _custom_fields(existing)
+
+
+def _custom_fields(job: Job) -> dict[str, Raw]:
+    return msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, Raw])

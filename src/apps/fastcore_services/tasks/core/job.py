@@ -12,6 +12,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from fastcore._internal.json_scan import is_portable
 from fastcore_client._shared import retry_backoff
 from fastcore_client._shared.job_options import DEFAULT_PRIORITY, NAME_MAX, YEAR, Custom, Limit, Name
 from fastcore_client.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
@@ -133,6 +134,8 @@ class Job(Struct, array_like=True, gc=False):
     """The fencing token of the last lease that has ended."""
     fault: str = ""
     """Why the stored job cannot be read, if this is its substitute, which must not run. See `unreadable.py`."""
+    payload_sizes: tuple[int, ...] = ()
+    """In the embedded store, the sizes of the parts of a large job's JSON that are stored apart. See `payloads.py`."""
 
     @property
     def is_workflow(self) -> bool:
@@ -252,7 +255,6 @@ class _WireJob(Struct, gc=False):
 class _ReadByWorkers(Struct):
     args: Any = None
     custom: Any = None
-    priority: Any = None
 
 
 _WIRE_JOB = msgspec.json.Decoder(_WireJob)
@@ -270,14 +272,18 @@ def read_job(text: bytes, now: int) -> Job:
     Raises:
         InvalidJobError: The job is malformed, is nested too deeply, or has an out-of-range number such as 1e999.
     """
-    if is_too_deep(text):
+    # The scan creates no objects. Decoding a job of many small values takes seconds, and twenty times its size.
+    is_doubtful = not is_portable(text)
+    if is_doubtful and is_too_deep(text):
         raise InvalidJobError(TOO_DEEP)
     try:
-        job = build_job(text, now)
-        # Decoding the fields that workers read also rejects the numbers in them that are out of range.
-        priority = _READ_BY_WORKERS.decode(text).priority
+        wire = _WIRE_JOB.decode(text)
+        job = _build_job(wire, text, now)
+        if is_doubtful:  # Decoding the fields that workers read rejects the numbers in them that are out of range.
+            _READ_BY_WORKERS.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
+    priority = wire.priority
     # A missing priority, or 0, means the default. The exact type check rejects booleans and floats.
     if priority and (type(priority) is not int or priority not in FAKTORY_PRIORITIES):
         raise InvalidJobError("`$.priority` must be from 1 to 9, as in Faktory; `$.custom.priority` takes 0 to 255")
@@ -294,16 +300,20 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
         wire = _WIRE_JOB.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidJobError(str(error)) from None
+    return _build_job(wire, text, now, is_notice)
+
+
+def _build_job(wire: _WireJob, text: bytes, now: int, is_notice: bool = False) -> Job:
     if wire.jobtype == DEAD_LETTER_TASK and not is_notice:
         raise InvalidJobError(f"the job type {DEAD_LETTER_TASK} is reserved for the broker; choose another `$.jobtype`")
     if not wire.queue:  # Faktory's Go client sends an empty name for the default queue.
         members = _MEMBERS.decode(text) | {"queue": Raw(b'"default"')}
-        return build_job(b"{%b}" % _encode_members(members, ()), now)
+        return build_job(b"{%b}" % encode_members(members, ()), now)
     for name in (wire.jid, wire.jobtype, wire.queue):
         # The decoder has limited the number of characters. Only non-ASCII text can have more bytes than that.
         if not name.isprintable() or (not name.isascii() and len(name.encode()) > NAME_MAX):
             raise InvalidJobError(f"jid, jobtype and queue must each be printable text of at most {NAME_MAX} bytes")
-    if bytes(wire.args)[:1] != b"[":
+    if memoryview(wire.args)[:1] != b"[":
         raise InvalidJobError("the job's arguments (`$.args`) must be a JSON array")
     priority = DEFAULT_PRIORITY
     if type(wire.priority) is int:
@@ -327,7 +337,7 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
         job.reserve = int(min(max(wire.reserve_for, shortest), longest))
     if wire.created_at:
         job.created = _parse_time(wire.created_at, "created_at")
-    if wire.custom is not UNSET and bytes(wire.custom) != b"null":
+    if wire.custom is not UNSET and memoryview(wire.custom) != b"null":
         _read_custom(job, wire, wire.custom)
     # `job.members` must not contain `custom` or the fields that the broker sets. If the producer has sent none of them,
     # its text is kept without being encoded again.
@@ -341,7 +351,7 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
     if needs_no_filtering:
         job.members = text.strip()[1:-1].strip()  # The object without its braces.
     else:
-        job.members = _encode_members(_MEMBERS.decode(text), (*BROKER_FIELDS, "custom"))
+        job.members = encode_members(_MEMBERS.decode(text), (*BROKER_FIELDS, "custom"))
     return job
 
 
@@ -362,7 +372,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         if "`$" in message:
             raise InvalidJobError(message.replace("`$", "`$.custom")) from None
         raise InvalidJobError(f"{message} - at `$.custom`") from None
-    job.custom = _encode_members(_MEMBERS.decode(text), BROKER_OPTIONS)
+    job.custom = encode_members(_MEMBERS.decode(text), BROKER_OPTIONS)
     job.linked = custom.is_linked
     job.fairness_key = custom.fairness_key or ""
     if custom.priority is not None:
@@ -386,9 +396,13 @@ def _default_unique_key(args: Raw, custom: Raw, names: tuple[str, ...]) -> Any:
     return {"args": positional, "kwargs": kwargs} if kwargs else positional
 
 
-def _encode_members(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:
+def encode_members(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:
     """Encode the members of a JSON object, except those in `without`, omitting the outer braces."""
-    return b",".join([to_json(name) + b":" + bytes(text) for name, text in members.items() if name not in without])
+    pieces: list[bytes | Raw] = []  # They are joined once, because a value can have many megabytes.
+    for name, text in members.items():
+        if name not in without:
+            pieces += (b",", to_json(name), b":", text)
+    return b"".join(pieces[1:])
 
 
 def unique_key(jobtype: str, queue: str, args: Any) -> bytes:

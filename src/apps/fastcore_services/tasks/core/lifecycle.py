@@ -344,21 +344,15 @@ class Lifecycle(ABC, Generic[S]):
         self._drop(stored, "cancelled")
         return "cancelled"
 
-    def revoke(self, jids: list[str], stored_jobs: dict[str, S], seconds: int) -> dict[str, str]:
-        """Cancel the waiting jobs among `stored_jobs`, and block the other ids of `jids`. See `JobStore.revoke`."""
-        outcomes = {}
+    def revoke(self, stored: S) -> str:
+        """Cancel a job unless it is leased. See `JobStore.revoke` for the result."""
+        return "running" if stored.is_leased else self.cancel(stored)
+
+    def block(self, jid: str, seconds: int) -> None:
+        """Make a free id count as that of a cancelled job, and as a duplicate, for `seconds`."""
         until = self.now + seconds * 1000
-        for jid in dict.fromkeys(jids):
-            stored = stored_jobs.get(jid)
-            if stored is not None and stored.is_leased:
-                outcomes[jid] = "running"
-            elif stored is not None:
-                outcomes[jid] = self.cancel(stored)
-            else:
-                outcomes[jid] = "blocked"
-                self._save_receipt(jid, duplicates.Receipt(token="", blocks_until=until, until=until))
-                self._save_status(jid, Tracked(self.now, "cancelled"), seconds)
-        return outcomes
+        self._save_receipt(jid, duplicates.Receipt(token="", blocks_until=until, until=until))
+        self._save_status(jid, Tracked(self.now, "cancelled"), seconds)
 
     def kill_on_request(self, stored: S) -> None:
         self._notify_of_removal(stored.job)

@@ -4,19 +4,21 @@ import secrets
 import typing
 from collections import deque
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Any
 
 import gevent
 
 from fastcore.reactor import Connection, Protocol, WriteState
 from fastcore_client._shared.requests import WORKFLOW_PUSH
-from fastcore_client.job import WORKFLOW_BYTES_MAX
+from fastcore_client.job import LARGE_BYTES, WORKFLOW_BYTES_MAX
 from fastcore_services.common.runtime.budget import Budget, Permits, account_of
 from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.protocol import LineSplitter
+from fastcore_services.tasks.data.turns import Turns
 
 PENDING_MAX = 1000  # Reading pauses while a connection has more outstanding requests than this.
 HASH_ROUNDS = 4000, 4095
@@ -41,6 +43,7 @@ class ConnectionOwner(typing.Protocol):
     logins: Budget
     login_bytes: Budget
     hashing: Permits
+    turns: Turns
 
     @property
     def executor(self) -> RequestReceiver: ...
@@ -48,12 +51,24 @@ class ConnectionOwner(typing.Protocol):
     def on_disconnect(self, client: "ClientConnection") -> None: ...
 
 
+class Turn(Enum):
+    """How far a connection has got with a request of more than LARGE_BYTES. See `Turns`."""
+
+    NONE = auto()
+    WAITING = auto()
+    RECEIVING = auto()
+    EXECUTING = auto()
+
+
 class ClientConnection(Protocol):
     """The protocol state of one producer or worker connection."""
 
     def __init__(self, server: ConnectionOwner):
         self._server = server
-        self._lines = LineSplitter(server.line_bytes)
+        self._lines = LineSplitter(min(server.line_bytes, LARGE_BYTES))  # `authenticate` raises the limit.
+        self._turn = Turn.NONE
+        self._request_bytes = 0
+        """The total size of the requests that have arrived since all earlier ones were answered."""
         self.requests: deque[bytes] = deque()
         self.pending = 0
         """Number of received requests whose replies have not been sent."""
@@ -133,9 +148,15 @@ class ClientConnection(Protocol):
         """Lift the limits on unauthenticated clients, and accept workflows and results that exceed `line_bytes`."""
         self.authenticated = True
         self._end_login()
+        self._lines.bytes_max = self._server.line_bytes
         self._lines.long_requests[WORKFLOW_PUSH] = len(WORKFLOW_PUSH) + WORKFLOW_BYTES_MAX + len(b"\r")
         if self.worker is not None:
             self._lines.long_requests[b"REPORT "] = self._server.line_bytes + self._server.result_bytes
+
+    @property
+    def line_bytes(self) -> int:
+        """The size limit of this connection's requests, which is lower before HELLO."""
+        return self._lines.bytes_max
 
     def data_received(self, data: bytes) -> None:
         """Split the input into requests, and pass them to the executor.
@@ -156,13 +177,34 @@ class ClientConnection(Protocol):
         if lines:
             self.requests.extend(lines)
             self.pending += len(lines)
-            needs_hash = bool(self.salt) and not self.password_hashes
-            if (needs_hash or self.pending > PENDING_MAX) and self.connection is not None:
+            self._request_bytes += sum(map(len, lines))
+            if self._turn is Turn.RECEIVING:
+                self._turn = Turn.EXECUTING
+                self._server.turns.mark_received(self)
+            if self._has_backlog() and self.connection is not None:
                 self.connection.pause_reading()
-            if needs_hash:
+            if self.salt and not self.password_hashes:
                 gevent.spawn(self._hash_password)
             else:
                 self._server.executor.on_requests(self)
+        elif self._turn is Turn.NONE and self._lines.incomplete_bytes > LARGE_BYTES:
+            self._turn = Turn.WAITING
+            self._update_flow_control()
+            self._server.turns.request(self, self._on_turn)
+
+    def _has_backlog(self) -> bool:
+        """Return whether the received requests must be answered before more are read."""
+        if not self.authenticated:  # The size limit of the next request depends on the outcome of HELLO.
+            return self.pending > 0
+        return self.pending > PENDING_MAX or self._request_bytes > LARGE_BYTES
+
+    def _on_turn(self) -> None:
+        self._turn = Turn.RECEIVING
+        self._update_flow_control()
+
+    def _end_turn(self) -> None:
+        self._turn = Turn.NONE
+        self._server.turns.release(self)
 
     def _hash_password(self) -> None:
         """Compute the password hashes that this client may send.
@@ -197,6 +239,7 @@ class ClientConnection(Protocol):
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end()
         self._end_login()
+        self._end_turn()
         self._lines = LineSplitter(0)  # A greenlet that waits to hash must not keep the input alive.
         self._server.on_disconnect(self)
 
@@ -208,6 +251,10 @@ class ClientConnection(Protocol):
         if self.connection is None or self.connection.closed:
             return
         self.pending -= len(replies)
+        if not self.pending:
+            self._request_bytes = 0
+            if self._turn is Turn.EXECUTING:
+                self._end_turn()
         if self.authenticated and not self.supports_extensions:
             # Convert the error replies, which start with "-", to the form that Faktory clients expect.
             replies = [protocol.for_faktory(reply) if reply[:1] == b"-" else reply for reply in replies]
@@ -216,6 +263,8 @@ class ClientConnection(Protocol):
         if self.connection.write(b"".join(self._unsent)) is WriteState.FULL:
             self._postponed += self.requests
             self.requests.clear()
+            if self._turn is Turn.EXECUTING:  # A client that does not read its replies must not hold up the others.
+                self._end_turn()
         else:
             self._unsent.clear()
             if self._postponed and not self.ended:
@@ -241,7 +290,7 @@ class ClientConnection(Protocol):
     def _update_flow_control(self) -> None:
         if self.connection is None or self.connection.closed or self.ended:
             return
-        if self._unsent or self.pending > PENDING_MAX:
+        if self._unsent or self._has_backlog() or self._turn is Turn.WAITING:
             self.connection.pause_reading()
         else:
             self.connection.resume_reading()

@@ -87,7 +87,8 @@ class Dispatcher(CommandContext):
         if request == protocol.TOO_LONG:
             # Disconnect the client: the broker closes an unauthenticated connection once it has sent the reply.
             client.authenticated = False
-            raise BadRequestError(f"a request must have at most {self.server.line_bytes} bytes (limits.line_bytes)")
+            reason = "limits.line_bytes" if client.line_bytes == self.server.line_bytes else "before HELLO"
+            raise BadRequestError(f"a request must have at most {client.line_bytes} bytes ({reason})")
         if not client.authenticated:
             return self._hello(client, command, rest, now)
         handler = HANDLERS.get(command) or HANDLERS.get(command.upper())  # Most clients already send upper case.

@@ -123,7 +123,7 @@ def fetch(context: CommandContext, client: ClientConnection, rest: bytes, now: i
             found = context.store.claim(worker, queues, request.n, now)
         else:
             found = rotation.claim(worker, request.n, now)
-        return protocol.bulk(b"[%b]" % b",".join(found)) if found else None
+        return protocol.bulk_array(found) if found else None
 
     reply = poll(now)
     if reply is None and request.wait and not worker.quiet:

@@ -22,7 +22,7 @@ from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import BATCH_HANDLERS, Dispatcher
-from fastcore_services.tasks.data.replies import DeferredReply, Reply, leases_in
+from fastcore_services.tasks.data.replies import DeferredReply, Reply, abridge, leases_in
 from fastcore_services.tasks.data.waiters import Waiter, WaiterRegistry
 from fastcore_services.tasks.store.interface import LocalStore, RejectedError, StoreUnavailableError
 
@@ -334,7 +334,7 @@ class InlineExecutor:
 
     def _reply(self, client: ClientConnection, data: bytes | None) -> None:
         """Queue a reply to be sent after the next sync. None closes the connection instead."""
-        client.last_reply = data or b""
+        client.last_reply = abridge(data) if data and not client.epoch else b""  # See `_disconnect_worker`.
         self._unsynced_replies.append((client, data))
         if len(self._unsynced_replies) > 1:  # A single reply is handled at the end of the iteration.
             self._has_replies.set()

@@ -35,6 +35,11 @@ class LineSplitter:
         self._size = 0
         self._ended = False
 
+    @property
+    def incomplete_bytes(self) -> int:
+        """The size of the line whose end has not arrived."""
+        return self._size
+
     def feed(self, data: bytes) -> list[bytes]:
         """Add received bytes, and return the lines that are now complete.
 
@@ -75,6 +80,7 @@ class LineSplitter:
     def _end(self, before: list[bytes]) -> list[bytes]:
         self._ended = True
         self._pieces.clear()
+        self._size = 0
         return [*(line.removesuffix(b"\r") for line in before), TOO_LONG]
 
 
@@ -102,6 +108,12 @@ def for_faktory(reply: bytes) -> bytes:
 def bulk(data: bytes | None) -> bytes:
     """Encode a RESP bulk string, or the null reply for None."""
     return b"$-1\r\n" if data is None else b"$%d\r\n%b\r\n" % (len(data), data)
+
+
+def bulk_array(texts: list[bytes]) -> bytes:
+    """Encode a JSON array of `texts`, which must not be empty, as a RESP bulk string. A large text is copied once."""
+    joined = b",".join(texts)
+    return b"".join((b"$%d\r\n[" % (len(joined) + 2), joined, b"]\r\n"))
 
 
 def utf8(data: bytes) -> bytes:

@@ -5,10 +5,11 @@ from collections.abc import Callable, Sequence
 import msgspec
 from msgspec import Struct
 
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.workers import ANONYMOUS, QUEUES_MAX, Worker
 from fastcore_services.tasks.data.connection import ClientConnection
-from fastcore_services.tasks.data.protocol import BadRequestError, error
+from fastcore_services.tasks.data.protocol import BadRequestError, bulk, error
 from fastcore_services.tasks.store.interface import RejectedError
 
 
@@ -46,13 +47,21 @@ _jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
 
 def leases_in(reply: bytes) -> dict[str, int]:
     """Return {job id: fencing token} for the jobs that a FETCH or FETCHB reply delivers, or {} for other replies."""
-    _, _, payload = reply.partition(b"\r\n")
+    payload = memoryview(reply)[reply.find(b"\r\n") + 2 :]
     try:
         found = _jobs(payload)
     except (msgspec.DecodeError, RecursionError):
         return {}
     jobs = found if isinstance(found, list) else [found]
     return {job.jid: job.custom.fencing_token for job in jobs}
+
+
+def abridge(reply: bytes) -> bytes:
+    """Return a reply in which `leases_in` finds the same leases, and which is small enough to keep."""
+    if len(reply) <= LARGE_BYTES:
+        return reply
+    jobs = [_Job(jid, _Custom(token)) for jid, token in leases_in(reply).items()]
+    return bulk(msgspec.json.encode(jobs))
 
 
 def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> bytes:

@@ -7,12 +7,14 @@ from typing import cast
 
 from fastcore._internal.tls import ServerContext
 from fastcore.reactor import Reactor, Server
+from fastcore_client.job import JOB_BYTES_MAX
 from fastcore_services.common.runtime.budget import Budget, Permits
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.data.connection import REJECTION, ClientConnection
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
 from fastcore_services.tasks.data.inline_executor import InlineExecutor
+from fastcore_services.tasks.data.turns import Turns
 from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 LOGIN_BYTES = 64 << 20
@@ -35,7 +37,7 @@ class TaskServer:
         store: JobStore,
         *,
         passwords: Sequence[str] = (),
-        line_bytes: int = 1 << 20,
+        line_bytes: int = JOB_BYTES_MAX,
         result_bytes: int = 5 << 20,
         hello_seconds: float = 5.0,
         connections: int = 10_000,
@@ -55,6 +57,7 @@ class TaskServer:
         """The connections that have not sent the password yet, and their input, by address."""
         self.hashing = Permits(1)
         """Limits password hashing to one connection per iteration of the event loop."""
+        self.turns = Turns()
         dispatcher = Dispatcher(store, self)
         self.executor: GreenletExecutor | InlineExecutor
         if store.is_remote:

@@ -9,6 +9,7 @@ import msgspec
 from fastcore_client._shared.broker_address import Address
 from fastcore_client.client import Client
 from fastcore_client.errors import RejectedError, UnavailableError
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
 
@@ -30,6 +31,11 @@ class BrokerEndpoint(NamedTuple):
     def payload_max(self) -> int:
         """Maximum size of a request's payload, in bytes."""
         return self.line_bytes - OVERHEAD_BYTES
+
+    @property
+    def batch_max(self) -> int:
+        """Maximum size of a payload that combines several jobs or outcomes, in bytes."""
+        return min(self.line_bytes, LARGE_BYTES) - OVERHEAD_BYTES
 
     def check_size(self, text: bytes) -> bytes:
         """Return `text`, or raise CallError if it does not fit in one request."""

@@ -9,7 +9,7 @@ T = TypeVar("T")
 def split_by_size(items: Iterable[T], max_bytes: int, size: Callable[[T], int]) -> Iterator[list[T]]:
     """Split `items` into lists whose total size is at most `max_bytes`.
 
-    An item counts as `size(item)` bytes plus one for a separating comma. No single item may exceed `max_bytes`.
+    An item counts as `size(item)` bytes plus one for a separating comma. A larger item gets a list of its own.
     """
     chunk: list[T] = []
     remaining = max_bytes

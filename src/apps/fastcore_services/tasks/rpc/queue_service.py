@@ -84,7 +84,7 @@ class QueueService(WorkflowCalls):
                 job_jsons.append(self._broker.endpoint.check_size(_push_text(job, jid)))
             except CallError as error:
                 refusals[jid] = error
-        for chunk in split_by_size(job_jsons, self._broker.endpoint.payload_max, len):
+        for chunk in split_by_size(job_jsons, self._broker.endpoint.batch_max, len):
             replies = await self._broker.request_json(dict[str, str], "PUSHB", b"[%b]" % b",".join(chunk))
             for jid, reply in replies.items():
                 if reply.startswith("DUPLICATE "):

@@ -25,7 +25,9 @@ from fastcore_services.tasks.rpc.tls import credentials
 log = logging.getLogger("fastcore.tasks.grpc")
 
 SERVICE = pb.services["Queue"]
-MESSAGE_BYTES = 16 << 20  # Maximum size of a request message, unless `limits.line_bytes` is larger.
+# Maximum size of a request message, unless `limits.line_bytes` is larger. A job that is slightly too large fits, so
+# that its error names the setting.
+MESSAGE_BYTES = 17 << 20
 PROBE_SECONDS = 1.0  # Interval between health probes of the broker.
 
 OPTIONS = {

@@ -212,7 +212,7 @@ class WorkStream:
             reports: list[Report] = []
             for request in requests:
                 reports += self._reports(request, refusals)
-            for chunk in split_by_size(reports, self._endpoint.payload_max, lambda report: len(report.text)):
+            for chunk in split_by_size(reports, self._endpoint.batch_max, lambda report: len(report.text)):
                 refusals += await self._send(chunk)
             self._changed.set()
             # `confirmed` tells the worker how many of its messages have been processed in total.

@@ -13,7 +13,9 @@ from fastcore_services.tasks.store.history import HistoryMixin
 from fastcore_services.tasks.store.interface import QueueStats, Track
 
 PURGE_CHUNK = 200
-"""The number of jobs that a purge deletes per transaction. It is small, because a job can be a megabyte."""
+"""The number of jobs that a purge deletes per transaction."""
+CHUNK_BYTES = 2 << 20
+"""A transaction, a query or a page of jobs ends with the job that makes it larger than this."""
 
 
 def track_state(job: Job, is_leased: bool, now: int) -> Any:

@@ -10,15 +10,14 @@ from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import RESERVED_OPTIONS, Job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.embedded.database import Database
+from fastcore_services.tasks.store.embedded.database import SEGMENT_BYTES, Database
 from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
-# One write can use at most a quarter of a log segment. Allocating the segments of a real broker takes a quarter of a
+# One write can use at most half of a log segment. Allocating the segments of a real broker takes a quarter of a
 # second, so the store starts with small ones.
 SMALL_SEGMENT_BYTES = 1 << 20
-REAL_SEGMENT_BYTES = 64 << 20
 ENGINE_OPTIONS: dict[str, Any] = {"log_bytes_max": 8 << 20, "cache_bytes": 1 << 20, "ballast": False}
 
 
@@ -54,7 +53,7 @@ class MemoryStore(EmbeddedStore):
                 raise
             self._db.store.close()
             del self._db.write  # Remove this override, because the store grows only once.
-            Database.__init__(self._db, self._disk, lambda: self._now / 1000, REAL_SEGMENT_BYTES, **ENGINE_OPTIONS)
+            Database.__init__(self._db, self._disk, lambda: self._now / 1000, SEGMENT_BYTES, **ENGINE_OPTIONS)
             self._intake = Intake(
                 self._db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, self._db.workflows
             )

@@ -123,8 +123,8 @@ def test_invalid_jobs_raise_at_the_call(mode: str) -> None:
             echo.enqueue()
         with pytest.raises(SerializationError):
             echo.enqueue(object())
-        with pytest.raises(TooLargeError, match="1048576"):
-            echo.enqueue("x" * 2_000_000)
+        with pytest.raises(TooLargeError, match="16777216"):
+            echo.enqueue("x" * 17_000_000)
 
 
 def test_immediate_mode_ignores_the_transaction(broker: Client) -> None:

@@ -1,6 +1,6 @@
 """Administrative queries and operations of the embedded store."""
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
@@ -31,7 +31,7 @@ from fastcore_services.tasks.store.interface import (
     count_states,
     too_many_jobs,
 )
-from fastcore_services.tasks.store.jobs import PURGE_CHUNK, JobsMixin, track_stored
+from fastcore_services.tasks.store.jobs import CHUNK_BYTES, PURGE_CHUNK, JobsMixin, track_stored
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 SCAN_MAX = 200  # Maximum number of jobs scanned per page. The scan blocks the broker for about 4 ms.
@@ -55,6 +55,19 @@ class AdminMixin(JobsMixin):
     def _begin(self, now: int) -> Transaction:
         self._now = now
         return Transaction(self._memory, now, self._rng)
+
+    def _change_in_chunks(self, jids: list[str], change: Callable[[Transaction, StoredJob], object], now: int) -> None:
+        """Apply `change` to each job that still exists, in as many transactions as their sizes require."""
+        pending = deque(jids)
+        while pending:
+            txn = self._begin(now)
+            size = 0
+            while pending and size < CHUNK_BYTES:
+                stored = self._memory.load(pending.popleft())
+                if stored is not None:
+                    size += stored.job.size
+                    change(txn, stored)
+            txn.commit()
 
     # --- statistics ---
 
@@ -93,14 +106,17 @@ class AdminMixin(JobsMixin):
         return self._memory.load(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
-        """Return a page of the jobs in `state`. It can be short and still have a cursor, as it scans SCAN_MAX jobs."""
+        """Return a page of the jobs in `state`. It can be short and still have a cursor, as its scan is bounded."""
         self._memory.waiting.wake(now)  # Jobs that their limit allows by now must be listed as ready.
         found: list[Job] = []
+        size = 0
         for scanned, (jid, cursor) in enumerate(self._in_state(state, job_filter, now, after or ""), 1):
             job = self._memory.find(jid)
-            if job is not None and self._has_state(job, state, now) and job_filter.matches(job):
-                found.append(job)
-            if len(found) == limit or scanned == SCAN_MAX:
+            if job is not None:
+                size += job.size
+                if self._has_state(job, state, now) and job_filter.matches(job):
+                    found.append(job)
+            if len(found) == limit or scanned == SCAN_MAX or size > CHUNK_BYTES:
                 return Page(found, cursor)
         return Page(found, None)
 
@@ -213,7 +229,7 @@ class AdminMixin(JobsMixin):
             jids = memory.waiting.job_ids(names, PURGE_CHUNK + 1)
             if not jids or len(jids) > PURGE_CHUNK:
                 break
-            self._discard(jids, self._now)
+            self._change_in_chunks(jids, Transaction.discard, self._now)
         memory.reserve_tokens(1)
         # If jobs remain, start a purge. A job that is enqueued during a purge stores that purge's number in
         # `spared_by`, and survives it. The number is a fencing token, so it is higher than that of any earlier purge.
@@ -230,26 +246,27 @@ class AdminMixin(JobsMixin):
         memory.queues = {name: settings for name, settings in memory.queues.items() if name not in names}
         memory.waiting.remove_queues(names, self._now)
 
-    def _discard(self, jids: list[str], now: int) -> None:
-        txn = self._begin(now)
-        for stored in txn.load(jids).values():
-            txn.discard(stored)
-        txn.commit()
-
     def _discard_purged(self, jids: Iterable[str], now: int) -> None:
         """Discard the purged jobs among `jids` now, which frees their ids and uniqueness keys."""
         if self._memory.purges:
-            jobs = filter(None, map(self._memory.find, set(jids)))
-            self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
+            jobs = filter(None, map(self._memory.find_stub, set(jids)))
+            self._change_in_chunks([job.jid for job in jobs if self._memory.is_purged(job)], Transaction.discard, now)
 
     def _continue_purges(self, now: int) -> None:
         """Discard the purged jobs among the next PURGE_CHUNK stored ones. The purges end when the scan does."""
-        records = list(self._db.jobs.scan(self._purge_cursor, limit=PURGE_CHUNK, fill_cache=False))
-        jobs = (self._db.decode_job(key, packed) for key, packed in records)
-        self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
+        purged = []
+        last_key = None
+        size = 0
+        for last_key, record in self._db.jobs.scan(self._purge_cursor, limit=PURGE_CHUNK, fill_cache=False):
+            job = self._db.decode_job(last_key, record)
+            if self._memory.is_purged(job):
+                purged.append(job.jid)
+            size += len(record) + sum(job.payload_sizes)
+            if size > CHUNK_BYTES:
+                break
+        self._change_in_chunks(purged, Transaction.discard, now)
         self._memory.waiting.ready.unkeyed.purge()
-        if records:
-            last_key, _ = records[-1]
+        if last_key is not None:
             self._purge_cursor = last_key + b"\0"  # The first possible key after it.
             return
         # The scan has reached the end, so every purge is complete. Delete their records, even if the disk is full.
@@ -289,7 +306,9 @@ class AdminMixin(JobsMixin):
     def track(self, jid: str, now: int) -> Track:
         """Return the status of an id, which may belong to a job, a step or a workflow."""
         self._now = now
-        stored = self._find(jid)
+        self._discard_purged([jid], now)
+        stub = self._memory.find_stub(jid)
+        stored = None if stub is None else self._memory.load(jid, stub)
         packed = self._db.tracks.get(jid.encode())
         status = None if packed is None else Track.of_record(jid, decode_tracked(packed))
         if stored is not None:

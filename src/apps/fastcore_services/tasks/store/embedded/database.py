@@ -3,6 +3,7 @@
 | keyspace | key | value |
 |---|---|---|
 | jobs | jid | Job |
+| payloads | time of creation, 8 bytes; jid, 0; part, 1 byte; offset, 4 bytes | a chunk of a large job |
 | leases | jid | Lease |
 | dead | time of death, 8 bytes; jid | |
 | unique | uniqueness key | jid |
@@ -42,16 +43,22 @@ from msgspec import Struct
 from fastcore import lsm
 from fastcore.disk import Disk
 from fastcore_client._shared.job_options import Limit
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core import retired_batches, unreadable
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.duplicates import Receipt
 from fastcore_services.tasks.core.finished import Tracked
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Starts
+from fastcore_services.tasks.store.embedded.payloads import Payloads
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
 UNTIL_SYNC: Final = "memory"
 """Durability level of all writes: they are buffered until the broker calls `Database.sync` before it replies."""
+
+SEGMENT_BYTES = 66 << 20
+"""The size of the log's segments. One write can use half of it, and must hold the largest workflow with a copy of its
+first step."""
 
 FORMAT = "format-1"
 """An empty keyspace whose name is the version of this layout. Unlike a record, a name survives a repair."""
@@ -125,6 +132,9 @@ class Database:
     ):
         # Jobs are mostly scanned or found in memory, so larger blocks with their smaller index are the better choice.
         options.setdefault("block_bytes", 8192)
+        # Half a segment is the most for which the log reserves disk space.
+        options.setdefault("record_bytes_max", segment_bytes // 2)
+        options.setdefault("buffer_bytes_max", segment_bytes // 2)
         self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes, **options)
         names = self.store.keyspaces()
         # An empty keyspace with the name FORMAT marks the version of the storage format.
@@ -137,6 +147,7 @@ class Database:
         keyspace = self.store.keyspace
         keyspace(FORMAT)  # It is created first, so that an interrupted first start leaves a usable store.
         self.jobs = keyspace("jobs")
+        self.payloads = Payloads(keyspace("payloads"))
         self.leases = keyspace("leases")
         self.dead = keyspace("dead")
         self.unique = keyspace("unique")
@@ -191,12 +202,15 @@ class Database:
         return self._is_full
 
     def decode_job(self, key: bytes, record: bytes) -> Job:
-        """Decode a record of `jobs`, or return a substitute for it."""
+        """Decode a record of `jobs`, or return a substitute for it. For a large job, the result is only a stub."""
         job = unreadable.decode_job(key.decode(), record)
         if job.fault and job.jobtype == unreadable.JOBTYPE:  # The damage may have cost the time of death.
             deaths = (entry[:8] for entry in self.dead.scan(include_value=False) if entry[8:] == key)
             job.died = int.from_bytes(next(deaths, b""), "big")
         return job
+
+    def put_job(self, batch: lsm.WriteBatch, job: Job) -> None:
+        batch.put(job.jid.encode(), encode(self.payloads.detach(job, batch)), keyspace=self.jobs)
 
     def moved(self) -> Moved | None:
         packed = self.meta.get(MOVED)
@@ -229,7 +243,7 @@ class Database:
         if isinstance(error, lsm.TooLargeError):
             return RejectedError(
                 "TOOLARGE",
-                "the embedded store writes at most 16 MB at once, which includes the results that a later step "
+                "the embedded store writes at most 33 MB at once, which includes the results that a later step "
                 "receives; store large data elsewhere and pass a reference to it",
             )
         return StoreUnavailableError(str(error))
@@ -238,8 +252,10 @@ class Database:
         """Apply a write batch atomically. If the disk is full, an `urgent` batch may use the emergency space
         reserve.
         """
+        # The engine's pause is proportional to a write's size, and would be a pause of all clients.
+        throttle = batch.bytes <= LARGE_BYTES
         with self.errors():
-            self.store.write(batch, durability=UNTIL_SYNC, urgent=urgent)
+            self.store.write(batch, durability=UNTIL_SYNC, urgent=urgent, throttle=throttle)
 
     def put(self, space: lsm.Keyspace, key: bytes, value: bytes, ttl: float | None = None) -> None:
         """Write one small record. If the disk is full, the write uses the storage engine's emergency space reserve."""

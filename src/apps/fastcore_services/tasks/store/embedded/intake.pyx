@@ -27,6 +27,10 @@ from fastcore.lsm cimport (
 )
 from fastcore.wal cimport fc_slice
 
+from fastcore_client.job import LARGE_BYTES
+
+cdef Py_ssize_t JOB_BYTES_MAX = LARGE_BYTES  # A larger job is stored in two parts; see `payloads.py`.
+
 
 cdef extern from "fc/proto/json.h" nogil:
     const char *fc_json_skip_space(const char *p, const char *end)
@@ -162,16 +166,18 @@ cdef class Intake:
         Returns NULL if the job must be left to the general Python parser, or if memory runs out.
         """
         cdef void *resized
+        cdef const char *after
         if self.n == self.capacity:
             resized = realloc(self.found, (self.capacity * 2 + 16) * sizeof(fc_jobtext))
             if resized == NULL:
                 return NULL
             self.found = <fc_jobtext *>resized
             self.capacity = self.capacity * 2 + 16
-        p = fc_jobtext_read(p, end, self.options, &self.found[self.n])
-        if p != NULL:
-            self.n += 1
-        return p
+        after = fc_jobtext_read(p, end, self.options, &self.found[self.n])
+        if after == NULL or after - p > JOB_BYTES_MAX:
+            return NULL
+        self.n += 1
+        return after
 
     cdef dict enqueue(self, uint64_t now):
         """Store and index the parsed jobs, and return the number added per queue.

@@ -227,6 +227,13 @@ class MemoryState:
 
     def find(self, jid: str) -> Job | None:
         """Load a job from disk, or return None if it does not exist."""
+        job = self.find_stub(jid)
+        if job is not None and job.payload_sizes:
+            self.db.payloads.attach(job)
+        return job
+
+    def find_stub(self, jid: str) -> Job | None:
+        """Load a job like `find`, but only the state and the options of a large one."""
         key = jid.encode()
         packed = self.db.jobs.get(key)
         return None if packed is None else self.db.decode_job(key, packed)
@@ -238,7 +245,7 @@ class MemoryState:
             job = job or self.job(jid)
             state = CANCELLED if lease.cancelled else LEASED
             return StoredJob(job, state, job.run_at, lease.token, lease.worker, lease.claimed)
-        job = self.find(jid)
+        job = job or self.find(jid)
         if job is None:
             return None
         if job.died:

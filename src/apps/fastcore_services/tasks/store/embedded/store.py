@@ -8,7 +8,6 @@ Invariants:
 
 import contextlib
 import random
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
@@ -19,6 +18,7 @@ from typing import Any
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
 from fastcore_client._shared.retry_backoff import Random
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
 from fastcore_services.tasks.core.duplicates import too_many_receipts
@@ -28,7 +28,7 @@ from fastcore_services.tasks.core.lifecycle import WAITING, StoredJob
 from fastcore_services.tasks.core.reports import Done, Released, Report
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.embedded.admin import AdminMixin
-from fastcore_services.tasks.store.embedded.database import Database, Lease, encode, encode_schedule
+from fastcore_services.tasks.store.embedded.database import SEGMENT_BYTES, Database, Lease, encode, encode_schedule
 from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGLE_QUEUE
 from fastcore_services.tasks.store.embedded.snapshot import Snapshot
@@ -42,6 +42,7 @@ from fastcore_services.tasks.store.interface import (
     StoreRules,
     StoreUnavailableError,
 )
+from fastcore_services.tasks.store.jobs import CHUNK_BYTES
 from fastcore_services.tasks.store.push import PushMixin, split_array
 from fastcore_services.tasks.store.schedules import SchedulesMixin
 from fastcore_services.tasks.store.trace_log import TRACE_MARKER, log_enqueued_texts, log_pushed
@@ -49,7 +50,6 @@ from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
 CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per transaction.
-CHUNK_BYTES = 2 << 20  # A transaction that rewrites jobs ends at this size, well below the limit of one write.
 FLUSHED_BACKLOG = 50_000  # With more jobs, a shutdown saves the next start the replay of the log.
 WORKFLOWS_PER_TICK = 50
 PROGRESS_SECONDS = 86_400
@@ -59,7 +59,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     """A `JobStore` in a local directory.
 
     Args:
-        segment_bytes: Size to which the write-ahead log's segments grow. One write can use at most a quarter of it.
+        segment_bytes: Size to which the write-ahead log's segments grow. One write can use at most half of it.
         **engine_options: Further arguments for `fastcore.lsm.Store`.
 
     Raises:
@@ -77,7 +77,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         now: int = 0,
         *,
         rng: Random = random.random,
-        segment_bytes: int = 64 << 20,
+        segment_bytes: int = SEGMENT_BYTES,
         **engine_options: Any,
     ):
         self._now = now
@@ -98,19 +98,6 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         with contextlib.suppress(RejectedError):
             self._change_in_chunks(self._memory.unreadable, Transaction.kill_if_unreadable, now)
 
-    def _change_in_chunks(self, jids: list[str], change: Callable[[Transaction, StoredJob], object], now: int) -> None:
-        """Apply `change` to each job that still exists, in as many transactions as their sizes require."""
-        pending = deque(jids)
-        while pending:
-            txn = self._begin(now)
-            size = 0
-            while pending and size < CHUNK_BYTES:
-                stored = self._memory.load(pending.popleft())
-                if stored is not None:
-                    size += stored.job.size
-                    change(txn, stored)
-            txn.commit()
-
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
@@ -129,9 +116,13 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
         """Enqueue JSON jobs, through the compiled fast path if possible. Return None or the error for each."""
+        is_large = sum(map(len, texts)) > LARGE_BYTES
+        if is_large and len(texts) > 1:  # The jobs of many clients may not fit in one write.
+            half = len(texts) // 2
+            return self.push_texts(texts[:half], now) + self.push_texts(texts[half:], now)
         errors: list[InvalidJobError | RejectedError | None] = [None] * len(texts)
         fast_result = None
-        if self._fast_path_capacity() >= len(texts):
+        if not is_large and self._fast_path_capacity() >= len(texts):
             try:
                 with self._db.errors():
                     fast_result = self._intake.push(texts, now)
@@ -175,15 +166,25 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return self._memory.rules.jobs_max - len(self._memory.waiting) - len(self._memory.leases)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
-        txn = self._begin(now)
         outcomes = dict.fromkeys(jids, "unknown")
-        outcomes |= {jid: txn.cancel(stored) for jid, stored in txn.load(list(outcomes)).items()}
-        txn.commit()
+
+        def cancel_one(txn: Transaction, stored: StoredJob) -> None:
+            outcomes[stored.job.jid] = txn.cancel(stored)
+
+        self._change_in_chunks(list(outcomes), cancel_one, now)
         return self._cancel_in_workflows(outcomes, now)
 
     def revoke(self, jids: list[str], seconds: int, now: int) -> dict[str, str]:
+        outcomes = dict.fromkeys(jids, "blocked")
+
+        def revoke_one(txn: Transaction, stored: StoredJob) -> None:
+            outcomes[stored.job.jid] = txn.revoke(stored)
+
+        self._change_in_chunks(list(outcomes), revoke_one, now)
         txn = self._begin(now)
-        outcomes = txn.revoke(jids, txn.load(jids), seconds)
+        for jid, outcome in outcomes.items():
+            if outcome == "blocked":
+                txn.block(jid, seconds)
         txn.commit()
         return outcomes
 
@@ -367,28 +368,32 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return refused
 
     def report_each(self, reports: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, RejectedError]]:
-        txn = self._begin(now)
-        refused = [self._report(txn, worker, report) for worker, report in reports]
-        txn.commit()
-        return refused
-
-    def _report(self, txn: Transaction, worker: Worker | None, report: Report) -> dict[str, RejectedError]:
-        """Add the reported outcomes to `txn`, and return the error for each one that is refused, by job id."""
-        if worker is not None:
-            worker.seen = txn.now
+        """Record the outcomes, in as many transactions as the jobs' sizes require. Return each report's errors."""
         memory = self._memory
-        refused = {}
-        for outcome in report.outcomes():
-            jid = outcome.jid
-            # The cached copy may be trimmed. That suffices for a success, but other outcomes store the job again.
-            cached = memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None
-            stored = memory.load(jid, cached)
-            # The job has already ended, so this outcome is a repetition and not an error.
-            if stored is None or jid in txn.ended_leases:
-                continue
-            if error := txn.report(stored, worker, outcome):
-                refused[jid] = error
-        return refused
+        txn = self._begin(now)
+        size = 0
+        refusals: list[dict[str, RejectedError]] = [{} for _ in reports]
+        for (worker, report), refused in zip(reports, refusals, strict=True):
+            if worker is not None:
+                worker.seen = now
+            for outcome in report.outcomes():
+                if size > CHUNK_BYTES:
+                    txn.commit()
+                    txn = self._begin(now)
+                    size = 0
+                jid = outcome.jid
+                # The cached copy may be trimmed. That suffices for a success, but other outcomes store the job again.
+                cached = memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None
+                stored = memory.load(jid, cached)
+                # The job has already ended, so this outcome is a repetition and not an error.
+                if stored is None or jid in txn.ended_leases:
+                    continue
+                if cached is None:
+                    size += stored.job.size
+                if error := txn.report(stored, worker, outcome):
+                    refused[jid] = error
+        txn.commit()
+        return refusals
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         worker.connections -= 1
@@ -444,24 +449,27 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def tick(self, now: int) -> None:
         """Run the maintenance that is due: worker timeouts, lease expiries, schedules, retention and purges."""
+        self._now = now
         self._history.flush_if_due(now)
         while dead := self.workers.dead(now):
             for worker in dead:
                 self._remove_worker(worker, now)
         self._expire_leases(now)
-        txn = self._begin(now)
-        is_schedule_due = self._next_tick is not None and self._next_tick <= now
-        if is_schedule_due:
-            txn.push_scheduled()
+        if self._next_tick is not None and self._next_tick <= now:
+            self._push_scheduled(now)
         if self._purge_at <= now:
-            self._purge_dead(txn, now)
-        txn.commit()
-        if is_schedule_due:
-            self._next_tick = earliest_run(self._memory.schedules.values())
+            self._purge_dead(now)
         if self._memory.workflows_at is not None and self._memory.workflows_at <= now:
             self._maintain_workflows(now)
         if self._memory.purges:
             self._continue_purges(now)
+
+    def _push_scheduled(self, now: int) -> None:
+        """Enqueue the periodic jobs that are due. A large job leaves the rest to the next tick."""
+        txn = self._begin(now)
+        txn.push_scheduled()
+        txn.commit()
+        self._next_tick = earliest_run(self._memory.schedules.values())
 
     def _expire_leases(self, now: int) -> None:
         """End up to CHUNK_SIZE expired leases. A job that may never have reached its worker counts no failure."""
@@ -487,7 +495,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 self._change_workflow(id, now, partial(WorkflowChanges.maintain, id=id))
         self._memory.workflows_at = next((at for at, _ in records.timers(1)), None)
 
-    def _purge_dead(self, txn: Transaction, now: int) -> None:
+    def _purge_dead(self, now: int) -> None:
         """Delete the dead jobs whose retention has expired, and schedule the next purge."""
         retention_ms = int(self._memory.rules.dead_days * 86_400_000)
         keys = self._db.dead.scan(limit=CHUNK_SIZE, include_value=False)
@@ -499,8 +507,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 next_expiry = expiry
                 break
             expired.append(key[8:].decode())
-        for stored in txn.load(expired).values():
-            txn.delete(stored)
+        self._change_in_chunks(expired, Transaction.delete, now)
         if len(expired) == CHUNK_SIZE:  # More jobs may have expired.
             self._purge_at = now
         else:
@@ -548,8 +555,9 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._memory.lease_expiries.move(jid, run_at=lease.until)
 
     def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
-        batch = self._db.jobs.write_batch()
-        batch.put(jid.encode(), encode(add_checkpoint(self._memory.load(jid), token, checkpoint)))
+        stored = self._memory.load(jid, self._memory.find_stub(jid))
+        batch = self._db.store.write_batch()
+        self._db.put_job(batch, add_checkpoint(stored, token, checkpoint))
         self._db.write(batch, urgent=True)  # The step has had its effect, so it may use the reserve of a full disk.
         self._memory.leased_jobs.pop(jid, None)
         return jid in self._memory.leases

@@ -1,14 +1,12 @@
 """Transactions of the embedded store, which are written as one batch and then applied in memory."""
 
 import contextlib
-import logging
 from collections.abc import Sequence
 from functools import cached_property
 
 import msgspec
 
 from fastcore_client._shared.retry_backoff import Random
-from fastcore_client.job import DEAD_LETTER_SUFFIX
 from fastcore_services.tasks.core import duplicates, limits
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.finished import DetailsBudget, Tracked
@@ -25,13 +23,8 @@ from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, Limit
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords, decode_workflow
 from fastcore_services.tasks.store.interface import RejectedError, too_many_jobs
+from fastcore_services.tasks.store.jobs import CHUNK_BYTES
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
-
-log = logging.getLogger("fastcore.tasks")
-
-NOTIFIED_BYTES_MAX = 5_500_000
-"""The largest job that gets a dead-letter notice. The notice repeats the job, and both must fit in one write. This
-admits any job under the default limits: 1 MiB, and 4 MiB of checkpoints."""
 
 
 def too_many_queues() -> RejectedError:
@@ -119,29 +112,27 @@ class Transaction(Lifecycle[StoredJob]):
         else:
             self.admit(job, forced=True)
 
-    def _notify_of_death(self, job: Job, wid: str) -> None:
-        """Enqueue a dead-letter notice, unless the job is too large to be written together with it."""
-        if job.size <= NOTIFIED_BYTES_MAX:
-            super()._notify_of_death(job, wid)
-        elif wid.endswith(DEAD_LETTER_SUFFIX):
-            log.error(
-                "job %s is dead, but gets no dead-letter notice: it has %d bytes, and the limit for that is %d",
-                job.jid,
-                job.size,
-                NOTIFIED_BYTES_MAX,
-            )
-
     def push_scheduled(self) -> None:
         """Enqueue the periodic jobs that are due, and advance their schedules in the same transaction."""
+        size = 0
         for schedule in self._memory.schedules.values():
+            if size > CHUNK_BYTES:
+                break
             if schedule.paused:
                 continue
             ticks = schedule.due(self.now)
             if not ticks:
                 continue
-            for tick in schedule.to_enqueue(ticks, self.now):
-                self.enqueue_own(schedule.build_run(tick, self.now))
-            advanced = msgspec.structs.replace(schedule, last=ticks[-1])
+            last = ticks[-1]
+            runs = schedule.to_enqueue(ticks, self.now)
+            for tick in runs:
+                job = schedule.build_run(tick, self.now)
+                self.enqueue_own(job)
+                size += job.size
+                if size > CHUNK_BYTES and tick != runs[-1]:  # The later runs stay due.
+                    last = tick
+                    break
+            advanced = msgspec.structs.replace(schedule, last=last)
             self._batch.put(schedule.name.encode(), encode_schedule(advanced), keyspace=self._db.schedules)
             self._ticked[schedule.name] = advanced
 
@@ -202,18 +193,20 @@ class Transaction(Lifecycle[StoredJob]):
 
     def _put_waiting(self, job: Job) -> None:
         job.spared_by = self._memory.purges.get(job.queue, 0)
-        self._batch.put(job.jid.encode(), encode(job), keyspace=self._db.jobs)
+        self._db.put_job(self._batch, job)
         self._added[job.jid] = job
 
     def _put_dead(self, job: Job) -> None:
         key = job.jid.encode()
-        self._batch.put(key, encode(job), keyspace=self._db.jobs)
+        self._db.put_job(self._batch, job)
         self._batch.put(job.died.to_bytes(8, "big") + key, b"", keyspace=self._db.dead)
         self._dead_lettered[job.jid] = job
         self._dead += 1
 
     def delete(self, stored: StoredJob) -> None:
         self._batch.delete(self._leave_state(stored), keyspace=self._db.jobs)
+        if stored.job.payload_sizes:
+            self._db.payloads.delete(stored.job, self._batch)
 
     def _leave_state(self, stored: StoredJob) -> bytes:
         """Take a job out of the leases, the dead set or the waiting jobs, and return its key."""

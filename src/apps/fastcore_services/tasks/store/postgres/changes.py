@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core.lifecycle import WAITING
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
@@ -142,15 +143,17 @@ class Outcome(Struct):
 
 
 class ChangeWriter:
-    """Writes `Change` objects to the database, merging those of concurrent callers into one SQL statement.
-
-    `apply(change)` commits one change. It raises ConflictError if rows that the change depends on were
-    modified after the caller read them.
-    """
+    """Writes `Change` objects to the database, merging those of concurrent callers into one SQL statement."""
 
     def __init__(self, db: ConnectionPool):
         self._db = db
-        self.apply = CallBatcher(self._apply_batch)
+        self._apply_batched = CallBatcher(self._apply_batch)
+
+    def apply(self, change: Change) -> Outcome:
+        """Commit `change`. Raise ConflictError if rows that it depends on were modified after the caller read them."""
+        if change.size > LARGE_BYTES:  # Batches are sent one at a time, so all other changes would wait for this one.
+            return self._send_guarded(change)
+        return self._apply_batched(change)
 
     def _apply_batch(self, changes: list[Change]) -> Sequence[Outcome | BaseException]:
         """Commit `changes` in as few transactions as their conflicts allow, and return the result of each."""

@@ -15,8 +15,7 @@ from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.trace_log import log_pushed
 
-# Number of jobs imported per transaction. It is small to bound memory use, because a job can be a megabyte.
-BATCH_JOBS = 200
+BATCH_JOBS = 200  # Maximum number of jobs imported per transaction.
 BYTES_MAX = 16 << 20
 """Maximum size of one imported job in bytes, and the approximate maximum for all jobs of one import."""
 _COLUMNS = (

@@ -21,8 +21,7 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 log = logging.getLogger("fastcore.tasks")
 
-# Number of jobs updated per transaction. It is small to bound memory use, because a job can be a megabyte.
-BATCH_JOBS = 200
+BATCH_JOBS = 200  # Maximum number of jobs updated per transaction.
 # Maximum number of job leases that one maintenance step processes. The limit keeps the step short, so that the leader
 # broker does not miss its own heartbeat.
 PASS_JOBS = 5000
@@ -143,8 +142,7 @@ class Leases:
             (ANONYMOUS.wid, now - AUDIT_MS, PASS_JOBS),
         )
         abandoned = {jid: token for jid, token, has_session in rows if not has_session}
-        for batch in _batches({jid: token for jid, token, has_session in rows if has_session}):
-            current = self._current(batch)
+        for current in self._in_groups({jid: token for jid, token, has_session in rows if has_session}):
             # A job is normally TAKEN only briefly, between leaving its queue and being sent to a worker. These jobs
             # left their queues at least AUDIT_MS ago, so any that are still TAKEN were never sent and must be requeued.
             abandoned |= {row.job.jid: row.token for row in current if row.state == TAKEN}
@@ -155,17 +153,21 @@ class Leases:
 
     def _current(self, leases: Tokens) -> list[JobRow]:
         """Return the database rows of the jobs in `leases` that are still leased under the same fencing token."""
-        current = []
-        for row in self._lookup(list(leases)).values():
-            is_held = row.is_leased or row.state == TAKEN
-            if is_held and row.token == leases[row.job.jid]:
-                current.append(row)
-        return current
+        return _still_held(self._lookup(list(leases)), leases)
+
+    def _in_groups(self, leases: Tokens) -> Iterator[list[JobRow]]:
+        """Yield the same rows as `_current`, in groups that fit into one transaction."""
+        for batch in _batches(leases):
+            for rows in self._lookup.in_groups(list(batch)):
+                if current := _still_held(rows, batch):
+                    yield current
 
     def _end(self, leases: Tokens, now: int, end: Callable[[Transaction, JobRow], None]) -> None:
         """Call `end` with each job in `leases` whose lease has not ended yet, and commit the changes."""
-        for batch in _batches(leases):
-            isolate_rejected(partial(self._commit, now, end), list(batch.items()), _log_rejected)
+        for rows in self._in_groups(leases):
+            batch = [(row.job.jid, row.token) for row in rows]
+            rows.clear()  # `end` changes a row, so each attempt reads its own.
+            isolate_rejected(partial(self._commit, now, end), batch, _log_rejected)
 
     def _commit(
         self, now: int, end: Callable[[Transaction, JobRow], None], leases: list[tuple[str, int]]
@@ -181,6 +183,15 @@ class Leases:
                 end(txn, row)
             if self._committer.try_commit(txn):
                 return rows
+
+
+def _still_held(rows: dict[str, JobRow], leases: Tokens) -> list[JobRow]:
+    held = []
+    for jid, row in rows.items():
+        is_held = row.is_leased or row.state == TAKEN
+        if is_held and row.token == leases[jid]:
+            held.append(row)
+    return held
 
 
 def _log_rejected(lease: tuple[str, int], error: RejectedError) -> None:

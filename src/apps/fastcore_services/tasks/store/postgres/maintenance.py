@@ -11,7 +11,7 @@ from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.purges import Purges
-from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
+from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row, select_chunk
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
@@ -153,7 +153,8 @@ class Maintenance:
         """Delete expired records and old dead jobs. Return whether more may remain."""
         self._committer.history_table.write([], now)  # An empty write deletes the expired history.
         self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
-        rows = self._db.run(
+        rows, is_full = select_chunk(
+            self._db,
             # For a dead job, `run_at` is the time of death.
             "SELECT " + COLUMNS + " FROM fastcore.jobs"  # noqa: S608
             " WHERE state = :DEAD AND run_at <= %s ORDER BY run_at, id LIMIT %s",
@@ -164,4 +165,4 @@ class Maintenance:
             txn.delete(row)
         # The commit fails if one of these dead jobs was requeued meanwhile. The next purge then deletes the others.
         self._committer.try_commit(txn)
-        return len(rows) == CHUNK_SIZE
+        return is_full or len(rows) == CHUNK_SIZE

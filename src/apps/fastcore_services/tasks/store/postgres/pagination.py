@@ -8,13 +8,13 @@ from msgspec import Struct
 
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.store.interface import Filter, Page, State
+from fastcore_services.tasks.store.jobs import CHUNK_BYTES
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
+from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row, select_chunk
 
 SCAN_MAX = 10_000  # Maximum number of jobs scanned per page.
-# Number of jobs read per SQL statement. It is small to bound memory use, because a job can be a megabyte.
-CHUNK_SIZE = 100
+CHUNK_SIZE = 100  # Maximum number of jobs read per SQL statement.
 COLUMN_COUNT = COLUMNS.count(",") + 1
 KEY: tuple[LiteralString, ...] = ("key1", "key2", "key3", "key4")
 
@@ -70,12 +70,14 @@ def page(
     `after` is the cursor from the previous page, or None for the first page. Raises ValueError if it is invalid.
     """
     jobs: list[Job] = []
+    size = 0
     # The view `unpurged` hides the waiting jobs of removed queues that have not been deleted yet.
     table_name: LiteralString = "unpurged" if lanes.has_purges and state not in ("leased", "dead") else "jobs"
     for scanned, (job, cursor) in enumerate(_scan(db, table_name, plan_scans(state, job_filter, lanes), now, after), 1):
         if job_filter.matches(job):
             jobs.append(job)
-        if len(jobs) == limit or scanned == SCAN_MAX:
+        size += job.size
+        if len(jobs) == limit or scanned == SCAN_MAX or size > CHUNK_BYTES:
             return Page(jobs, cursor)
     return Page(jobs, None)
 
@@ -107,7 +109,8 @@ def _scan(
             placeholders = ", ".join(f"%({name})s" for name in KEY[: len(sort_key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore." + table  # noqa: S608
-        rows = db.run(
+        rows, is_full = select_chunk(
+            db,
             statement + " WHERE " + scan.where + after_key + " ORDER BY " + order + " LIMIT %(max_rows)s",
             dict(zip(KEY, sort_key, strict=False), now=now, lane=scan.lane, token=token, max_rows=CHUNK_SIZE),
         )
@@ -115,6 +118,6 @@ def _scan(
             sort_key = list(row[COLUMN_COUNT:])
             cursor = msgspec.json.encode([scan_index, token, *sort_key]).decode()
             yield decode_row(row[:COLUMN_COUNT]).job, cursor
-        if len(rows) < CHUNK_SIZE:  # This scan is exhausted.
+        if len(rows) < CHUNK_SIZE and not is_full:  # This scan is exhausted.
             scan_index += 1
             sort_key = []

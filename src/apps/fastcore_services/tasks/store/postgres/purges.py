@@ -11,7 +11,7 @@ from fastcore_services.tasks.store.jobs import PURGE_CHUNK
 from fastcore_services.tasks.store.postgres.batching import isolate_rejected
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
-from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
+from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row, select_chunk
 
 _WAITING = "SELECT " + COLUMNS + " FROM fastcore.waiting_jobs(%s, %s, %s)"  # noqa: S608
 _PURGED = "SELECT " + COLUMNS + " FROM fastcore.purged_jobs(%s, %s)"  # noqa: S608
@@ -23,10 +23,13 @@ class Purges:
         self._committer = committer
 
     def start(self, queues: list[str], now: int) -> None:
-        """Delete the queues' waiting jobs. If they are many, leave the work to `clean_up`."""
+        """Delete the queues' waiting jobs. If they are many or large, leave the work to `clean_up`."""
         # Deleting a job can enqueue a workflow step in one of the queues, so repeat until they are empty.
-        while rows := self._db.run(_WAITING, (queues, None, PURGE_CHUNK + 1)):
-            if len(rows) > PURGE_CHUNK:
+        while True:
+            rows, is_full = select_chunk(self._db, _WAITING, (queues, None, PURGE_CHUNK + 1))
+            if not rows:
+                return
+            if is_full or len(rows) > PURGE_CHUNK:
                 self._db.run("SELECT fastcore.start_purge(%s, %s)", (queues, now))
                 return
             self._discard(rows, now)
@@ -37,7 +40,7 @@ class Purges:
         if not purges:
             return False
         [(queue, last_id)] = purges
-        rows = self._db.run(_WAITING, ([queue], last_id, PURGE_CHUNK))
+        rows, _ = select_chunk(self._db, _WAITING, ([queue], last_id, PURGE_CHUNK))
         if rows:
             self._discard(rows, now)
         else:
@@ -50,7 +53,8 @@ class Purges:
         storable_jids = [jid for jid in jids if "\0" not in jid]
 
         def select(some_names: list[str]) -> list[Any]:
-            return self._db.run(_PURGED, (some_names, unique_keys))
+            rows, _ = select_chunk(self._db, _PURGED, (some_names, unique_keys))
+            return rows
 
         found = False
         # Ignore the ids that PostgreSQL rejects, because no stored job can have one.

@@ -1,17 +1,28 @@
 """Encoding, decoding and lookup of rows in the `jobs` table."""
 
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, LiteralString, cast
+
 import msgspec
 
+from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core import unreadable
 from fastcore_services.tasks.core.job import Job, to_json
 from fastcore_services.tasks.core.lifecycle import DEAD, StoredJob
 from fastcore_services.tasks.store.interface import Track
+from fastcore_services.tasks.store.jobs import CHUNK_BYTES
 from fastcore_services.tasks.store.postgres.batching import CallBatcher, isolate_rejected
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 encode_job = msgspec.msgpack.Encoder().encode
 
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
+_SMALL_COLUMNS = COLUMNS.replace(" job,", " CASE WHEN octet_length(job) <= %s THEN job END,")
+_JOB_COLUMN = COLUMNS.split(", ").index("job")
+_CHUNK_BYTES = cast(LiteralString, str(CHUNK_BYTES))
+LARGE_JOBS_MAX = 2
+"""The number of large jobs whose state is changed at once. Each needs several copies, and a pooled connection."""
 
 
 class JobRow(StoredJob, gc=False):
@@ -68,35 +79,77 @@ def limit_name(job: Job) -> str | None:
     return None if limit is None else f"key:{storable(limit.key)}"
 
 
+def select_chunk(
+    db: ConnectionPool, query: LiteralString, parameters: Sequence[Any] | Mapping[str, Any]
+) -> tuple[list[Row], bool]:
+    """Run a query whose columns begin with COLUMNS. Return its rows up to CHUNK_BYTES, and whether it reached that.
+
+    `octet_length` does not read a large value, so the rows that are left out cost little.
+    """
+    rows = db.run(
+        "SELECT * FROM (SELECT *, sum(octet_length(job)) OVER (ROWS UNBOUNDED PRECEDING) AS total"  # noqa: S608
+        " FROM (" + query + ") found) summed WHERE total - octet_length(job) < " + _CHUNK_BYTES,
+        parameters,
+    )
+    is_full = bool(rows) and rows[-1][-1] >= CHUNK_BYTES
+    return [row[:-1] for row in rows], is_full
+
+
 class JobLookup:
     """Reads job rows from the database, combining concurrent lookups into one query.
 
-    Calling an instance with job ids returns a dict from id to row. Unknown ids are omitted.
+    Calling an instance with job ids returns a dict from id to row. Unknown ids are omitted. A large job is read by a
+    query of its own, for which the other lookups do not wait.
     """
 
     def __init__(self, db: ConnectionPool):
         self._db = db
         self._lookup = CallBatcher(self._lookup_batch)
+        self._large_permits = threading.BoundedSemaphore(LARGE_JOBS_MAX)
 
     def __call__(self, jids: list[str]) -> dict[str, JobRow]:
-        return self._lookup(jids) if jids else {}
+        rows, large_jids = self._read_small(jids)
+        for jid in large_jids:
+            rows |= self._read_large(jid)
+        return rows
 
     def one(self, jid: str) -> JobRow | None:
         return self([jid]).get(jid)
 
-    def _lookup_batch(self, requests: list[list[str]]) -> list[dict[str, JobRow]]:
-        """Look up the job ids of all requests with one query, and return each request's rows by id."""
+    def in_groups(self, jids: list[str]) -> Iterator[dict[str, JobRow]]:
+        """Yield the rows of all small jobs, even if there are none, and then each large job alone.
+
+        A large job counts towards LARGE_JOBS_MAX until the next group is requested, so calls must not be nested.
+        """
+        rows, large_jids = self._read_small(jids)
+        yield rows
+        for jid in large_jids:
+            with self._large_permits:
+                yield self._read_large(jid)
+
+    def _read_small(self, jids: list[str]) -> tuple[dict[str, JobRow], list[str]]:
+        """Return the rows of the small jobs by id, and the ids of the large jobs."""
+        return self._lookup(jids) if jids else ({}, [])
+
+    def _read_large(self, jid: str) -> dict[str, JobRow]:
+        rows = self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = %s", (jid,))  # noqa: S608
+        return {jid: decode_row(rows[0])} if rows else {}
+
+    def _lookup_batch(self, requests: list[list[str]]) -> list[tuple[dict[str, JobRow], list[str]]]:
+        """Look up the job ids of all requests with one query, and return the result of `_read_small` for each."""
         # An id that PostgreSQL rejects cannot belong to a stored job, so it is simply reported as missing. Ids with NUL
         # are filtered out here, and `isolate_rejected` finds any others.
         requested: set[str] = set().union(*requests)
         jids = [jid for jid in requested if "\0" not in jid]
         rows = isolate_rejected(self._select, jids, lambda jid, error: None)
-        by_jid = {row[0]: row for row in rows}  # The first column is the job's id.
+        small = {row[0]: row for row in rows if row[_JOB_COLUMN] is not None}  # The first column is the job's id.
+        large = {row[0] for row in rows if row[_JOB_COLUMN] is None}
         results = []
         for request in requests:
-            found = {jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid}
-            results.append(found)
+            found = {jid: decode_row(small[jid]) for jid in request if jid in small}
+            results.append((found, [jid for jid in request if jid in large]))
         return results
 
     def _select(self, jids: list[str]) -> list[Row]:
-        return self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608
+        query = "SELECT " + _SMALL_COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)"  # noqa: S608
+        return self._db.run(query, (LARGE_BYTES, jids))

@@ -279,16 +279,12 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         wanted = list(jids)
         self._inbox.import_jobs(wanted, now)
         lost_results = self._db.lost_results
-        while True:
-            rows = self._lookup(wanted)
-            txn = self._committer.begin(now)
-            outcomes = dict.fromkeys(wanted, "unknown")
-            outcomes |= {jid: txn.cancel(row) for jid, row in rows.items()}
-            self._cancellations.record(txn)
-            if self._committer.try_commit(txn):
-                break
+        found: dict[str, str] = {}
+        for rows in self._lookup.in_groups(wanted):
+            found |= self._cancel_rows(rows, now)
+        outcomes = dict.fromkeys(wanted, "unknown") | found
         # A job may be missing because an earlier attempt, whose result was lost, has already cancelled it.
-        missing = [jid for jid in wanted if jid not in rows]
+        missing = [jid for jid in wanted if jid not in found]
         outcomes |= dict.fromkeys(self._cancellations.committed(missing, now), "cancelled")
         outcomes = self._cancel_in_workflows(outcomes, now)
         if self._db.lost_results != lost_results:  # A pending workflow step has no receipt, but it keeps its state.
@@ -298,14 +294,36 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._cancellations.forget(wanted)
         return outcomes
 
-    def revoke(self, jids: list[str], seconds: int, now: int) -> dict[str, str]:
-        self._inbox.import_jobs(jids, now)
+    def _cancel_rows(self, rows: dict[str, JobRow], now: int) -> dict[str, str]:
+        """Cancel jobs in one transaction, retrying after a conflict. Return the outcome of each that still exists."""
         while True:
-            rows = self._lookup(jids)
             txn = self._committer.begin(now)
-            outcomes = txn.revoke(jids, rows, seconds)
+            outcomes = {jid: txn.cancel(row) for jid, row in rows.items()}
+            self._cancellations.record(txn)
             if self._committer.try_commit(txn):
                 return outcomes
+            rows = self._lookup(list(rows))
+
+    def revoke(self, jids: list[str], seconds: int, now: int) -> dict[str, str]:
+        self._inbox.import_jobs(jids, now)
+        outcomes = dict.fromkeys(jids, "blocked")
+        for rows in self._lookup.in_groups(list(outcomes)):
+            outcomes |= self._revoke_rows(rows, now)
+        txn = self._committer.begin(now)
+        for jid, outcome in outcomes.items():
+            if outcome == "blocked":
+                txn.block(jid, seconds)
+        self._committer.commit(txn)
+        return outcomes
+
+    def _revoke_rows(self, rows: dict[str, JobRow], now: int) -> dict[str, str]:
+        """Revoke jobs in one transaction, retrying after a conflict. Return the outcome of each that still exists."""
+        while True:
+            txn = self._committer.begin(now)
+            outcomes = {jid: txn.revoke(row) for jid, row in rows.items()}
+            if self._committer.try_commit(txn):
+                return outcomes
+            rows = self._lookup(list(rows))
 
     def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
         self._inbox.import_jobs([id], now)
@@ -394,7 +412,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         check_accepted(worker)
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
-        """Record job outcomes, retrying after a conflict. Return the error for each job whose lease has been lost."""
+        """Record job outcomes. Return the error for each job whose lease has been lost."""
         if worker is not None:
             self._sessions.touch(worker, now)
         outcome_by_jid: dict[str, JobReport] = {}
@@ -408,12 +426,27 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 continue
             if type(outcome) is Done and outcome.token in (None, row.token):
                 cached[jid] = row
+        refused: dict[str, RejectedError] = {}
+        for rows in self._lookup.in_groups([jid for jid in outcome_by_jid if jid not in cached]):
+            refused |= self._report_rows(worker, outcome_by_jid, cached, rows, now)
+            cached = {}  # The first group has included these jobs.
+        return refused
+
+    def _report_rows(
+        self,
+        worker: Worker | None,
+        outcome_by_jid: dict[str, JobReport],
+        cached: dict[str, JobRow],
+        loaded: dict[str, JobRow],
+        now: int,
+    ) -> dict[str, RejectedError]:
+        """Record the outcomes of the `cached` and the `loaded` jobs in one transaction, retrying after a conflict."""
+        rows = cached | loaded
         while True:
             txn = self._committer.begin(now)
-            rows = cached | self._lookup([jid for jid in outcome_by_jid if jid not in cached])
             refused = {}
             for jid, outcome in outcome_by_jid.items():
-                if jid not in rows:  # The job has already ended, so this outcome is a repetition and not an error.
+                if jid not in rows:  # The job is in another group, or has ended. A repeated outcome is not an error.
                     continue
                 if error := txn.report(rows[jid], worker, outcome):
                     refused[jid] = error
@@ -426,6 +459,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 has_committed = was_resent and self._leases.were_ended_by(txn)
                 if not has_committed:  # Try again, and read the conflicting rows instead of using the cached ones.
                     cached = {jid: row for jid, row in cached.items() if jid not in conflict.names}
+                    rows = cached | self._lookup([jid for jid in rows if jid not in cached])
                     continue
                 self.counters.record(txn.attempts, txn.now)  # The commit has raised before it could count them.
             return refused

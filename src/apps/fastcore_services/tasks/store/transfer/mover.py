@@ -21,7 +21,6 @@ from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 from fastcore_services.tasks.store.transfer.tables import KEYSPACES, TABLES, Source, Table
 
-ROWS_PER_FETCH = 200  # Small, because a job can be a megabyte.
 ROWS_PER_REPORT = 1000
 
 
@@ -144,11 +143,10 @@ class Mover:
             in_schema(f"COPY fastcore.{table.name} ({table.columns}) FROM STDIN")
         ) as copy:
             sent_count, sent_checksum = self._summarize(table.rows(self._source), copy.write_row)
-        # A named cursor stays on the server, so the rows arrive in chunks instead of all at once.
-        with self._connection.cursor("verification", binary=True) as cursor:
-            cursor.itersize = ROWS_PER_FETCH
-            cursor.execute(in_schema(f"SELECT {table.columns} FROM fastcore.{table.name}"))  # noqa: S608
-            stored_count, stored_checksum = self._summarize(cursor, lambda row: None)
+        # The rows are streamed one at a time, because each can have many megabytes.
+        with self._connection.cursor(binary=True) as cursor:
+            rows = cursor.stream(in_schema(f"SELECT {table.columns} FROM fastcore.{table.name}"))  # noqa: S608
+            stored_count, stored_checksum = self._summarize(rows, lambda row: None)
         if (stored_count, stored_checksum) != (sent_count, sent_checksum):
             raise TransferError(
                 f"verification failed, so nothing was moved: the {stored_count} rows of table {table.name} differ from "

@@ -59,6 +59,9 @@ class Source:
         """Yield a row for each job, and collect the lanes and changed limits that later tables need."""
         for record in _records(self._db.jobs):
             job = self._db.decode_job(record.key, record.value)
+            if job.payload_sizes:
+                self._db.payloads.attach(job)
+                job.payload_sizes = ()
             state = DEAD if job.died else WAITING
             lease_columns: Row = 0, None, None  # The token, the worker and the time of the claim.
             lease = self._leases.get(job.jid)
@@ -194,7 +197,7 @@ TABLES = (
     Table(
         Source.jobs,
         "jid, id, run_at, lane, fairness_key, state, failed, limited, job, token, worker, claimed",
-        ("jobs", "leases", "dead"),
+        ("jobs", "payloads", "leases", "dead"),
     ),
     Table(Source.lanes, "id, queue, priority"),
     Table(Source.lease_timers, "jid, token, until"),

@@ -117,7 +117,7 @@ CREATE OR REPLACE FUNCTION fastcore.check_job() RETURNS trigger
 LANGUAGE plpgsql
 AS $$
 DECLARE
-    bytes_max bigint := coalesce((SELECT line_bytes FROM fastcore.job_limits), 1048576);
+    bytes_max bigint := coalesce((SELECT line_bytes FROM fastcore.job_limits), 16777216);
     job jsonb := replace(NEW.job, '\u0000', '\u0001');  -- PostgreSQL cannot parse a string that contains a NUL.
     fault text;
 BEGIN
