@@ -1,10 +1,11 @@
 """Ordinary events in production, under steady traffic and with default settings. Celery on Redis is the control."""
 
 import contextlib
+import functools
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import psycopg
@@ -15,26 +16,23 @@ from tests.support.postgres_server import PostgresServer
 from tests.support.processes import descendants
 from tests.support.short_runs import IS_SHORT, runs
 from tests.support.waiting import SECONDS, eventually
-from tests.tasks.support.drills import Celery, Fastcore, Queue, resident_megabytes, sample
+from tests.tasks.support.drills import (
+    NEW_RELEASE,
+    OLD_RELEASE,
+    Bridge,
+    Celery,
+    Fastcore,
+    Queue,
+    resident_megabytes,
+    sample,
+)
 
 pytestmark = pytest.mark.timeout(600)
 
 MILLION = 50_000 if IS_SHORT else 1_000_000
 FAILOVER_SECONDS = 10  # The longest time for which a frozen broker may stop jobs.
-OLD_RELEASE = """
-@app.task(name="report")
-def report(number):
-    finish(number)
-"""
-NEW_RELEASE = """
-@app.task(name="report")
-def report(number, format="pdf"):
-    finish(number)
 
-@app.task(name="added")
-def added(number):
-    finish(number)
-"""
+Start = Callable[..., Fastcore]
 
 
 @pytest.fixture
@@ -48,8 +46,14 @@ def postgres(stack: contextlib.ExitStack) -> PostgresServer:
     return stack.enter_context(contextlib.closing(PostgresServer()))
 
 
-def on_postgres(server: PostgresServer, directory: Path, stack: contextlib.ExitStack, brokers: int = 1) -> Fastcore:
-    return Fastcore(directory, stack, f"store: postgresql://tester@127.0.0.1:{server.port}/postgres\n", brokers)
+@pytest.fixture(params=[Fastcore, Bridge], ids=["SDK", "bridge"])
+def start(request: pytest.FixtureRequest, tmp_path: Path, stack: contextlib.ExitStack) -> Start:
+    """Return a function that starts our queue, with tasks of the SDK or of Celery."""
+    return functools.partial(request.param, tmp_path, stack)
+
+
+def on_postgres(server: PostgresServer, start: Start, brokers: int = 1) -> Fastcore:
+    return start(f"store: postgresql://tester@127.0.0.1:{server.port}/postgres\n", brokers)
 
 
 @contextlib.contextmanager
@@ -65,7 +69,9 @@ def paused(pid: int) -> Iterator[None]:
             os.kill(each, signal.SIGCONT)
 
 
-def test_deploy_that_adds_a_task_and_a_parameter(tmp_path: Path, stack: contextlib.ExitStack, report: Report) -> None:
+def test_deploy_that_adds_a_task_and_a_parameter(
+    start: Start, tmp_path: Path, stack: contextlib.ExitStack, report: Report
+) -> None:
     def deploy(queue: Queue) -> tuple[int, int]:
         old = queue.start_worker("old", OLD_RELEASE)
         with queue.traffic(), queue.traffic("added", 0.1), queue.traffic("report", 0.1, format="csv"):
@@ -81,13 +87,13 @@ def test_deploy_that_adds_a_task_and_a_parameter(tmp_path: Path, stack: contextl
         return counts.failed, counts.lost
 
     control = deploy(Celery(tmp_path, stack))
-    assert deploy(ours := Fastcore(tmp_path, stack)) == (0, 0) <= control
+    assert deploy(ours := start()) == (0, 0) <= control
     assert "for another release to run: unknown task 'added'" in ours.log
     assert "unexpected keyword argument 'format'" in ours.log and "ERROR" not in ours.log
 
 
 def test_database_that_pauses_for_less_than_the_timeout_of_producers(
-    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
+    postgres: PostgresServer, start: Start, tmp_path: Path, stack: contextlib.ExitStack, report: Report
 ) -> None:
     def pause(queue: Queue, pid: int) -> tuple[int, int]:
         queue.start_worker()
@@ -102,16 +108,16 @@ def test_database_that_pauses_for_less_than_the_timeout_of_producers(
         return counts.failed, counts.lost
 
     celery = Celery(tmp_path, stack)
-    ours = on_postgres(postgres, tmp_path, stack)
+    ours = on_postgres(postgres, start)
     assert pause(ours, postgres.process.pid) == (0, 0) <= pause(celery, celery.redis.process.pid)
     assert "it or its database may have stalled" in ours.log
 
 
 def test_database_that_pauses_for_longer_fails_only_the_calls_that_time_out(
-    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
+    postgres: PostgresServer, start: Start, report: Report
 ) -> None:
     """Celery's producers have no timeout, so they would wait instead of failing."""
-    ours = on_postgres(postgres, tmp_path, stack)
+    ours = on_postgres(postgres, start)
     ours.start_worker()
     with ours.traffic():
         time.sleep(runs(8))
@@ -126,10 +132,8 @@ def test_database_that_pauses_for_longer_fails_only_the_calls_that_time_out(
     assert "database" in ours.broker.log_text() and "may have stalled" in ours.log
 
 
-def test_frozen_broker_under_traffic(
-    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
-) -> None:
-    ours = on_postgres(postgres, tmp_path, stack, brokers=2)
+def test_frozen_broker_under_traffic(postgres: PostgresServer, start: Start, report: Report) -> None:
+    ours = on_postgres(postgres, start, brokers=2)
     ours.start_worker()
     with ours.traffic():
         time.sleep(runs(8))
@@ -146,11 +150,9 @@ def test_frozen_broker_under_traffic(
     assert f"failing over from the broker at tcp://127.0.0.1:{ours.broker.port} " in ours.log
 
 
-def test_frozen_leader_with_idle_workers(
-    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
-) -> None:
+def test_frozen_leader_with_idle_workers(postgres: PostgresServer, start: Start, report: Report) -> None:
     """The workers only wait for jobs, and only a new leader can import a job that is enqueued in SQL."""
-    ours = on_postgres(postgres, tmp_path, stack, brokers=2)
+    ours = on_postgres(postgres, start, brokers=2)
     ours.start_worker()
     eventually(ours.is_idle, "the worker to become idle")
     began = time.monotonic()
@@ -161,10 +163,8 @@ def test_frozen_leader_with_idle_workers(
     assert (counts.failed, counts.lost, counts.duplicated) == (0, 0, 0) and pause <= FAILOVER_SECONDS
 
 
-def test_long_transaction_that_holds_a_snapshot(
-    postgres: PostgresServer, tmp_path: Path, stack: contextlib.ExitStack, report: Report
-) -> None:
-    ours = on_postgres(postgres, tmp_path, stack)
+def test_long_transaction_that_holds_a_snapshot(postgres: PostgresServer, start: Start, report: Report) -> None:
+    ours = on_postgres(postgres, start)
     ours.start_worker()
     with ours.traffic(), psycopg.connect(postgres.dsn) as backup:
         backup.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -177,10 +177,8 @@ def test_long_transaction_that_holds_a_snapshot(
     assert ours.metric("fastcore_tasks_done_jobs_total") == MILLION // 20 + counts.acknowledged
 
 
-def test_restart_reload_and_purge_with_a_million_waiting_jobs(
-    tmp_path: Path, stack: contextlib.ExitStack, report: Report
-) -> None:
-    ours = Fastcore(tmp_path, stack)
+def test_restart_reload_and_purge_with_a_million_waiting_jobs(start: Start, report: Report) -> None:
+    ours = start()
     ours.start_worker()
     with ours.traffic():
         ours.fill("backlog", MILLION)
@@ -196,7 +194,7 @@ def test_restart_reload_and_purge_with_a_million_waiting_jobs(
     assert (counts.failed, counts.lost) == (0, 0)
 
 
-def test_jobs_that_leak_memory(tmp_path: Path, stack: contextlib.ExitStack, report: Report) -> None:
+def test_jobs_that_leak_memory(start: Start, tmp_path: Path, stack: contextlib.ExitStack, report: Report) -> None:
     """Neither queue has a memory limit by default, so each gets one of 150 MB."""
 
     def leak(queue: Queue) -> tuple[int, int, float]:
@@ -207,15 +205,13 @@ def test_jobs_that_leak_memory(tmp_path: Path, stack: contextlib.ExitStack, repo
         return counts.failed, counts.lost, peak
 
     control = leak(Celery(tmp_path, stack))
-    failed, lost, peak = leak(ours := Fastcore(tmp_path, stack))
+    failed, lost, peak = leak(ours := start())
     assert (failed, lost) == (0, 0) <= control[:2] and peak <= 150 + 15, "the last job may exceed the limit"
     assert "exited: exceeded --max-memory" in ours.log and ours.metric("fastcore_worker_child_exits_total")
 
 
-def test_memory_levels_off_while_a_million_jobs_finish(
-    tmp_path: Path, stack: contextlib.ExitStack, report: Report
-) -> None:
-    ours = Fastcore(tmp_path, stack)
+def test_memory_levels_off_while_a_million_jobs_finish(start: Start, report: Report) -> None:
+    ours = start()
     worker = ours.start_worker()
     megabytes = []
     with ours.traffic():
@@ -230,7 +226,7 @@ def test_memory_levels_off_while_a_million_jobs_finish(
 
 
 def test_producers_that_outpace_the_workers_and_then_stop(
-    tmp_path: Path, stack: contextlib.ExitStack, report: Report
+    start: Start, tmp_path: Path, stack: contextlib.ExitStack, report: Report
 ) -> None:
     def overload(queue: Queue) -> tuple[int, int]:
         queue.start_worker()
@@ -242,4 +238,4 @@ def test_producers_that_outpace_the_workers_and_then_stop(
         counts = queue.recover("overload", report)
         return counts.failed, counts.lost
 
-    assert overload(Fastcore(tmp_path, stack)) == (0, 0) <= overload(Celery(tmp_path, stack))
+    assert overload(start()) == (0, 0) <= overload(Celery(tmp_path, stack))

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 import urllib.request
 import uuid
 from abc import ABC, abstractmethod
@@ -51,6 +52,20 @@ def leak(number, kept=[]):
 @app.task(name="noop")
 def noop():
     pass
+"""
+OLD_RELEASE = """
+@app.task(name="report")
+def report(number):
+    finish(number)
+"""
+NEW_RELEASE = """
+@app.task(name="report")
+def report(number, format="pdf"):
+    finish(number)
+
+@app.task(name="added")
+def added(number):
+    finish(number)
 """
 
 
@@ -117,6 +132,7 @@ class Queue(ABC):
             self._send(task, number, kwargs)
             self._sent[number] = started
         except Exception:
+            traceback.print_exc()  # pytest shows it if the drill fails.
             self._failed += 1
         return number
 
@@ -210,6 +226,28 @@ class Fastcore(Queue):
         port = self._health_ports[-1] if prefix.startswith("fastcore_worker") else self.broker.control
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=SECONDS) as response:
             return sum(map(float, re.findall(rf"^{re.escape(prefix)}\S* (\S+)$", response.read().decode(), re.M)))
+
+
+class Bridge(Fastcore):
+    """Celery's tasks on our broker and worker. The producer has the tasks of the newest release."""
+
+    name = "bridge"
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: str = "", brokers: int = 1):
+        super().__init__(directory, stack, settings, brokers)
+        namespace: dict[str, Any] = {"__name__": "producer"}
+        # Celery would otherwise add the tasks to every later application of this process.
+        tasks = (TASKS + NEW_RELEASE).replace("@app.task(", "@app.task(shared=False, ")
+        exec(self._header() + tasks, namespace)  # noqa: S102
+        self._app = stack.enter_context(namespace["app"])
+        self._app.set_default()
+
+    def _header(self) -> str:
+        url = self._url.replace("tcp:", "fastcore:").replace(",", ";")
+        return f"from celery import Celery\napp = Celery(broker={url!r}, task_default_queue='default')\n"
+
+    def _send(self, task: str, number: int, kwargs: dict[str, Any]) -> None:
+        self._app.tasks[task].delay(number, **kwargs)
 
 
 class Celery(Queue):

@@ -4,7 +4,7 @@ kombu imports this module while it is being imported itself, so each function im
 """
 
 import multiprocessing.util
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 
@@ -13,6 +13,14 @@ def register_transport(scheme: str, path: str) -> None:
     from kombu.transport import TRANSPORT_ALIASES
 
     TRANSPORT_ALIASES[scheme] = path
+
+
+def applications() -> Iterator[Any]:
+    """Yield this thread's current application, and then the others of this process."""
+    from celery import _state
+
+    yield _state.get_current_app()
+    yield from list(_state._get_active_apps())
 
 
 def find_task(app: Any, name: str) -> Any:

@@ -1,4 +1,4 @@
-"""The client for the brokers that a kombu connection names, and requests that outlast an outage."""
+"""The application and the client that belong to a kombu connection, and requests that outlast an outage."""
 
 import functools
 import ssl
@@ -6,6 +6,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+from celery import current_app
+
+from fastcore_client._compat import celery as internals
 from fastcore_client._shared.broker_address import read_addresses
 from fastcore_client._shared.urls import mask_url
 from fastcore_client.celery.errors import UnsupportedError
@@ -57,6 +60,18 @@ def _client(urls: tuple[str, ...], tls_files: tuple[str | None, ...] | None) -> 
     if certificate:
         context.load_cert_chain(certificate, key)
     return Client([address._replace(tls=context) for address in addresses], tls=context)
+
+
+def calling_app() -> Any:
+    """Return the Celery application that uses the transport, which kombu does not pass on.
+
+    That is usually the current one. But in the other threads of a web server, the current one may be an empty default.
+    """
+    for app in internals.applications():
+        # The setting may also be a list of URLs.
+        if app.configured and "fastcore" in str(app.conf.broker_write_url):
+            return app
+    return current_app
 
 
 def outlast_outage(request: Callable[[], T]) -> T:

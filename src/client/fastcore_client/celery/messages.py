@@ -18,7 +18,6 @@ from typing import Any
 
 import kombu
 import msgspec
-from celery import current_app
 from celery.utils.saferepr import saferepr
 from celery.utils.time import rate
 from kombu import serialization
@@ -29,6 +28,7 @@ from msgspec import Raw, Struct
 from fastcore_client._shared.job_options import DEFAULT_PRIORITY, YEAR, Limit
 from fastcore_client._shared.masking import SECRET_PREFIX
 from fastcore_client._shared.requests import to_json
+from fastcore_client.celery.brokers import calling_app
 from fastcore_client.job import Job, format_time
 from fastcore_client.received_job import ReceivedJob
 
@@ -117,7 +117,7 @@ def build_job(message: OutgoingMessage, queue: str, priority_offset: int) -> Job
 def _parse_eta(eta: str) -> datetime:
     """Parse a message's start time. As in Celery, one without an offset is in the application's time zone."""
     moment = datetime.fromisoformat(eta)
-    return moment if moment.tzinfo else moment.replace(tzinfo=current_app.timezone)
+    return moment if moment.tzinfo else moment.replace(tzinfo=calling_app().timezone)
 
 
 def put_readable(job: Job, message: OutgoingMessage) -> bool:

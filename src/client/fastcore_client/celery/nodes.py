@@ -7,12 +7,12 @@ from datetime import datetime
 from itertools import islice
 from typing import Any
 
-from celery import current_app
 from msgspec import Struct
 
 from fastcore_client._shared.job_options import DEFAULT_PRIORITY
 from fastcore_client._shared.requests import to_json
 from fastcore_client.celery import messages
+from fastcore_client.celery.brokers import calling_app
 from fastcore_client.commands import Commands, from_json
 from fastcore_client.job import DEAD_LETTER_TASK
 from fastcore_client.received_job import ReceivedJob
@@ -109,8 +109,9 @@ class Node:
 
     def registered(self) -> list[str]:
         """List the tasks of the calling process's release, because the broker does not know those of a worker."""
-        current_app.loader.import_default_modules()
-        return sorted(name for name in current_app.tasks if not name.startswith("celery."))
+        app = calling_app()
+        app.loader.import_default_modules()
+        return sorted(name for name in app.tasks if not name.startswith("celery."))
 
     def active(self, safe: bool = False) -> list[dict[str, Any]]:
         pids = {jid: process.pid for process in self._processes for jid in process.jobs}
@@ -163,7 +164,7 @@ class Node:
         request = {"id": job.jid, "name": job.jobtype, "type": job.jobtype, "hostname": self.name}
         request |= {"time_start": None, "acknowledged": False, "worker_pid": None}  # type: ignore[dict-item]
         try:
-            message = messages.read_message(job, messages.accepted_types(current_app))
+            message = messages.read_message(job, messages.accepted_types(calling_app()))
         except ValueError:  # The job is not for Celery.
             return request | {"args": job.args, "kwargs": {}, "delivery_info": {"routing_key": job.queue}}
         headers = message.headers

@@ -2,12 +2,11 @@
 
 from typing import Any
 
-from celery import current_app
 from kombu import Message
 
 from fastcore_client._compat import celery as internals
 from fastcore_client.celery import messages
-from fastcore_client.celery.brokers import outlast_outage
+from fastcore_client.celery.brokers import calling_app, outlast_outage
 from fastcore_client.celery.messages import KEPT_STEPS, PARAMETERS, OutgoingMessage
 from fastcore_client.client import Client
 from fastcore_client.context import Context, running
@@ -19,7 +18,7 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
     """Enqueue a message, and return once the broker has stored it durably. Raises TasksError."""
     task_id = message.headers["id"]
     job = messages.build_job(message, queue, priority_offset)
-    if (task := internals.find_task(current_app, job.jobtype)) is not None:
+    if (task := internals.find_task(calling_app(), job.jobtype)) is not None:
         job.custom[PARAMETERS] = messages.parameters_of(task)
         # If this process does not know the task, the worker adds the limit.
         if limit := messages.rate_limit_of(task):
@@ -59,7 +58,7 @@ def _steps_to_keep(context: Context, retry: OutgoingMessage) -> dict[str, Any]:
     steps = context.finished_steps()
     if not steps or retry.headers["task"] != context.job.jobtype:
         return {}
-    attempt = messages.read_message(context.job, messages.accepted_types(current_app))
+    attempt = messages.read_message(context.job, messages.accepted_types(calling_app()))
     repeated = Message(
         retry.body,
         content_type=retry.content_type,

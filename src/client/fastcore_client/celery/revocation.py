@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from celery import current_app, states
+from celery import states
 
 from fastcore_client._shared.requests import to_json
 from fastcore_client.celery import messages
-from fastcore_client.celery.brokers import outlast_outage
+from fastcore_client.celery.brokers import calling_app, outlast_outage
 from fastcore_client.celery.nodes import list_processes
 from fastcore_client.commands import Commands, from_json
 from fastcore_client.errors import RejectedError
@@ -80,9 +80,10 @@ def _marker_id(task_id: object) -> str:
 
 def _store_state(task_id: Any) -> None:
     """Store the state REVOKED at once, as Celery does. The worker that reports it may have no free slot for long."""
-    if not current_app.conf.result_backend and not current_app.backend_cls:
+    app = calling_app()
+    if not app.conf.result_backend and not app.backend_cls:
         return
-    backend = current_app.backend
+    backend = app.backend
     try:
         if backend.get_state(task_id) not in states.READY_STATES:
             backend.mark_as_revoked(task_id, "revoked")

@@ -8,7 +8,6 @@ from typing import Any, ClassVar
 
 import kombu
 from amqp.protocol import queue_declare_ok_t
-from celery import current_app
 from kombu import serialization
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
@@ -17,7 +16,7 @@ from fastcore_client._internal.operation import run
 from fastcore_client._shared.broker_address import PORT
 from fastcore_client._shared.urls import mask_url
 from fastcore_client.celery import remote_control
-from fastcore_client.celery.brokers import client_of
+from fastcore_client.celery.brokers import calling_app, client_of
 from fastcore_client.celery.errors import NO_RPC_BACKEND, USE_OUR_WORKER, UnsupportedError
 from fastcore_client.celery.messages import OutgoingMessage
 from fastcore_client.celery.publishing import publish
@@ -71,7 +70,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._send_task(message, exchange, routing_key)
         elif exchange.endswith(CONTROL_SUFFIX):
             self._execute_command(message)
-        elif exchange != current_app.conf.event_exchange:
+        elif exchange != calling_app().conf.event_exchange:
             raise UnsupportedError(
                 f"the message for {routing_key or exchange!r} is not a task of Celery's protocol 2, and a fastcore:// "
                 "broker carries nothing else; set task_protocol = 2, and keep other messages on their own broker"
@@ -92,7 +91,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if not exchange:
             return [routing_key]
         # With other brokers, the workers declare the bindings that producers rely on.
-        for queue in list(current_app.amqp.queues.values()):
+        for queue in list(calling_app().amqp.queues.values()):
             sources = [queue.exchange, *(binding.exchange for binding in queue.bindings)]
             if any(source is not None and source.name == exchange for source in sources):
                 queue.bind(self).declare()
@@ -194,7 +193,7 @@ def _is_reply_queue(queue: str) -> bool:
 
 
 def _why_not_consumable(queue: str) -> str:
-    return NO_RPC_BACKEND if queue == current_app.thread_oid else USE_OUR_WORKER
+    return NO_RPC_BACKEND if queue == calling_app().thread_oid else USE_OUR_WORKER
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
