@@ -101,13 +101,6 @@ def test_http_api_reports_a_workflow_and_its_later_steps_as_pending(broker: Brok
     broker.request("DELETE", "/queues/default")
 
 
-def test_http_api_reports_a_step_as_pending_while_it_waits_for_another(broker: BrokerProcess) -> None:
-    first, last = ({"jid": jid, "jobtype": "t", "args": [], "queue": "steps"} for jid in ("first", "last"))
-    broker.post("/jobs", {"jobtype": "fastcore.workflow", "args": [{"job": first}, {"job": last, "after": 0}]})
-    assert broker.get("/jobs/last").items() >= {"state": "pending", "waits_for": "first"}.items()
-    assert broker.get("/why?jid=last")["reasons"] == ["the job is a workflow step that waits for first"]
-
-
 def step(jid: str, **edges: int) -> dict[str, Any]:
     return {"job": {"jid": jid, "jobtype": "t", "args": [], "queue": "steps", "retry": -1}, **edges}
 

@@ -4,6 +4,7 @@ Triggers check the locks of every transaction, a query checks the tables after e
 the workers receive. A violation raises AssertionError with the name of the invariant.
 """
 
+import contextlib
 import itertools
 import json
 import random
@@ -12,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
 import psycopg
 from msgspec import Struct
@@ -136,12 +138,12 @@ class Simulation:
 
     def run_interleaved(self, operations: int) -> None:
         """Run operations in one thread. Before any statement, the other broker may overtake with whole operations."""
-        for broker, store in enumerate(self._stores):
-            vars(store._db)["_run"] = self._interruptible(store._db._run, other=1 - broker)
-        while self._begun < operations:
-            self._operate(self._rng.randrange(2))
-        for store in self._stores:
-            del vars(store._db)["_run"]
+        with contextlib.ExitStack() as patches:
+            for broker, store in enumerate(self._stores):
+                run = self._interruptible(store._db._run, other=1 - broker)
+                patches.enter_context(mock.patch.object(store._db, "_run", run))
+            while self._begun < operations:
+                self._operate(self._rng.randrange(2))
         self._drain()
 
     def _interruptible(self, run: Callable[..., Any], other: int) -> Callable[..., Any]:

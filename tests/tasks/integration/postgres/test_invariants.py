@@ -71,7 +71,7 @@ def test_broken_invariant_is_detected(server: PostgresServer, violation: str) ->
         connection.execute(definition.replace(correct, broken))
         try:
             with pytest.raises(AssertionError, match=violation):
-                for number in range(30):
+                for number in range(100):  # Most faults show in the first run, and the rarest in one of ten.
                     with simulation(server, number) as brokers:
                         brokers.run_interleaved(400)
         finally:

@@ -52,7 +52,7 @@ class SuspendedLeader:
                 harness.advance(1)
 
     def _hold_back(self, statement: str, *parameters: Any) -> Any:
-        if "ticks" in statement:
+        if '"ticks"' in str(parameters):
             self._held_back = (statement, *parameters)
             raise StoreUnavailableError("stopped")
         return self._run(statement, *parameters)

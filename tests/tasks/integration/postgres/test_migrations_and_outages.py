@@ -5,10 +5,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import psycopg
 import pytest
 
-from fastcore_services.tasks.store.interface import Filter, StoreRules, StoreUnavailableError
+from fastcore_services.tasks.store.interface import Filter, StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.migrations import known_migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
@@ -41,20 +40,6 @@ def test_concurrent_first_starts_apply_each_migration_once(server: PostgresServe
     ]
     for store in stores:
         store.close()
-
-
-def test_schema_of_the_first_release_keeps_its_jobs_and_gets_the_rules_for_options(server: PostgresServer) -> None:
-    def open_store(rules: StoreRules, clock: Callable[[], int]) -> PostgresStore:
-        return PostgresStore(server.dsn, rules, schema="first", clock=clock)
-
-    harness = StoreHarness(open_store)
-    harness.push("a")
-    server.run("DROP TABLE first.option_rules; DELETE FROM first.task_migrations WHERE version > 1")
-    harness.restart()
-    assert harness.fetch_jids() == ["a"]
-    with pytest.raises(psycopg.DataError, match="arg_names must be an array"):
-        server.run("SELECT first.push(%s)", ['{"jid":"b","jobtype":"t","args":[],"custom":{"arg_names":"x"}}'])
-    harness.store.close()
 
 
 def test_database_schema_of_a_newer_version_is_refused(server: PostgresServer) -> None:

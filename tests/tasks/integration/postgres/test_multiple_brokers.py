@@ -301,7 +301,7 @@ def test_job_that_finishes_during_a_state_lookup_is_never_reported_as_unknown(br
 
     def run_and_acknowledge(statement: str, *parameters: Any) -> Any:
         rows = run(statement, *parameters)
-        if "fastcore.track" in statement:
+        if "fastcore.job_status" in statement:
             worker.ack("a")
         return rows
 

@@ -83,6 +83,7 @@ def test_every_column_of_the_postgres_store_is_filled_or_known_to_need_no_data(s
     PostgresStore(server.dsn).close()
     own_tables = ["brokers", "floors", "inbox", "inbox_seen", "leader", "task_migrations", "notification_channel"]
     own_tables += ["token_floors", "unpurged"]
+    own_tables += ["callbacks", "groups", "results", "retired_batches"]  # Only an upgrade from 0.1.0 needs these.
     columns = server.run(
         "SELECT table_name || '.' || column_name FROM information_schema.columns"
         " WHERE table_schema = 'fastcore' AND is_updatable = 'YES' AND table_name <> ALL (%s)",

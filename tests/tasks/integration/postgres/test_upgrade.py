@@ -98,6 +98,8 @@ def test_schema_with_batches_is_migrated_in_place_and_loses_no_job(server: Postg
     file = server.run(file_query)
     harness = open_postgres(server)
     assert server.run(file_query) == file  # The table has not been rewritten.
+    with pytest.raises(psycopg.DataError, match="arg_names must be an array"):
+        server.run("SELECT fastcore.push(%s)", ['{"jid":"b","jobtype":"t","args":[],"custom":{"arg_names":"x"}}'])
     check_no_job_is_lost(harness, {*JOBS, "in the inbox"})
 
 
