@@ -112,3 +112,33 @@ def test_sole_client_gets_its_reply_only_after_a_slow_sync_has_ended(error: Exce
         assert received.startswith(reply) and store.attempts == 1
     finally:
         executor.stop()
+
+
+def test_client_with_slow_requests_lets_the_others_go_first() -> None:
+    store = FakeStore()
+    executed = []
+
+    def execute(peer: FakeConnection, request: bytes, now: int) -> bytes:
+        executed.append(request)
+        store.now += 1000 if request == b"SLOW" else 0
+        return b"+OK"
+
+    def send(request: bytes, peer: FakeConnection) -> FakeConnection:
+        peer.requests = deque([request])
+        peer.replies = gevent.event.AsyncResult()
+        executor.on_requests(peer)
+        return peer
+
+    executor = InlineExecutor(store, mock.Mock(watches=Watches(), execute=execute), lambda: store.now)
+    executor.start()
+    try:
+        slow = send(b"SLOW", FakeConnection())
+        slow.replies.get(timeout=10)
+        store.try_sync = lambda timeout: False  # type: ignore[attr-defined]
+        send(b"SLOW", slow)
+        send(b"FAST", FakeConnection()).replies.get(timeout=10)
+        assert executed == [b"SLOW", b"FAST"]
+        store.now += 1000
+        assert slow.replies.get(timeout=10) == [b"+OK"]
+    finally:
+        executor.stop()

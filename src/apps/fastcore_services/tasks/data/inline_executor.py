@@ -22,6 +22,7 @@ from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import BATCH_HANDLERS, Dispatcher
+from fastcore_services.tasks.data.pacing import Pacer
 from fastcore_services.tasks.data.replies import DeferredReply, Reply, abridge, leases_in
 from fastcore_services.tasks.data.waiters import Waiter, WaiterRegistry
 from fastcore_services.tasks.store.interface import LocalStore, RejectedError, StoreUnavailableError
@@ -49,6 +50,7 @@ class InlineExecutor:
         self._dispatcher = dispatcher
         self._clock = clock
         self._waiters = WaiterRegistry(clock(), dispatcher.watches)
+        self._pacer = Pacer()
         self._checked_at = 0
         """Start time of the last loop iteration."""
         self._awake_at = time.monotonic()
@@ -159,8 +161,9 @@ class InlineExecutor:
         # `wakeup_seconds` is a Unix time. Only the last line converts it to a delay.
         wakeup_seconds = self._waiters.next_wakeup(job_due_ms, self._checked_at)
         tick_ms = None if self.failed else self._next_tick()
-        if tick_ms is not None:
-            wakeup_seconds = min(wakeup_seconds, tick_ms / 1000)
+        for due_ms in (tick_ms, self._pacer.resume_at):
+            if due_ms is not None:
+                wakeup_seconds = min(wakeup_seconds, due_ms / 1000)
         return min(max(0.0, wakeup_seconds - now / 1000), IDLE_SECONDS)
 
     def _check_for_stall(self, now: int) -> None:
@@ -180,12 +183,15 @@ class InlineExecutor:
         for client in self._disconnected:
             self._waiters.disconnect(client)
             self._ready.pop(client, None)
+            self._pacer.forget(client)
             if client.worker is not None and not self.failed:
                 self._disconnect_worker(client, client.worker, now)
         self._disconnected.clear()
         due = None if self.failed else self._next_tick()
         if due is not None and due <= now:
             self._tick(now)
+        if resumed := self._pacer.resume(now):
+            self._ready = dict.fromkeys(resumed) | self._ready
         while True:
             ready = self._ready
             self._ready = {}
@@ -244,7 +250,7 @@ class InlineExecutor:
 
         Stops after CLIENT_SLICE_MS, or when the next request must wait for the reply to an earlier one.
         """
-        began = 0  # When the first request outside a batch started, or 0 if none has yet.
+        first_began = 0  # When the first request outside a batch started, or 0 if none has yet.
         joined_batch: list[tuple[ClientConnection, bytes]] | None = None
         while client.requests and not client.busy and not client.ended:
             command, _, rest = client.requests[0].partition(b" ")
@@ -252,14 +258,19 @@ class InlineExecutor:
             # Batches run later. To keep the replies in order, only requests for the same batch may follow one.
             if joined_batch is not None and batch is not joined_batch:
                 return
-            request = client.requests.popleft()
             client.last_reply = b""
             if batch is None:
-                began = began or self._clock()
-                self._reply_or_block(client, self._execute(client, request, now), now)
-                if self._clock() - began >= CLIENT_SLICE_MS:
+                began = self._clock()
+                first_began = first_began or began
+                if self._pacer.pause(client, began):
+                    return
+                self._reply_or_block(client, self._execute(client, client.requests.popleft(), now), now)
+                ended = self._clock()
+                self._pacer.record(client, began, ended)
+                if ended - first_began >= CLIENT_SLICE_MS:
                     return
                 continue
+            client.requests.popleft()
             batch.append((client, rest))
             if command == FETCH:  # FETCH may block, so later requests must wait.
                 return
