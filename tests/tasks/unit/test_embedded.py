@@ -77,6 +77,14 @@ def test_large_job_is_written_once_and_leaves_no_records(disk: SimDisk) -> None:
     assert is_empty(harness)
 
 
+def test_history_shows_the_beginning_of_a_large_job(disk: SimDisk) -> None:
+    harness = StoreHarness(lambda rules, clock: EmbeddedStore(disk, rules, clock(), ballast=False))
+    harness.push("large", args=["x" * LARGE_BYTES], custom={"track": 60, "body": "y" * LARGE_BYTES})
+    harness.ack(harness.fetch_jid())
+    finished = harness.store.finished(harness.store.track("large", harness.now), harness.now, in_history=False)
+    assert finished is not None and finished.members.endswith("xxx") and finished.custom.endswith("yyy")
+
+
 def test_large_job_that_has_lost_part_of_its_payload_is_dead_lettered(disk: SimDisk) -> None:
     harness = StoreHarness(lambda rules, clock: EmbeddedStore(disk, rules, clock(), ballast=False))
     harness.push("large", args=["x" * LARGE_BYTES])

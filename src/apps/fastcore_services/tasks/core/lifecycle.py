@@ -110,6 +110,10 @@ class Lifecycle(ABC, Generic[S]):
     def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
         """Return the record that keeps `job` from using its id. The store may leave that check to the commit."""
 
+    def _trim(self, job: Job) -> Job:
+        """Return as much of `job` as the description of its end needs."""
+        return trimmed(job)
+
     # --- what a store commits ---
 
     @abstractmethod
@@ -441,7 +445,7 @@ class Lifecycle(ABC, Generic[S]):
         has_run = run_ms is not None or (stored.is_leased and outcome != "expired")
         started = stored.claimed if has_run else 0
         wid = stored.worker if has_run else ""
-        ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
+        ending = Ending(self._trim(job), outcome, self.now, started, wid, run_ms, stored.id)
         self.endings.append(ending)
         self.delete(stored)
         # The rest updates what is linked to the job, such as its workflow. A dead job did that when it died.

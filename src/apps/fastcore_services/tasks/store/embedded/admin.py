@@ -61,11 +61,9 @@ class AdminMixin(JobsMixin):
         pending = deque(jids)
         while pending:
             txn = self._begin(now)
-            size = 0
-            while pending and size < CHUNK_BYTES:
+            while pending and not txn.is_large:
                 stored = self._memory.load(pending.popleft())
                 if stored is not None:
-                    size += stored.job.size
                     change(txn, stored)
             txn.commit()
 
@@ -104,6 +102,10 @@ class AdminMixin(JobsMixin):
     def _find(self, jid: str) -> StoredJob | None:
         self._discard_purged([jid], self._now)
         return self._memory.load(jid)
+
+    def job(self, jid: str) -> Job | None:
+        self._discard_purged([jid], self._now)
+        return self._memory.find(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         """Return a page of the jobs in `state`. It can be short and still have a cursor, as its scan is bounded."""
@@ -261,7 +263,7 @@ class AdminMixin(JobsMixin):
             job = self._db.decode_job(last_key, record)
             if self._memory.is_purged(job):
                 purged.append(job.jid)
-            size += len(record) + sum(job.payload_sizes)
+            size += len(record)
             if size > CHUNK_BYTES:
                 break
         self._change_in_chunks(purged, Transaction.discard, now)
@@ -306,9 +308,7 @@ class AdminMixin(JobsMixin):
     def track(self, jid: str, now: int) -> Track:
         """Return the status of an id, which may belong to a job, a step or a workflow."""
         self._now = now
-        self._discard_purged([jid], now)
-        stub = self._memory.find_stub(jid)
-        stored = None if stub is None else self._memory.load(jid, stub)
+        stored = self._find(jid)
         packed = self._db.tracks.get(jid.encode())
         status = None if packed is None else Track.of_record(jid, decode_tracked(packed))
         if stored is not None:

@@ -239,13 +239,16 @@ class MemoryState:
         return None if packed is None else self.db.decode_job(key, packed)
 
     def load(self, jid: str, job: Job | None = None) -> StoredJob | None:
-        """Return a job with its state, or None if it does not exist. `job` is a copy that saves reading it."""
+        """Return a job with its state, or None if it does not exist. `job` is a copy that saves reading it.
+
+        Of a large job, only the stub is read.
+        """
+        job = job or self.find_stub(jid)
         lease = self.leases.get(jid)
         if lease is not None:
-            job = job or self.job(jid)
+            job = job or self.job(jid)  # This raises, because a leased job must exist.
             state = CANCELLED if lease.cancelled else LEASED
             return StoredJob(job, state, job.run_at, lease.token, lease.worker, lease.claimed)
-        job = job or self.find(jid)
         if job is None:
             return None
         if job.died:

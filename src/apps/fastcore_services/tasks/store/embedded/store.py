@@ -42,7 +42,6 @@ from fastcore_services.tasks.store.interface import (
     StoreRules,
     StoreUnavailableError,
 )
-from fastcore_services.tasks.store.jobs import CHUNK_BYTES
 from fastcore_services.tasks.store.push import PushMixin, split_array
 from fastcore_services.tasks.store.schedules import SchedulesMixin
 from fastcore_services.tasks.store.trace_log import TRACE_MARKER, log_enqueued_texts, log_pushed
@@ -371,16 +370,14 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         """Record the outcomes, in as many transactions as the jobs' sizes require. Return each report's errors."""
         memory = self._memory
         txn = self._begin(now)
-        size = 0
         refusals: list[dict[str, RejectedError]] = [{} for _ in reports]
         for (worker, report), refused in zip(reports, refusals, strict=True):
             if worker is not None:
                 worker.seen = now
             for outcome in report.outcomes():
-                if size > CHUNK_BYTES:
+                if txn.is_large:
                     txn.commit()
                     txn = self._begin(now)
-                    size = 0
                 jid = outcome.jid
                 # The cached copy may be trimmed. That suffices for a success, but other outcomes store the job again.
                 cached = memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None
@@ -388,8 +385,6 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 # The job has already ended, so this outcome is a repetition and not an error.
                 if stored is None or jid in txn.ended_leases:
                     continue
-                if cached is None:
-                    size += stored.job.size
                 if error := txn.report(stored, worker, outcome):
                     refused[jid] = error
         txn.commit()
@@ -555,9 +550,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._memory.lease_expiries.move(jid, run_at=lease.until)
 
     def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
-        stored = self._memory.load(jid, self._memory.find_stub(jid))
         batch = self._db.store.write_batch()
-        self._db.put_job(batch, add_checkpoint(stored, token, checkpoint))
+        self._db.put_job(batch, add_checkpoint(self._memory.load(jid), token, checkpoint))
         self._db.write(batch, urgent=True)  # The step has had its effect, so it may use the reserve of a full disk.
         self._memory.leased_jobs.pop(jid, None)
         return jid in self._memory.leases

@@ -7,6 +7,7 @@ from functools import cached_property
 import msgspec
 
 from fastcore_client._shared.retry_backoff import Random
+from fastcore_client.job import NoticeEnding
 from fastcore_services.tasks.core import duplicates, limits
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.finished import DetailsBudget, Tracked
@@ -19,6 +20,7 @@ from fastcore_services.tasks.store.embedded.database import (
     encode,
     encode_schedule,
 )
+from fastcore_services.tasks.store.embedded.payloads import is_stub
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, LimitState
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords, decode_workflow
@@ -54,6 +56,8 @@ class Transaction(Lifecycle[StoredJob]):
         """The change in the number of dead jobs."""
         self._pushed: list[str] = []
         """The queue of each new job."""
+        self._loaded_bytes = 0
+        """The size of the jobs whose state has changed, which stay in memory until the commit."""
         self._cancelled_leases: list[Lease] = []
         self._workflows: WorkflowChanges | None = None
 
@@ -62,6 +66,11 @@ class Transaction(Lifecycle[StoredJob]):
         # Descriptions are about as large as their jobs, and would use up the reserve that lets workers drain the queue.
         return DetailsBudget(0) if self._memory.db.is_full(self.now) else DetailsBudget()
 
+    @property
+    def is_large(self) -> bool:
+        """Whether the transaction should be committed before it changes further jobs."""
+        return self._batch.bytes > CHUNK_BYTES or self._loaded_bytes > CHUNK_BYTES
+
     def load(self, jids: list[str]) -> dict[str, StoredJob]:
         found = {}
         for jid in jids:
@@ -69,6 +78,9 @@ class Transaction(Lifecycle[StoredJob]):
             if stored is not None:
                 found[jid] = stored
         return found
+
+    def _trim(self, job: Job) -> Job:
+        return super()._trim(self._db.payloads.preview(job) if is_stub(job) else job)
 
     # --- enqueueing ---
 
@@ -112,11 +124,15 @@ class Transaction(Lifecycle[StoredJob]):
         else:
             self.admit(job, forced=True)
 
+    def _enqueue_notice(self, job: Job, ending: NoticeEnding) -> None:
+        if is_stub(job):  # The notice contains the complete job.
+            self._db.payloads.attach(job)
+        super()._enqueue_notice(job, ending)
+
     def push_scheduled(self) -> None:
         """Enqueue the periodic jobs that are due, and advance their schedules in the same transaction."""
-        size = 0
         for schedule in self._memory.schedules.values():
-            if size > CHUNK_BYTES:
+            if self.is_large:
                 break
             if schedule.paused:
                 continue
@@ -126,10 +142,8 @@ class Transaction(Lifecycle[StoredJob]):
             last = ticks[-1]
             runs = schedule.to_enqueue(ticks, self.now)
             for tick in runs:
-                job = schedule.build_run(tick, self.now)
-                self.enqueue_own(job)
-                size += job.size
-                if size > CHUNK_BYTES and tick != runs[-1]:  # The later runs stay due.
+                self.enqueue_own(schedule.build_run(tick, self.now))
+                if self.is_large and tick != runs[-1]:  # The later runs stay due.
                     last = tick
                     break
             advanced = msgspec.structs.replace(schedule, last=last)
@@ -211,6 +225,7 @@ class Transaction(Lifecycle[StoredJob]):
     def _leave_state(self, stored: StoredJob) -> bytes:
         """Take a job out of the leases, the dead set or the waiting jobs, and return its key."""
         key = stored.job.jid.encode()
+        self._loaded_bytes += len(stored.job.members) + len(stored.job.custom)
         lease = self._memory.leases.get(stored.job.jid)
         if lease is not None:
             self._batch.delete(key, keyspace=self._db.leases)
