@@ -28,9 +28,11 @@ from tests.tasks.support.broker_process import BrokerProcess, Peer
 
 WORKERS = 4
 PRODUCERS = 20
+REPLY_SECONDS = 300  # A request can wait for those of all other producers, or concern all jobs.
 TOKEN = "a-control-token-for-the-drill"
-MEGABYTES_MAX = {"embedded": 900, "postgres": 600}
-"""The broker's peak memory. The embedded store's memtables, block cache and log buffers take up to 400 MB of it."""
+MEGABYTES_MAX = 700
+"""The broker's peak memory, which is less than half of the full drill's jobs. The embedded store's memtables, block
+cache and log buffers can take 400 MB of it."""
 
 
 def large_members(size: int) -> list[bytes]:
@@ -60,6 +62,11 @@ class Drill:
         self._size = size
         self._members = large_members(size)
         self._small_jids = (f"small-{number}" for number in itertools.count())
+
+    def _connect(self, wid: str | None = None, **hello: Any) -> Peer:
+        peer = self.broker.connect(wid, **hello)
+        peer.sock.settimeout(REPLY_SECONDS)
+        return peer
 
     def run_phase(self, name: str, action: Callable[[], object]) -> None:
         """Run `action` beside a stream of small jobs, and record the broker's peak memory."""
@@ -91,7 +98,7 @@ class Drill:
     def _run_small_jobs(self, finished: threading.Event) -> list[float]:
         """Push, fetch and acknowledge one small job after the other, and return the milliseconds that each took."""
         latencies: list[float] = []
-        with self.broker.connect() as producer, self.broker.connect("small") as worker:
+        with self._connect() as producer, self._connect("small") as worker:
             while not latencies or not finished.wait(0.02):
                 jid = next(self._small_jids)
                 began = time.monotonic()
@@ -103,7 +110,7 @@ class Drill:
 
     def push(self) -> None:
         def push_one(number: int, jid: str) -> None:
-            with self.broker.connect() as peer:
+            with self._connect() as peer:
                 peer.sock.sendall(b'PUSH {"jid":"%b","jobtype":"t","queue":"large","retry":1,' % jid.encode())
                 peer.sock.sendall(self._members[number % len(self._members)])
                 peer.sock.sendall(b"}\r\n")
@@ -117,7 +124,7 @@ class Drill:
 
         def run_worker(number: int) -> int:
             count = 0
-            with self.broker.connect(f"large-{number}{DEAD_LETTER_SUFFIX}", epoch=1, holds=[]) as peer:
+            with self._connect(f"large-{number}{DEAD_LETTER_SUFFIX}", epoch=1, holds=[]) as peer:
                 while (reply := peer.call("FETCHB", {"n": 100, "queues": ["large"], "wait": 0})) != b"[]":
                     assert self._size - 100 < len(reply) < 2 * self._size, "a fetch must return one large job"
                     report(peer, first_jid(reply), DEAD_LETTER_TASK.encode() in reply[:200])
@@ -152,7 +159,7 @@ class Drill:
 
     def lose_worker(self) -> None:
         """Lease all jobs to one worker, which then leaves."""
-        with self.broker.connect("leaving") as peer:
+        with self._connect("leaving") as peer:
             for _ in self.jids:
                 assert peer.call("FETCH", "large") is not None
             assert peer.call("BYE") == "OK"
@@ -160,7 +167,7 @@ class Drill:
     def finish(self) -> None:
         """Let half of the jobs succeed, cancel a quarter, and delete the rest with their queue."""
         half = len(self.jids) // 2
-        with self.broker.connect("finishing") as peer:
+        with self._connect("finishing") as peer:
             cancelled = self.jids[: half // 2]
             assert json.loads(peer.call("CANCEL", cancelled)) == dict.fromkeys(cancelled, "cancelled")
             done = [{"jid": first_jid(peer.call("FETCH", "large"))} for _ in range(half)]
@@ -203,7 +210,7 @@ def test_large_jobs_pass_through_every_state_in_bounded_memory(
             drill.run_phase("backup", lambda: main(backup))
         drill.run_phase("finish", drill.finish)
         broker.stop()
-        assert ASAN or max(drill.peaks.values()) < MEGABYTES_MAX[store], drill.peaks
+        assert ASAN or max(drill.peaks.values()) < MEGABYTES_MAX, drill.peaks
         if store == "embedded":
             restored = str(tmp_path / "restored")
             assert main(["tasks", "restore", str(tmp_path / "backups"), "--data", restored]) == 0

@@ -257,6 +257,7 @@ class _ReadByWorkers(Struct):
     custom: Any = None
 
 
+_NULL = Raw(b"null")
 _WIRE_JOB = msgspec.json.Decoder(_WireJob)
 _READ_BY_WORKERS = msgspec.json.Decoder(_ReadByWorkers)
 _CUSTOM = msgspec.json.Decoder(Custom)
@@ -313,7 +314,7 @@ def _build_job(wire: _WireJob, text: bytes, now: int, is_notice: bool = False) -
         # The decoder has limited the number of characters. Only non-ASCII text can have more bytes than that.
         if not name.isprintable() or (not name.isascii() and len(name.encode()) > NAME_MAX):
             raise InvalidJobError(f"jid, jobtype and queue must each be printable text of at most {NAME_MAX} bytes")
-    if memoryview(wire.args)[:1] != b"[":
+    if memoryview(wire.args)[0] != ord("["):
         raise InvalidJobError("the job's arguments (`$.args`) must be a JSON array")
     priority = DEFAULT_PRIORITY
     if type(wire.priority) is int:
@@ -337,7 +338,7 @@ def _build_job(wire: _WireJob, text: bytes, now: int, is_notice: bool = False) -
         job.reserve = int(min(max(wire.reserve_for, shortest), longest))
     if wire.created_at:
         job.created = _parse_time(wire.created_at, "created_at")
-    if wire.custom is not UNSET and memoryview(wire.custom) != b"null":
+    if wire.custom is not UNSET and wire.custom != _NULL:
         _read_custom(job, wire, wire.custom)
     # `job.members` must not contain `custom` or the fields that the broker sets. If the producer has sent none of them,
     # its text is kept without being encoded again.

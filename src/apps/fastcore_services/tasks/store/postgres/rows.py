@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, LiteralString, cast
+from typing import Any, LiteralString
 
 import msgspec
 
@@ -20,7 +20,6 @@ encode_job = msgspec.msgpack.Encoder().encode
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 _SMALL_COLUMNS = COLUMNS.replace(" job,", " CASE WHEN octet_length(job) <= %s THEN job END,")
 _JOB_COLUMN = COLUMNS.split(", ").index("job")
-_CHUNK_BYTES = cast(LiteralString, str(CHUNK_BYTES))
 LARGE_JOBS_MAX = 2
 """The number of large jobs whose state is changed at once. Each needs several copies, and a pooled connection."""
 
@@ -88,7 +87,7 @@ def select_chunk(
     """
     rows = db.run(
         "SELECT * FROM (SELECT *, sum(octet_length(job)) OVER (ROWS UNBOUNDED PRECEDING) AS total"  # noqa: S608
-        " FROM (" + query + ") found) summed WHERE total - octet_length(job) < " + _CHUNK_BYTES,
+        f" FROM ({query}) found) summed WHERE total - octet_length(job) < {CHUNK_BYTES}",
         parameters,
     )
     is_full = bool(rows) and rows[-1][-1] >= CHUNK_BYTES
