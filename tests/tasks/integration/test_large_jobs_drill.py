@@ -30,9 +30,9 @@ WORKERS = 4
 PRODUCERS = 20
 REPLY_SECONDS = 300  # A request can wait for those of all other producers, or concern all jobs.
 TOKEN = "a-control-token-for-the-drill"
-MEGABYTES_MAX = 700
-"""The broker's peak memory, which is less than half of the full drill's jobs. The embedded store's memtables, block
-cache and log buffers can take 400 MB of it."""
+MEGABYTES_MAX = 1000
+"""The broker's peak memory, which is less than one copy of the full drill's jobs. The embedded store's memtables and
+caches can take 400 MB of it, and each connection to PostgreSQL keeps the buffers of its largest statement."""
 
 
 def large_members(size: int) -> list[bytes]:
