@@ -4,7 +4,7 @@ import contextlib
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 import kombu
 from amqp.protocol import queue_declare_ok_t
@@ -51,6 +51,13 @@ def _raising_kombu_errors() -> Iterator[None]:
         yield
     except TasksError as error:
         raise OperationalError(str(error)) from error
+
+
+class RedisStandIn(NamedTuple):
+    """Has the one command that status pages and system checks, such as pretalx's, send through Redis's channel."""
+
+    llen: Callable[[str], int]
+    """Returns the number of ready jobs in a queue."""
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -168,6 +175,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if (arguments or {}).get("x-max-priority") and not is_for_redis:
             self.connection.rabbitmq_priority_queues.add(queue)
         return queue_declare_ok_t(queue, self._count_ready(queue) if passive else 0, 0)
+
+    @property
+    def client(self) -> RedisStandIn:
+        """What applications that were written for Redis use to read the length of a queue."""
+        return RedisStandIn(llen=self._count_ready)
 
     def _count_ready(self, queue: str) -> int:
         with _raising_kombu_errors():

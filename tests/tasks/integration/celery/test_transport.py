@@ -90,6 +90,13 @@ def test_what_cannot_work_is_refused_with_an_alternative(
         use(app)
 
 
+def test_status_page_reads_the_length_of_a_queue_as_from_redis(bridge: Bridge) -> None:
+    send(bridge.url, task_default_queue="measured")
+    with Celery(broker=bridge.url).broker_connection() as connection:
+        client = connection.channel().client
+        assert [client.llen("measured"), client.llen("unused")] == [1, 0]
+
+
 def test_events_are_dropped(bridge: Bridge) -> None:
     assert send(bridge.url, task_send_sent_event=True)
 
