@@ -1,8 +1,13 @@
-"""The bridge's refusals."""
+"""The bridge's errors."""
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import OperationalError
+
+from fastcore_client.errors import TasksError
 
 USE_OUR_WORKER = (
     "Celery's own worker and other consumers, such as Flower, cannot read from a fastcore:// broker; run "
@@ -12,6 +17,15 @@ USE_ANOTHER_BACKEND = (
     "set result_backend to a store of results, such as django-db, or a redis:// URL of Redis or of `fastcore kv`"
 )
 NO_RPC_BACKEND = f"the result backend rpc:// does not work with a fastcore:// broker; {USE_ANOTHER_BACKEND}"
+
+
+@contextlib.contextmanager
+def raising_kombu_errors() -> Iterator[None]:
+    """Raise the error that Celery's callers expect. kombu does not retry it, which could send a task twice."""
+    try:
+        yield
+    except TasksError as error:
+        raise OperationalError(str(error)) from error
 
 
 class UnsupportedError(ImproperlyConfigured):  # type: ignore[misc]

@@ -1,10 +1,9 @@
 """The kombu transport for `fastcore://` URLs. It sends tasks and answers remote commands, but consumes no tasks."""
 
-import contextlib
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
-from typing import Any, ClassVar, NamedTuple
+from collections.abc import Callable
+from typing import Any, ClassVar
 
 import kombu
 from amqp.protocol import queue_declare_ok_t
@@ -17,11 +16,11 @@ from fastcore_client._shared.broker_address import PORT
 from fastcore_client._shared.urls import mask_url
 from fastcore_client.celery import remote_control
 from fastcore_client.celery.brokers import calling_app, client_of
-from fastcore_client.celery.errors import NO_RPC_BACKEND, USE_OUR_WORKER, UnsupportedError
+from fastcore_client.celery.errors import NO_RPC_BACKEND, USE_OUR_WORKER, UnsupportedError, raising_kombu_errors
 from fastcore_client.celery.messages import OutgoingMessage
 from fastcore_client.celery.publishing import publish
+from fastcore_client.celery.queue_gauges import QueueGauges
 from fastcore_client.client import Client
-from fastcore_client.commands import from_json
 from fastcore_client.context import running
 from fastcore_client.errors import TasksError, UnavailableError
 
@@ -44,28 +43,13 @@ class BrokerUnreachableError(OperationalError):  # type: ignore[misc]
     """No connection could be opened. kombu may try again, because nothing has been sent."""
 
 
-@contextlib.contextmanager
-def _raising_kombu_errors() -> Iterator[None]:
-    """Raise the error that Celery's callers expect. kombu does not retry it, which could send a task twice."""
-    try:
-        yield
-    except TasksError as error:
-        raise OperationalError(str(error)) from error
-
-
-class RedisStandIn(NamedTuple):
-    """Has the one command that status pages and system checks, such as pretalx's, send through Redis's channel."""
-
-    llen: Callable[[str], int]
-    """Returns the number of ready jobs in a queue."""
-
-
 class Channel(virtual.Channel):  # type: ignore[misc]
     """Uses the base class only to declare and look up bindings, which exist in this process alone."""
 
     def __init__(self, connection: "Transport", **options: Any):
         super().__init__(connection, **options)
         self._broker = connection.broker
+        self.client = QueueGauges(self._broker)
         self._on_reply: Callable[[Any], None] | None = None
 
     # --- sending ---
@@ -89,7 +73,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         outgoing = OutgoingMessage(
             message["body"], message["content-type"], message["content-encoding"], message["headers"], properties
         )
-        with _raising_kombu_errors():
+        with raising_kombu_errors():
             for queue in self._route(exchange, routing_key):
                 publish(self._broker, outgoing, queue, self._priority_offset(queue, properties))
 
@@ -128,7 +112,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         """Execute a remote command, and keep its replies for `drain_events`. They use the request's serializer."""
         content_type = message["content-type"]
         request = serialization.loads(message["body"], content_type, message["content-encoding"], [content_type])
-        with _raising_kombu_errors():
+        with raising_kombu_errors():
             replies = remote_control.execute(self._broker, request)
         if not request.get("reply_to"):
             return
@@ -174,24 +158,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         is_for_redis = any(name in transport_options for name in REDIS_PRIORITY_OPTIONS)
         if (arguments or {}).get("x-max-priority") and not is_for_redis:
             self.connection.rabbitmq_priority_queues.add(queue)
-        return queue_declare_ok_t(queue, self._count_ready(queue) if passive else 0, 0)
-
-    @property
-    def client(self) -> RedisStandIn:
-        """What applications that were written for Redis use to read the length of a queue."""
-        return RedisStandIn(llen=self._count_ready)
-
-    def _count_ready(self, queue: str) -> int:
-        with _raising_kombu_errors():
-            info = from_json(self._broker.call("INFO") or b"")
-        return int(info["faktory"]["queues"].get(queue, 0))
+        return queue_declare_ok_t(queue, self.client.llen(queue) if passive else 0, 0)
 
     def queue_purge(self, queue: str, **_: Any) -> int:
         """Delete a queue's waiting jobs, and return how many were ready."""
         if queue.split() != [queue] or queue == "*":  # The command would take these for other queues.
             raise UnsupportedError(f"the queue {queue!r} cannot be purged through Celery; use the web console")
-        count = self._count_ready(queue)
-        with _raising_kombu_errors():
+        count = self.client.llen(queue)
+        with raising_kombu_errors():
             self._broker.call("QUEUE", b"REMOVE " + queue.encode())
         return count
 

@@ -1,8 +1,10 @@
 """How the kombu transport connects, and how it refuses what cannot work."""
 
+import json
 import ssl
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +17,7 @@ from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from tests.support.ports import free_ports
-from tests.support.waiting import SECONDS
+from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.broker_process import BrokerProcess
 from tests.tasks.support.celery.bridge import Bridge
 
@@ -95,6 +97,8 @@ def test_status_page_reads_the_length_of_a_queue_as_from_redis(bridge: Bridge) -
     with Celery(broker=bridge.url).broker_connection() as connection:
         client = connection.channel().client
         assert [client.llen("measured"), client.llen("unused")] == [1, 0]
+        oldest = eventually(lambda: client.lindex("measured", -1))
+        assert json.loads(oldest)["created"] <= time.time() and client.lindex("unused", -1) is None
 
 
 def test_events_are_dropped(bridge: Bridge) -> None:
