@@ -27,9 +27,10 @@ from fastcore.lsm cimport (
 )
 from fastcore.wal cimport fc_slice
 
-from fastcore_client.job import LARGE_BYTES
+import fastcore_client.job
 
-cdef Py_ssize_t JOB_BYTES_MAX = LARGE_BYTES  # A larger job is stored in two parts; see `payloads.py`.
+# A larger job is stored in two parts; see `payloads.py`.
+cdef Py_ssize_t JOB_BYTES_MAX = fastcore_client.job.LARGE_BYTES
 
 
 cdef extern from "fc/proto/json.h" nogil:
