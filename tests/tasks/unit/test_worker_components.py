@@ -40,7 +40,8 @@ def read(*args: str) -> Settings:
 class TestFlags:
     def test_default_is_one_process_per_cpu(self) -> None:
         cpus = available_cpus().usable
-        assert read().groups == (GroupConfig(pool="processes", slots=1, min_children=cpus, max_children=cpus),)
+        group = GroupConfig(pool="processes", slots=1, min_children=cpus, max_children=cpus, has_default_size=True)
+        assert read().groups == (group,)
 
     def test_queues_configured_for_threads_or_asyncio_get_their_own_worker_processes(self) -> None:
         args = ["--queue", "urgent", "--queue", "default", "--queue", "mail,post=threads:16", "--queue", "web=asyncio"]
