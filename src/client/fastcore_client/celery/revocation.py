@@ -29,25 +29,33 @@ REMEMBERED_SECONDS = 30 * 86_400
 REVOKED_STEP = "revoked in Celery"
 """The checkpoint that keeps a job that was leased at its revocation from starting again."""
 TASKS_PER_REQUEST = 500
+STATES_STORED_FIRST = 20
 ATTEMPTS = 3
 
 
 def revoke(client: Commands, task_ids: Sequence[Any], terminate: bool) -> None:
     """Keep tasks from starting or being retried. With `terminate`, also interrupt those that run."""
+    # A worker's report also stores the task's name and arguments, so it should be the last write. But the tasks
+    # could start while a great many states are being stored.
+    _store_states(client, task_ids[:STATES_STORED_FIRST], terminate)
     for start in range(0, len(task_ids), TASKS_PER_REQUEST):
         _revoke_ids(client, task_ids[start : start + TASKS_PER_REQUEST])
-    # The task's id is the beginning of the id of each of its jobs.
+    if terminate:
+        leased = _leased_jobs(client)
+        for task_id in task_ids:
+            if jids := leased.get(messages.first_job_id(task_id)):
+                client.cancel(*jids)
+    _store_states(client, task_ids[STATES_STORED_FIRST:], terminate)
+
+
+def _leased_jobs(client: Commands) -> dict[str, list[str]]:
+    """Return the ids of the leased jobs by the id of their task's first job, with which each of them begins."""
     leased: dict[str, list[str]] = {}
     for process in list_processes(client):
         for jid in process.jobs:
             for first_id in (jid, jid.rpartition(messages.ID_SEPARATOR)[0]):
                 leased.setdefault(first_id, []).append(jid)
-    for task_id in task_ids:
-        jids = leased.get(messages.first_job_id(task_id), [])
-        if jids and terminate:
-            client.cancel(*jids)
-        if terminate or not jids:
-            _store_state(task_id)
+    return leased
 
 
 def _revoke_ids(client: Commands, task_ids: Sequence[Any]) -> None:
@@ -76,6 +84,14 @@ def _mark_leased(client: Commands, jid: str) -> bool:
 
 def _marker_id(task_id: object) -> str:
     return f"{messages.first_job_id(task_id)}{messages.ID_SEPARATOR}revoked"
+
+
+def _store_states(client: Commands, task_ids: Sequence[Any], terminate: bool) -> None:
+    """Store the state REVOKED for the tasks, except those that run and may finish."""
+    spared = _leased_jobs(client) if task_ids and not terminate else {}
+    for task_id in task_ids:
+        if messages.first_job_id(task_id) not in spared:
+            _store_state(task_id)
 
 
 def _store_state(task_id: Any) -> None:

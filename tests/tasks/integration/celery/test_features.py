@@ -132,6 +132,21 @@ def test_revocation_is_stored_while_no_slot_is_free(bridge: Bridge) -> None:
     assert bridge.events("revoked") == []
 
 
+def test_sender_does_not_overwrite_the_fuller_record_of_a_revocation(
+    bridge: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task_id = bridge.send("echo", 1, countdown=3600)
+    states_at_write = []
+    monkeypatch.setattr(
+        bridge.app.backend, "mark_as_revoked", lambda *_: states_at_write.append(job_state(bridge, task_id))
+    )
+    monkeypatch.setattr(bridge.app.backend, "get_state", lambda _: "PENDING")
+    state_before = job_state(bridge, task_id)
+    bridge.app.control.revoke(task_id)
+    assert states_at_write == [state_before]  # So no worker has had the broker's notice yet.
+    assert bridge.events(task_id, "task_revoked") == [["task_revoked", False]]
+
+
 def test_task_that_is_revoked_while_it_runs_is_not_redelivered(bridge: Bridge) -> None:
     task_id = bridge.send("hold", "never")
     [(_, pid)] = bridge.events(task_id, "started")
