@@ -128,8 +128,11 @@ def scenario_hooks_and_signals():
     results = {name: tasks.audited.delay(name) for name in ("succeed", "fail", "ignore", "retry")}
     seen = {name: events(result, 2 if name == "retry" else 1) for name, result in results.items()}
     journal.until(lambda: results["retry"].ready() and results["ignore"].state == "SKIPPED")
-    rejected = tasks.audited.delay("reject")
-    return [seen, results["ignore"].info, journal.until(rejected.failed), get(results["retry"])]
+    return [seen, results["ignore"].info, get(results["retry"])]
+
+
+def scenario_rejected_task_fails():
+    return journal.until(tasks.audited.delay("reject").failed)
 
 
 def scenario_worker_signals():
@@ -200,7 +203,8 @@ def scenario_canvas():
     ]
     return [
         [get(steps), get(steps.parent), get(steps.parent.parent), get(AsyncResult(steps.id))],
-        [get(members), members.completed_count(), members.successful(), get(GroupResult.restore(members.id))],
+        [get(members), members.completed_count(), members.successful()],
+        [member.result for member in GroupResult.restore(members.id).results],
         [get(result) for result in workflows],
         [
             add.s(1, 2)(),

@@ -1,7 +1,11 @@
 from celery import Task
-from celery.contrib.django.task import DjangoTask
 
 from shop.journal import record
+
+try:
+    from celery.contrib.django.task import DjangoTask
+except ImportError:  # It is new in Celery 5.4.
+    DjangoTask = Task
 
 
 class ProjectTask(DjangoTask):

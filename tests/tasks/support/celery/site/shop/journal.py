@@ -17,8 +17,8 @@ def read(subject):
     return [event for name, *event in map(json.loads, lines) if name == subject]
 
 
-def until(check):
-    deadline = time.monotonic() + 30
+def until(check, seconds=30):
+    deadline = time.monotonic() + seconds
     while not (value := check()):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.02)
