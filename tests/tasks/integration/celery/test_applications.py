@@ -1,20 +1,19 @@
-"""Published applications, each with its own pins, behave the same on Celery and, with rewritten imports, on fastcore."""
+"""Published applications, each with its own pins, behave the same on Celery with Redis and on the bridge.
 
-import fcntl
+Both runs use the same installed files and settings. Only the broker's URL and the worker's command differ.
+"""
+
 import json
-import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
-from tests.support import conda
 from tests.support.installation import build_environ
 from tests.support.processes import ROOT
-from tests.tasks.support.celery.deployment import QUEUES, Deployment, port_imports
+from tests.tasks.support.celery.deployment import QUEUES, Deployment
+from tests.tasks.support.celery.environments import Environment
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]  # The first run installs and migrates each application.
 
@@ -22,92 +21,67 @@ FLOWS = ROOT / "tests/tasks/support/celery/applications"
 
 
 class Application(NamedTuple):
-    name: str
-    requirements: list[str]
-    python: str | None
-    """The version that it needs, unless ours will do."""
+    environment: Environment
     app: str
     queues: str
     tasks: int
+    has_beat: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.environment.name
 
 
 APPLICATIONS = [
-    Application("pretalx", ["pretalx==2026.2.1"], "3.13", "pretalx.celery_app", "celery", 15),
+    Application(Environment("pretalx", ("pretalx==2026.2.1",), python="3.13"), "pretalx.celery_app", "celery", 15),
     Application(
-        "squad",
-        ["squad==1.98", "redis"],
-        None,
+        Environment("squad", ("squad==1.98", "redis", "setuptools<81")),
         "squad",
         "celery core_notification core_postprocess core_quick core_reporting ci_fetch ci_poll ci_quick",
         21,
     ),
+    Application(
+        Environment("allianceauth", ("allianceauth==5.5.0",), without=("mysqlclient", "slixmpp")),
+        "allianceauth.project_template.project_name",
+        "celery",
+        20,
+        has_beat=True,
+    ),
 ]
 
 
-def run(python: Path | str, *arguments: str, cwd: Path | None = None, **variables: str) -> str:
-    result = subprocess.run([python, *arguments], cwd=cwd, env=build_environ(**variables), capture_output=True)
-    assert result.returncode == 0, (result.stdout + result.stderr).decode()
-    return result.stdout.decode()
+def deploy(application: Application, queue: str, directory: Path) -> Deployment:
+    shutil.copytree(FLOWS, directory)
+    deployment = Deployment(queue, directory, application.environment.install())
+    settings = f"{application.name}_settings"
+    deployment.environment = build_environ(**deployment.variables, DJANGO_SETTINGS_MODULE=settings)
+    return deployment
 
 
-def install(application: Application) -> Path:
-    """Return a directory under build/ that has the application's environment, and its migrated database."""
-    cache = ROOT / "build/pypi/applications" / application.requirements[0]
-    cache.parent.mkdir(parents=True, exist_ok=True)
-    with (cache.parent / "install.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (cache / "complete").exists():
-            shutil.rmtree(cache, ignore_errors=True)
-            shutil.copytree(FLOWS, cache)
-            version = application.python
-            base = conda.install("python", version) if version else sys.executable
-            run(base, "-m", "venv", str(cache / "venv"))
-            python = cache / "venv/bin/python"
-            run(python, "-m", "pip", "install", "-q", "--no-compile", *application.requirements)
-            settings = f"--settings={application.name}_settings"
-            run(python, "-m", "django", "migrate", "--skip-checks", settings, cwd=cache, BROKER_URL="redis://unused")
-            (cache / "complete").touch()
-    return cache
+def migrated_database(application: Application, directory: Path) -> Path:
+    """Return the application's new database. Migrating is slow, so it is kept with the environment."""
+    application.environment.install()
+    database = application.environment.directory / "db.sqlite3"
+    if not database.exists():
+        with deploy(application, "celery", directory) as deployment:
+            deployment.finish(deployment.start("-m", "django", "migrate"), 600)
+        shutil.move(directory / "db.sqlite3", database)
+    return database
 
 
-def port(cache: Path, directory: Path, package: str) -> Path:
-    """Copy the environment, install the client in place of Celery, rewrite the imports, and return its Python."""
-    # Hard links are safe, because pip and sed replace files instead of writing to them.
-    copy = os.link if cache.stat().st_dev == directory.stat().st_dev else shutil.copy2
-    python = shutil.copytree(cache / "venv", directory / "venv", symlinks=True, copy_function=copy) / "bin/python"
-    before = set(run(python, "-m", "pip", "list", "--format=freeze").split())
-    run(python, "-m", "pip", "install", "-q", "--no-compile", str(ROOT / "src/client"))
-    after = set(run(python, "-m", "pip", "list", "--format=freeze").split())
-    assert before < after
-    assert {line.partition("==")[0].replace("_", "-") for line in after - before} <= {
-        "fastcore-client",
-        "cronsim",
-        "msgspec",
-    }
-    run(python, "-m", "pip", "uninstall", "-qy", "celery", "kombu")
-    (installed,) = directory.glob(f"venv/lib/*/site-packages/{package}")
-    port_imports(installed)
-    return python
-
-
-def observe(application: Application, cache: Path, queue: str, directory: Path) -> dict[str, Any]:
-    site = shutil.copytree(FLOWS, directory / queue)
-    shutil.copy(cache / "db.sqlite3", site)
-    python = cache / "venv/bin/python"
-    if queue == "fastcore":
-        python = port(cache, directory, application.name)
-        port_imports(site)
-    with Deployment(queue, site, str(python)) as deployment:
-        settings = f"{application.name}_settings"
-        deployment.environment = build_environ(BROKER_URL=deployment.url, DJANGO_SETTINGS_MODULE=settings)
+def observe(application: Application, queue: str, database: Path, directory: Path) -> dict[str, Any]:
+    with deploy(application, queue, directory) as deployment:
+        shutil.copy(database, directory)
         deployment.start_worker(application.app, application.queues.split(), 2)
+        if application.has_beat:
+            deployment.start_beat(application.app)
         deployment.finish(deployment.start(f"{application.name}_flows.py"), 300)
-    return json.loads((site / "observed.json").read_text())
+    return dict(json.loads((directory / "observed.json").read_text()))
 
 
 @pytest.mark.parametrize("application", APPLICATIONS, ids=lambda application: application.name)
 def test_application_has_the_same_tasks_and_results_as_on_celery(application: Application, tmp_path: Path) -> None:
-    cache = install(application)
-    on_celery, on_fastcore = (observe(application, cache, queue, tmp_path) for queue in QUEUES)
-    assert len(on_celery["tasks"]) == application.tasks
+    database = migrated_database(application, tmp_path / "migration")
+    on_celery, on_fastcore = (observe(application, queue, database, tmp_path / queue) for queue in QUEUES)
     assert on_fastcore == on_celery
+    assert len(on_celery["tasks"]) == application.tasks

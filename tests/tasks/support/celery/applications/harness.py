@@ -7,6 +7,7 @@ from pathlib import Path
 
 from celery.signals import worker_ready
 from django.core.mail.backends.base import BaseEmailBackend
+from django.core.management import call_command
 from django.db.backends.signals import connection_created
 
 OUTBOX = Path("outbox")
@@ -27,10 +28,15 @@ connection_created.connect(lock_at_begin)
 
 
 class Outbox(BaseEmailBackend):
-    """Records messages in a file. The server is busy for the first message to an address that starts with "busy"."""
+    """Records messages in a file.
+
+    The server is busy for the first message to an address that starts with "busy", and knows none with "unknown".
+    """
 
     def send_messages(self, messages):
         for message in messages:
+            if message.to[0].startswith("unknown"):
+                raise smtplib.SMTPResponseException(550, "no such user")
             is_refused = message.to[0].startswith("busy") and not mails(message.to[0])
             with OUTBOX.open("a") as file:
                 file.write(json.dumps([message.to[0], "refused" if is_refused else str(message.subject)]) + "\n")
@@ -54,6 +60,8 @@ def until(check):
 
 
 def report(*flows):
-    """Run the flows, and write their results and the worker's tasks to observed.json."""
+    """Run the system checks and the flows, and write the flows' results and the worker's tasks to observed.json."""
+    call_command("check")
+    until(TASKS.exists)
     observed = {flow.__name__: flow() for flow in flows}
     Path("observed.json").write_text(json.dumps({**observed, "tasks": json.loads(TASKS.read_text())}))

@@ -1,6 +1,7 @@
-"""Three things that users of pretalx do, each of which needs the worker."""
+"""What users and administrators of pretalx do."""
 
 import io
+import re
 from datetime import date
 from pathlib import Path
 
@@ -57,5 +58,26 @@ def upload_a_logo():
     return [Path(logo.name).suffix, Image.open(logo.path).size]
 
 
+def reset_the_password_of_an_unknown_address():
+    """The task fails, and a receiver of `task_failure` tells the operator."""
+    user = User.objects.create(email="unknown@conference.test", name="Unknown")
+    Client().post("/orga/reset/", {"login_email": user.email})
+    return [subject.rpartition(":")[0] for subject in until(lambda: mails("operator@conference.test"))]
+
+
+def open_the_admin_dashboard():
+    """The page asks kombu's Redis client for the length of the queue, as one of the system checks does."""
+    client = Client()
+    client.force_login(admin)
+    page = client.get("/orga/admin/")
+    return re.search(r"Current queue length: <strong>(\d+)", page.text)[1]
+
+
 with scopes_disabled():
-    report(reset_a_password, send_the_outbox_while_the_mail_server_is_busy, upload_a_logo)
+    report(
+        reset_a_password,
+        send_the_outbox_while_the_mail_server_is_busy,
+        upload_a_logo,
+        reset_the_password_of_an_unknown_address,
+        open_the_admin_dashboard,
+    )

@@ -1,12 +1,13 @@
 import os
 
 os.environ |= {"PRETALX_DATA_DIR": os.getcwd(), "PRETALX_DEBUG": "False"}  # noqa: PTH109
-os.environ |= dict.fromkeys(["PRETALX_CELERY_BROKER", "PRETALX_CELERY_BACKEND"], os.environ["BROKER_URL"])
+os.environ |= {"PRETALX_CELERY_BROKER": os.environ["BROKER_URL"], "PRETALX_CELERY_BACKEND": os.environ["REDIS_URL"]}
 
 from pretalx.settings import *  # noqa: F403
 
 import harness  # noqa: F401
 
+ADMINS = ["operator@conference.test"]
 ALLOWED_HOSTS = ["*"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": {"timeout": 60}}}
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}

@@ -1,4 +1,4 @@
-"""Three things that users of SQUAD do, each of which needs the worker."""
+"""What users and administrators of SQUAD do."""
 
 import json
 
@@ -10,9 +10,10 @@ from harness import mails, report, until
 django.setup()
 
 from django.contrib.auth.models import User
+from django_celery_results.models import TaskResult
 from rest_framework.authtoken.models import Token
 from squad.ci.models import Backend, TestJob
-from squad.ci.tasks import poll
+from squad.ci.tasks import cancel, poll
 from squad.core.models import Group
 
 token = Token.objects.create(user=User.objects.create(username="admin", is_superuser=True, is_staff=True))
@@ -46,4 +47,27 @@ def run_a_job_on_a_ci_backend():
     return [response.status_code, job.job_id, job.fetched, job.testrun.metadata["foo"]]
 
 
-report(submit_test_results, request_a_report, run_a_job_on_a_ci_backend)
+def cancel_a_deleted_job():
+    result = cancel.delay(404)
+    return [type(result.get(timeout=90, propagate=False)).__name__, result.state]
+
+
+def look_at_failures_in_the_admin():
+    until(lambda: TaskResult.objects.filter(status="FAILURE").count() >= 2)
+    client.force_login(token.user)
+    path = "/admin/django_celery_results/taskresult/"
+    rows = client.get(path, {"status": "FAILURE"}).context_data["cl"].result_list
+    pages = [client.get(f"{path}{row.pk}/change/").content.decode() for row in rows]
+    return [
+        sorted(json.loads(row.result)["exc_type"] for row in rows),
+        sum("TestJob matching query does not exist" in page for page in pages),
+    ]
+
+
+report(
+    submit_test_results,
+    request_a_report,
+    run_a_job_on_a_ci_backend,
+    cancel_a_deleted_job,
+    look_at_failures_in_the_admin,
+)

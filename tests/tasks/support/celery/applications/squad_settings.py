@@ -14,5 +14,3 @@ DEBUG = False
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": {"timeout": 60}}}
 EMAIL_BACKEND = "harness.Outbox"
 MEDIA_ROOT = "media"
-if not os.environ["BROKER_URL"].startswith("redis"):
-    INSTALLED_APPS.remove("django_celery_results")  # noqa: F405
