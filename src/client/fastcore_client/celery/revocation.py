@@ -88,9 +88,11 @@ def _marker_id(task_id: object) -> str:
 
 def _store_states(client: Commands, task_ids: Sequence[Any], terminate: bool) -> None:
     """Store the state REVOKED for the tasks, except those that run and may finish."""
-    spared = _leased_jobs(client) if task_ids and not terminate else {}
+    if not task_ids:
+        return
+    leased = _leased_jobs(client)  # This also raises if the broker is down, so that no false state is stored.
     for task_id in task_ids:
-        if messages.first_job_id(task_id) not in spared:
+        if terminate or messages.first_job_id(task_id) not in leased:
             _store_state(task_id)
 
 
