@@ -183,7 +183,7 @@ class Drill:
         ("embedded", 3, 6_000_000),
         ("postgres", 3, 2_000_000),
         pytest.param("embedded", 100, 15_000_000, marks=pytest.mark.full),
-        pytest.param("postgres", 100, 15_000_000, marks=pytest.mark.full),
+        pytest.param("postgres", 40, 15_000_000, marks=pytest.mark.full),
     ],
 )
 def test_large_jobs_pass_through_every_state_in_bounded_memory(

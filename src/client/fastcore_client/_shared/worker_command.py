@@ -231,6 +231,8 @@ def settings(arguments: argparse.Namespace) -> "Settings":
 
     if arguments.health_tls is not None and arguments.health is None:
         raise CommandError("TLS is configured for the health endpoint, but --health HOST:PORT is missing", USAGE)
+    if _variable("--target-wait") in os.environ:
+        raise CommandError(f"{_variable('--target-wait')} has been removed; --autoscale now counts the jobs", USAGE)
     if arguments.reload_dir and not arguments.reload:
         raise CommandError("--reload-dir requires --reload", USAGE)
     main_queues: list[str] = []
