@@ -44,6 +44,22 @@ def set_up_process(blocks_on_results: bool) -> None:
     _state._set_task_join_will_block(blocks_on_results)
 
 
+def name_pool_process(index: int) -> None:
+    """Give this process the name and index of a child of Celery's pool, by which applications choose a GPU."""
+    from billiard import current_process
+
+    process = current_process()
+    process.name = f"ForkPoolWorker-{index + 1}"
+    process.index = index
+
+
+def current_task_stack() -> Any:
+    """Return the stack whose top is `celery.current_task`. Each thread has its own content."""
+    from celery import _state
+
+    return _state._task_stack
+
+
 def build_tracer(task: Any, app: Any, hostname: str) -> Callable[[Any], tuple[Any, Any, Any]]:
     """Return a function that runs a Request of `task`, with its signals, hooks, result and canvas.
 

@@ -4,53 +4,23 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Any, NamedTuple, Protocol
+from typing import Any
 
 from fastcore_client._internal import eventloop, sentry
 from fastcore_client._internal.forks import ForkBoundary
+from fastcore_client._internal.frameworks import Executor, Lifecycle
 from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
 from fastcore_client.context import Context, current
 from fastcore_client.job import DEAD_LETTER_SUFFIX
-from fastcore_client.outcome import Outcome
 from fastcore_client.received_job import ReceivedJob
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 
-class TimeLimit(NamedTuple):
-    """After `seconds`, `error` is raised in a job. After `cleanup` more seconds, its process is killed."""
-
-    seconds: float
-    error: type[BaseException]
-    cleanup: float
-
-
-class WorkerDefaults(NamedTuple):
-    """An application's own values for --concurrency of the processes pool, --max-jobs and --max-memory."""
-
-    processes: int | None = None
-    max_jobs: int | None = None
-    max_memory: int | None = None
-
-
-class Executor(Protocol):
-    """Runs the jobs of another framework, in place of the App's tasks and middleware."""
-
-    def attempt(self, context: Context) -> Outcome:
-        """Run a job and return its outcome. An exception is handled like that of a task."""
-
-    def time_limit(self, job: ReceivedJob) -> TimeLimit | None:
-        """Return the framework's time limit for a job. It applies if it is shorter than the job's timeout."""
-
-
 class Hooks:
     def __init__(self) -> None:
         self.executor: Executor | None = None
-        self.defaults = WorkerDefaults()
-        self.labels = ["python"]
-        """The labels with which the worker describes itself to the broker."""
-        self.loaded: list[Callable[[str], object]] = []
-        """Called with the pool's name in a worker's process that has loaded the application, before it forks."""
+        self.lifecycle = Lifecycle()
         self.start: list[Callable[[], object]] = []
         self.stop: list[Callable[[], object]] = []
         self.failure: list[Callable[[ReceivedJob, BaseException], object]] = []
@@ -65,13 +35,15 @@ class Hooks:
         """Return the id with which a worker called `name` must connect, so that the broker serves these hooks."""
         return name + DEAD_LETTER_SUFFIX if self.dead_letter else name
 
-    def run_start(self) -> bool:
+    def run_start(self, process_index: int = 0) -> bool:
         """Call the start hooks until one fails, and return whether all succeeded."""
+        self.lifecycle.on_process_start(process_index)
         return all(_call("on_worker_start", hook, args=(), middleware=()) for hook in self.start)
 
     def run_stop(self) -> None:
         for hook in reversed(self.stop):
             _call("on_worker_stop", hook, (), self.middleware)
+        self.lifecycle.on_process_stop()
 
     def run_failure(self, job: ReceivedJob, error: BaseException) -> None:
         for hook in self.failure:

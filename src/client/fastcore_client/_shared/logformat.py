@@ -132,6 +132,13 @@ def has_root_handler() -> bool:
     return any(not type(handler).__module__.startswith("opentelemetry.") for handler in logging.root.handlers)
 
 
+def enable_own_loggers() -> None:
+    """Undo the default of `logging.config.dictConfig`, which disables the loggers that exist already."""
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if name.startswith("fastcore.") and isinstance(logger, logging.Logger):
+            logger.disabled = False
+
+
 def parse_trace_id(traceparent: object) -> str | None:
     """Return the trace ID in a `traceparent` header (W3C Trace Context, section 3.2), or None if it has none."""
     if not isinstance(traceparent, str):

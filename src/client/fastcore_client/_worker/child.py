@@ -74,7 +74,7 @@ def fork(
         control = _leave_template(config, request, fds)
         os.register_at_fork(after_in_child=pool_class.after_fork)
         with pool_class.prepare_process():
-            if has_started := app.hooks.run_start():
+            if has_started := app.hooks.run_start(request.index):
                 # `_leave_template` has used the first three descriptors: the control socket and the two outputs.
                 Child(config, request, control, fds[3:], app, broker, pool_class).run()
                 app.hooks.run_stop()
@@ -141,6 +141,7 @@ class Child:
         pool_class: type[Pool],
     ):
         self._config = config
+        self._lifecycle = app.hooks.lifecycle
         self._tag = request.tag
         self._control = control
         table_fd, pipe_read_fd, pipe_write_fd, *isolation_fds = fds
@@ -153,7 +154,7 @@ class Child:
         hello = {
             "beat_timeout": settings.heartbeat_timeout,
             "pid": request.owner or os.getpid(),
-            "labels": app.hooks.labels,
+            "labels": app.hooks.lifecycle.labels,
             "slots": config.group.slots,
         }
         self._memory_file = None if settings.max_memory is None else os.open("/proc/self/statm", os.O_RDONLY)
@@ -261,6 +262,8 @@ class Child:
                 case Stop(is_shutdown):
                     Context.stopping = is_shutdown
                     self._runner.stop()
+                    if is_shutdown:
+                        self._lifecycle.on_shutdown()
                 case Cancelled(cancelled):
                     self._runner.cancellations.mark(cancelled)
 

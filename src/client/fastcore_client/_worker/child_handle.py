@@ -95,10 +95,16 @@ class ChildHandle(ProcessHandle):
     """The supervisor's handle for starting, monitoring and stopping one child process."""
 
     def __init__(
-        self, settings: Settings, template: TemplateHandle, shutdown: Shutdown, isolation: Isolation | None = None
+        self,
+        settings: Settings,
+        template: TemplateHandle,
+        shutdown: Shutdown,
+        index: int,
+        isolation: Isolation | None = None,
     ):
         super().__init__(template.group)
         self.template = template
+        self.index = index
         self.isolation = isolation
         self.wid: str
         if isolation:
@@ -120,7 +126,7 @@ class ChildHandle(ProcessHandle):
         self._pipe = JobPipe(pipe_read_fd, self._write)
         self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
         child_only_fds = [*self._child_fds, table_fd, pipe_read_fd]
-        request = Fork(self.wid, self.tag, isolation.owner.pid if isolation else None)
+        request = Fork(self.wid, self.tag, isolation.owner.pid if isolation else None, index)
         # The descriptors are in the order that `Fork` documents.
         passed_fds = [*child_only_fds, self._write]
         if isolation:

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from fastcore_client._internal.durations import YEAR
-from fastcore_client._internal.hooks import Executor, TimeLimit
+from fastcore_client._internal.frameworks import Executor, TimeLimit
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, ISOLATED, OVERDUE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore_client.context import RESERVE_SECONDS
 from fastcore_client.errors import SoftTimeLimitError

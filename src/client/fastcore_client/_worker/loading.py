@@ -48,9 +48,8 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
         logformat.configure(settings.log_level, settings.log_format)
     if is_django_project():
         _prepare_django(app, group)
-    for hook in app.hooks.loaded:
-        hook(group.pool)
-    _enable_own_loggers()
+    logformat.enable_own_loggers()
+    app.hooks.lifecycle.on_loaded(group.pool, group.queues, group.slots * group.max_children)
     if not app.tasks:
         log.warning("%s has no tasks, so it cannot run jobs; import the modules that define them", settings.app)
     unknown_queues = set(group.weights or ()) - set(app.queues)
@@ -69,13 +68,6 @@ def _prepare_django(app: App, group: GroupConfig) -> None:
 
     app.run_middleware.insert(0, RunMiddleware(restore_locale))
     ConnectionCleanup(reuses_threads=group.pool != "greenlets").install(app)
-
-
-def _enable_own_loggers() -> None:
-    """Undo the default of `logging.config.dictConfig`, which disables the loggers that the worker has created."""
-    for name, logger in list(logging.root.manager.loggerDict.items()):
-        if name.startswith("fastcore.") and isinstance(logger, logging.Logger):
-            logger.disabled = False
 
 
 def _job_log_fields() -> dict[str, object]:

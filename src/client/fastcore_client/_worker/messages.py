@@ -43,6 +43,8 @@ class Fork(Struct, tag=True):
     tag: str
     owner: int | None
     """For an isolated child, the id of the process that has fetched its job. Both are one worker to the broker."""
+    index: int
+    """The child's place in its group, from 0. A replacement gets that of its predecessor."""
 
 
 class Forked(Struct, tag=True):
@@ -99,7 +101,7 @@ class Start(Struct, tag=True):
 
 
 class Stop(Struct, tag=True):
-    """The child must stop fetching, finish its running jobs and exit."""
+    """The child must stop fetching, finish its running jobs and exit. A template only tells the application."""
 
     is_shutdown: bool
     """Whether the whole worker stops, so that the jobs have only the grace period."""

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from fastcore_client._internal import sentry
+from fastcore_client._internal.frameworks import Lifecycle
 from fastcore_client._shared.exits import FAILED, OK
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.heartbeat import Heartbeat, Report
@@ -74,14 +75,14 @@ def serve(settings: Settings) -> int:
     # The main group excludes the queues of the dedicated groups. This process serves those too.
     queues = tuple(dict.fromkeys([*(main_group.queues or app.queues), *main_group.excluded_queues]))
     wid = app.hooks.worker_id(f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}")
-    hello = {"beat_timeout": settings.heartbeat_timeout, "labels": app.hooks.labels, "slots": thread_count}
+    hello = {"beat_timeout": settings.heartbeat_timeout, "labels": app.hooks.lifecycle.labels, "slots": thread_count}
     table = JobTable()
     runner = Runner(app, broker, replace(main_group, queues=queues, slots=thread_count), wid, hello, table, _JobQueue())
     heartbeat = Heartbeat(broker.addresses, wid, hello, rss_kb=lambda: 0)
     announcer = ScheduleAnnouncer(settings.app)
     announcer.update(broker.addresses, manifest, runner.queues)
     slots = [ThreadSlot(app, runner.inflight, runner.report) for _ in range(thread_count)]
-    has_finished = _run(settings, runner, slots, heartbeat)
+    has_finished = _run(settings, runner, slots, heartbeat, app.hooks.lifecycle)
     announcer.stop()
     unfinished = [Released(job.jid, job.token, interrupted=True) for job in map(table.read, table.indexes(RUNNING))]
     if has_finished:
@@ -96,7 +97,9 @@ def serve(settings: Settings) -> int:
     return OK
 
 
-def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat: Heartbeat) -> bool:
+def _run(
+    settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat: Heartbeat, lifecycle: Lifecycle
+) -> bool:
     """Run the slots until a shutdown is over. Return whether all jobs have ended and been reported."""
     shutdown = Shutdown()
     table = runner.inflight.table
@@ -133,6 +136,7 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
             shutdown.request(now, settings.grace, reason)
             Context.stopping = True
             runner.stop()
+            lifecycle.on_shutdown()
         # Fetched jobs that have waited too long to start go back to the broker.
         if table.times[OVERDUE] < now:
             runner.release_queued()

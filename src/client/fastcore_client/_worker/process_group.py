@@ -84,6 +84,12 @@ class ProcessGroup:
         forking_count = sum(not child.pid for child in members)
         return has_room and forking_count < FORKS_MAX and time.monotonic() >= self.fork_backoff.until
 
+    @staticmethod
+    def free_index(members: list[ChildHandle]) -> int:
+        """Return the lowest index that no child has, apart from those that are being replaced."""
+        taken = {child.index for child in members if not child.retire_reason}
+        return min(set(range(len(taken) + 1)) - taken)
+
     def _set_blocked(self, is_blocked: bool, draining_count: int) -> None:
         if is_blocked and not self._is_blocked:
             log.warning(

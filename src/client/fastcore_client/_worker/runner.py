@@ -33,7 +33,8 @@ class Runner:
         on_max_jobs: Callable[[], None] = lambda: None,
     ):
         own_queues = tuple(queue for queue in app.queues if queue not in group.excluded_queues)
-        self.queues = group.queues or own_queues or ("default",)
+        queues = group.queues or own_queues or ("default",)
+        self.queues = tuple(dict.fromkeys([*queues, *app.hooks.lifecycle.added_queues]))
         inflight = InFlightJobs(table, pipe, group.slots, self._wake_fetcher, app.hooks.executor)
         self.inflight = inflight
         prefetch = Prefetch(group.slots)

@@ -21,7 +21,17 @@ from fastcore_client._worker.guardian import Guardian
 from fastcore_client._worker.heartbeat import Heartbeat
 from fastcore_client._worker.isolation import REQUEUE_SECONDS
 from fastcore_client._worker.job_table import CAPACITY, FREE
-from fastcore_client._worker.messages import Adopted, Crash, Forked, Loaded, ManifestPart, Ready, Retiring, Suspect
+from fastcore_client._worker.messages import (
+    Adopted,
+    Crash,
+    Forked,
+    Loaded,
+    ManifestPart,
+    Ready,
+    Retiring,
+    Stop,
+    Suspect,
+)
 from fastcore_client._worker.output import Relay
 from fastcore_client._worker.process_group import Backoff, ProcessGroup
 from fastcore_client._worker.process_handle import STOPPED, ExitCause, ProcessHandle
@@ -147,6 +157,8 @@ class Supervisor:
         self._announcer.stop()
         for process_group in self.process_groups:
             self._abandon_loading(process_group)
+            if process_group.template is not None:
+                messages.send(process_group.template.control, Stop(is_shutdown=True))
             process_group.template = None
         for child in self.children:
             child.stop(is_shutdown=True)
@@ -259,7 +271,7 @@ class Supervisor:
         if fds and template and may_start_child:
             log.info("%s %s may have killed its last process, so it runs in one of its own", job.jobtype, job.jid)
             owner.heartbeat.extend_lease(job.jid, suspect.timeout)  # The start hooks must not shorten the job's time.
-            self._start(template, Isolation(owner, job, fds[0]))
+            self._start(template, owner.index, Isolation(owner, job, fds[0]))
         else:
             owner.release([job.table_index], REQUEUE_SECONDS)
         for fd in fds:
@@ -368,11 +380,11 @@ class Supervisor:
         members = self._members(process_group)
         template = process_group.template
         while template and process_group.needs_child(members) and len(self.children) < self._children_max:
-            members.append(self._start(template))
+            members.append(self._start(template, process_group.free_index(members)))
         process_group.retire(members)
 
-    def _start(self, template: TemplateHandle, isolation: Isolation | None = None) -> ChildHandle:
-        child = ChildHandle(self.settings, template, self._shutdown, isolation)
+    def _start(self, template: TemplateHandle, index: int, isolation: Isolation | None = None) -> ChildHandle:
+        child = ChildHandle(self.settings, template, self._shutdown, index, isolation)
         self.children.append(child)
         self._watch(child)
         return child

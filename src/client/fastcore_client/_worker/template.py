@@ -54,7 +54,7 @@ def main() -> None:
     pool_class = getattr(importlib.import_module(f"fastcore_client._worker.{module}"), name)
     settings = replace(config.settings, broker=os.environ.get(messages.BROKER_VARIABLE))
     app, broker, manifest = load(settings, config.group)
-    defaults = app.hooks.defaults
+    defaults = app.hooks.lifecycle.defaults
     max_jobs = settings.max_jobs or defaults.max_jobs
     max_memory = settings.max_memory or defaults.max_memory
     config.settings = replace(config.settings, max_jobs=max_jobs, max_memory=max_memory)
@@ -73,10 +73,13 @@ def main() -> None:
             packet, fds, _, _ = socket.recv_fds(control, messages.PACKET_MAX, DESCRIPTORS_MAX)
             if not packet:
                 return
+            request = messages.to_child(packet)
+            if not isinstance(request, Fork):  # It is Stop.
+                app.hooks.lifecycle.on_shutdown()
+                continue
             for stream in streams:
                 # The child would otherwise inherit the buffered output, and write it a second time.
                 stream.flush()
-            request = cast(Fork, messages.to_child(packet))
             child.fork(control, config, request, fds, app, broker, pool_class)
 
 

@@ -6,7 +6,7 @@ the module through an entry point.
     brokers       from Celery's settings to a client of the broker
     messages      from kombu's messages to jobs, and back
     transport     what producers use: kombu's transport and channel, with `remote_control` and `revocation`
-    worker_app    what our worker loads: start-up and the worker's signals, with `executor` and `task_bodies`
+    worker_app    what our worker loads: `lifecycle` sends the worker's signals, and `executor` runs the jobs
 """
 
 from fastcore_client._compat import celery as internals

@@ -28,13 +28,15 @@ from msgspec.structs import replace
 from fastcore_client._compat import celery as internals
 from fastcore_client._internal import deploys
 from fastcore_client._internal.execution import outcome_from_error
-from fastcore_client._internal.hooks import TimeLimit
+from fastcore_client._internal.frameworks import TimeLimit
 from fastcore_client._shared.job_options import YEAR
 from fastcore_client.app import App
 from fastcore_client.celery import messages, publishing, revocation, task_bodies
+from fastcore_client.celery.lifecycle import PREFORK, Worker
+from fastcore_client.celery.rate_limits import RateLimit
 from fastcore_client.client import Client
 from fastcore_client.context import Context
-from fastcore_client.job import DEAD_LETTER_TASK, Job
+from fastcore_client.job import DEAD_LETTER_TASK
 from fastcore_client.outcome import Done, Failed, Outcome, Released
 from fastcore_client.received_job import Checkpoint, ReceivedJob
 
@@ -56,7 +58,7 @@ class _Prepared(NamedTuple):
     task: Any
     request_class: Any
     trace: Callable[[Any], tuple[Any, Any, Any]]
-    has_rate_limit: bool
+    rate_limit: RateLimit
 
 
 class _ReportedRequest(Request):  # type: ignore[misc]
@@ -72,7 +74,7 @@ class _ReportedRequest(Request):  # type: ignore[misc]
 class CeleryExecutor:
     """The `Executor` of a Celery application. `worker` is the sender of the worker's signals."""
 
-    def __init__(self, app: App, celery: Any, worker: Any):
+    def __init__(self, app: App, celery: Any, worker: Worker):
         self._app = app
         self._celery = celery
         self._worker = worker
@@ -86,6 +88,9 @@ class CeleryExecutor:
     def time_limit(self, job: ReceivedJob) -> TimeLimit | None:
         """Return the time limit that the message, the task or the settings give a job."""
         hard, soft = self._limits(job)
+        if hard and self._worker.pool_cls != PREFORK:
+            # Killing the process would interrupt its other tasks. A job gets one exception, so it is the stronger one.
+            return TimeLimit(hard, HardTimeLimit, cleanup=YEAR)
         if soft and (not hard or soft < hard):
             return TimeLimit(soft, SoftTimeLimitExceeded, cleanup=hard - soft if hard else YEAR)
         if hard:
@@ -125,8 +130,9 @@ class CeleryExecutor:
             return Done(job.jid, job.token)
         if request.expires and request.revoked():  # This reports the expiry.
             return Done(job.jid, job.token)
-        if prepared.has_rate_limit and "limit" not in job.custom:
-            self._resend_with_rate_limit(job, request)
+        if limited := prepared.rate_limit.correct(job, request.id):
+            assert isinstance(self._app.broker, Client)
+            publishing.push(self._app.broker, limited, request.id)
             return Done(job.jid, job.token)
         self._postpone_if_for_another_release(job, request)
         if kept_steps := job.custom.get(messages.KEPT_STEPS):
@@ -150,7 +156,7 @@ class CeleryExecutor:
         self._app.tasks.setdefault(task.name, self._app.external_task(task.name))
         task_bodies.extend(task, self._app.run_middleware)
         trace = internals.build_tracer(task, self._celery, self._worker.hostname)
-        return _Prepared(task, symbol_by_name(task.Request), trace, messages.rate_limit_of(task) is not None)
+        return _Prepared(task, symbol_by_name(task.Request), trace, RateLimit(task))
 
     def _build_request(self, request_class: Any, task: Any, message: Any) -> Any:
         return request_class(message, app=self._celery, task=task, hostname=self._worker.hostname)
@@ -197,22 +203,6 @@ class CeleryExecutor:
         self._celery.backend.mark_as_failure(task_id, error)
         signals.task_unknown.send(sender=self._worker, message=message, exc=error, name=job.jobtype, id=task_id)
         return _reported_failure(job, error)
-
-    def _resend_with_rate_limit(self, job: ReceivedJob, request: Any) -> None:
-        """Replace a job whose sender did not know the task's `rate_limit` with one that has it."""
-        custom = {name: value for name, value in job.custom.items() if name not in ("fencing_token", "redelivered")}
-        custom["limit"] = messages.rate_limit_of(request.task)
-        limited = Job(
-            jid=messages.further_job_id(request.id),
-            jobtype=job.jobtype,
-            args=job.args,
-            queue=job.queue,
-            reserve_for=job.reserve_for,
-            retry=job.retry,
-            custom=custom,
-        )
-        assert isinstance(self._app.broker, Client)
-        publishing.push(self._app.broker, limited, request.id)
 
     # --- the broker's notices ---
 

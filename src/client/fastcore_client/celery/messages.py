@@ -10,7 +10,6 @@ import base64
 import functools
 import hashlib
 import inspect
-import math
 import os
 from collections.abc import Callable, Collection
 from datetime import datetime
@@ -19,13 +18,12 @@ from typing import Any
 import kombu
 import msgspec
 from celery.utils.saferepr import saferepr
-from celery.utils.time import rate
 from kombu import serialization
 from kombu.exceptions import ContentDisallowed, DecodeError
 from kombu.utils import json
 from msgspec import Raw, Struct
 
-from fastcore_client._shared.job_options import DEFAULT_PRIORITY, YEAR, Limit
+from fastcore_client._shared.job_options import DEFAULT_PRIORITY, YEAR
 from fastcore_client._shared.masking import SECRET_PREFIX
 from fastcore_client._shared.requests import to_json
 from fastcore_client.celery.brokers import calling_app
@@ -40,7 +38,6 @@ KEPT_STEPS = "celery_steps"
 ID_SEPARATOR = "~"
 TASK_ID_BYTES_MAX = 200  # A job id has at most 255 bytes, and may need a suffix.
 REPR_CHARACTERS = 1024  # Celery cuts `argsrepr` at this length.
-BURST_SECONDS = 0.1  # A rate limit admits the jobs of this period at once, because each admission takes a round trip.
 NO_RETRIES = -1  # Celery sends a new message for a retry. A failed job is kept as dead, and a crashed one runs again.
 
 _split_body = msgspec.json.Decoder(tuple[Raw, Raw, Raw]).decode
@@ -81,15 +78,6 @@ def parameters_of(task: Any) -> str:
         return ",".join(inspect.signature(task.run).parameters)
     except (TypeError, ValueError):  # Some built-in functions have no signature.
         return ""
-
-
-def rate_limit_of(task: Any) -> Limit | None:
-    """Return the limit that enforces a task's `rate_limit`, or None if it has none."""
-    per_second = rate(task.rate_limit)
-    if not per_second or task.app.conf.worker_disable_rate_limits:
-        return None
-    burst = math.ceil(per_second * BURST_SECONDS)
-    return Limit(f"celery:{task.name}"[:255], rate=burst, per=min(burst / per_second, YEAR))
 
 
 def build_job(message: OutgoingMessage, queue: str, priority_offset: int) -> Job:

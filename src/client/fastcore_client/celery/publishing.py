@@ -8,6 +8,7 @@ from fastcore_client._compat import celery as internals
 from fastcore_client.celery import messages
 from fastcore_client.celery.brokers import calling_app, outlast_outage
 from fastcore_client.celery.messages import KEPT_STEPS, PARAMETERS, OutgoingMessage
+from fastcore_client.celery.rate_limits import rate_limit_of
 from fastcore_client.client import Client
 from fastcore_client.context import Context, running
 from fastcore_client.errors import IdInUseError, RejectedError
@@ -21,7 +22,7 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
     if (task := internals.find_task(calling_app(), job.jobtype)) is not None:
         job.custom[PARAMETERS] = messages.parameters_of(task)
         # If this process does not know the task, the worker adds the limit.
-        if limit := messages.rate_limit_of(task):
+        if limit := rate_limit_of(task):
             job.custom["limit"] = limit
     context = running()
     if context is not None and messages.is_job_of(context.id, task_id):

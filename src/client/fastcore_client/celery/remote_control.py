@@ -1,5 +1,6 @@
 """Executes the commands of `app.control` and `celery inspect` in the calling process, because no worker listens."""
 
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -10,6 +11,8 @@ from fastcore_client.celery import revocation
 from fastcore_client.celery.errors import USE_OUR_WORKER, UnsupportedError
 from fastcore_client.celery.nodes import Node, list_nodes
 from fastcore_client.client import Client
+
+POLL_SECONDS = 0.05
 
 INSPECTIONS: dict[str, Callable[[Node, dict[str, Any]], Any]] = {
     "ping": lambda node, arguments: node.ping(),
@@ -43,8 +46,11 @@ ALTERNATIVES = {
 }
 
 
-def execute(client: Client, request: dict[str, Any]) -> list[dict[str, Any]]:
+def execute(client: Client, request: dict[str, Any], deadline: float) -> list[dict[str, Any]]:
     """Execute the body of a broadcast, and return the reply of each node, as `{name: reply}`.
+
+    Args:
+        deadline: The Unix time until which the caller waits for replies.
 
     Raises:
         UnsupportedError: The command has no equivalent.
@@ -59,7 +65,10 @@ def execute(client: Client, request: dict[str, Any]) -> list[dict[str, Any]]:
         nodes = _addressed_nodes(client, request) if request.get("reply_to") else []
         return [{node.name: reply} for node in nodes]
     if command in INSPECTIONS:
-        return [{node.name: INSPECTIONS[command](node, arguments)} for node in _addressed_nodes(client, request)]
+        # A node whose only process is being replaced is absent for a moment.
+        while not (nodes := _addressed_nodes(client, request)) and time.time() < deadline:
+            time.sleep(POLL_SECONDS)
+        return [{node.name: INSPECTIONS[command](node, arguments)} for node in nodes]
     if command == "hello":  # Celery's worker sends this when it starts.
         raise UnsupportedError(USE_OUR_WORKER)
     alternative = ALTERNATIVES.get(command, f"it supports revoke, terminate, {', '.join(INSPECTIONS)}")

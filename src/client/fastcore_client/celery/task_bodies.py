@@ -1,22 +1,33 @@
 """Lets a Celery task use what our worker offers: `async def`, and `Snooze`."""
 
-import asyncio
 import contextlib
 import functools
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextvars import ContextVar
+from types import MappingProxyType
 from typing import Any
 
 from celery import Task
 from celery.exceptions import Ignore
+from celery.utils.threads import LocalStack
 
 from fastcore_client._compat import celery as internals
-from fastcore_client._internal.eventloop import WAKE_SECONDS
+from fastcore_client._internal import eventloop
 from fastcore_client._internal.middleware import RunMiddleware
 from fastcore_client.context import Context, Snooze, current
 
-_idle_loops: list[asyncio.AbstractEventLoop] = []
-"""A coroutine runs on its job's thread, because `self.request` is local to that. Later jobs reuse its event loop."""
+_requests: ContextVar[Mapping[Any, Any]] = ContextVar("requests", default=MappingProxyType({}))
+"""The request of each task that the current coroutine belongs to, by the task's stack of requests."""
+
+
+class _RequestStack(LocalStack):  # type: ignore[misc]
+    """Celery keeps `self.request` per thread. This also finds it in a task's coroutines and `sync_to_async` calls."""
+
+    @property
+    def top(self) -> Any:
+        request = super().top
+        return _requests.get().get(self) if request is None else request
 
 
 class Snoozed(Ignore):  # type: ignore[misc]
@@ -28,7 +39,11 @@ class Snoozed(Ignore):  # type: ignore[misc]
 
 
 def extend(task: Any, middleware: list[RunMiddleware[Context]]) -> None:
-    """Make the worker await what `task` returns, inside `middleware`. A direct call still returns the coroutine."""
+    """Make the worker await what `task` returns, on the process's event loop and inside `middleware`.
+
+    A direct call still returns the coroutine. Call this before the task's tracer is built.
+    """
+    task.request_stack = _RequestStack()
     if type(task).__call__ is not Task.__call__:
         _extend_call(task, middleware)
     else:
@@ -43,7 +58,7 @@ def _finishing(task: Any, middleware: list[RunMiddleware[Context]], function: Ca
         try:
             result = function(*args, **kwargs)
             if _must_await(task, result):
-                return _run_on_this_thread(_await(result, middleware))
+                return eventloop.run(_await(result, task, task.request, middleware))
             return result
         except Snooze as snooze:
             if task.request.called_directly:
@@ -79,29 +94,38 @@ def _extend_call(task: Any, middleware: list[RunMiddleware[Context]]) -> None:
 
 
 def _must_await(task: Any, result: Any) -> bool:
-    return result is not None and inspect.isawaitable(result) and not task.request.called_directly
+    """Return whether `result` is the awaitable of the job itself. A coroutine that calls a task awaits it by itself."""
+    is_awaitable = result is not None and inspect.isawaitable(result)
+    return is_awaitable and not task.request.called_directly and not _requests.get()
 
 
-async def _await(result: Awaitable[Any], middleware: list[RunMiddleware[Context]]) -> Any:
+async def _await(result: Awaitable[Any], task: Any, request: Any, middleware: list[RunMiddleware[Context]]) -> Any:
+    _requests.set({task.request_stack: request})
     async with contextlib.AsyncExitStack() as stack:
         for each in middleware:
             await each.enter_async(stack, current())
-        return await result
+        return await _AsCurrentTask(result, task)
 
 
-def _run_on_this_thread(coroutine: Any) -> Any:
-    """Run a coroutine to its end. If an exception interrupts the thread, cancel the coroutine and raise that."""
-    try:
-        loop = _idle_loops.pop()
-    except IndexError:
-        loop = asyncio.new_event_loop()
-    running = loop.create_task(coroutine)
-    try:
-        while not running.done():  # A thread that waits in a system call cannot receive an exception.
-            loop.run_until_complete(asyncio.wait([running], timeout=WAKE_SECONDS))
-        return running.result()
-    finally:
-        if not running.done():
-            running.cancel()
-            loop.run_until_complete(asyncio.wait([running]))
-        _idle_loops.append(loop)
+class _AsCurrentTask:
+    """Makes `task` Celery's current task during each step of an awaitable. The jobs on a loop share its thread."""
+
+    def __init__(self, awaitable: Awaitable[Any], task: Any):
+        self._steps = awaitable.__await__()
+        self._task = task
+
+    def __await__(self) -> Generator[Any, Any, Any]:
+        stack = internals.current_task_stack()
+        resume = functools.partial(self._steps.send, None)
+        while True:
+            stack.push(self._task)
+            try:
+                awaited = resume()
+            except StopIteration as stop:
+                return stop.value
+            finally:
+                stack.pop()
+            try:
+                resume = functools.partial(self._steps.send, (yield awaited))
+            except BaseException as error:  # The loop cancels a coroutine by raising an exception in it.
+                resume = functools.partial(self._steps.throw, error)

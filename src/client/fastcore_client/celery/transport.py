@@ -113,7 +113,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         content_type = message["content-type"]
         request = serialization.loads(message["body"], content_type, message["content-encoding"], [content_type])
         with raising_kombu_errors():
-            replies = remote_control.execute(self._broker, request)
+            replies = remote_control.execute(self._broker, request, message["headers"].get("expires") or 0)
         if not request.get("reply_to"):
             return
         _replies.messages.clear()

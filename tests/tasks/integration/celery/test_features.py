@@ -2,12 +2,14 @@
 
 import json
 import os
+import re
 import signal
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from celery.exceptions import NotRegistered, SoftTimeLimitExceeded, WorkerLostError
+from celery.exceptions import NotRegistered, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.celery.bridge import Bridge
@@ -163,6 +165,28 @@ def test_rate_limit_applies_although_the_sender_does_not_know_it(bridge: Bridge)
     assert bridge.app.backend.get_state(second) == "PENDING"
 
 
+@pytest.mark.parametrize(("task", "old_limit"), [("slowed_down", "1/s"), ("echo", "1/h")])
+def test_rate_limit_of_the_worker_replaces_that_of_queued_tasks(bridge: Bridge, task: str, old_limit: str) -> None:
+    older = bridge.producer(bridge.url, task_ignore_result=True)
+
+    @older.task(name=f"jobs.{task}", rate_limit=old_limit, shared=False)
+    def outdated(number: int) -> None: ...
+
+    with bridge.broker.connect() as peer:
+        peer.call("QUEUE", "PAUSE celery")
+        task_ids = [outdated.delay(number).id for number in range(3)]
+        peer.call("QUEUE", "RESUME celery")
+    if task == "echo":
+        assert [bridge.events(task_id, "task_success")[0][1] for task_id in task_ids] == [0, 1, 2]
+    else:
+        listing = f"/jobs?state=held_back&jobtype=jobs.{task}"
+        eventually(lambda: any(job["jid"] not in task_ids for job in bridge.broker.get(listing)), "the correction")
+        assert len(bridge.events(task)) <= 1
+        held_back = bridge.broker.get(listing)[0]["jid"]
+        until = re.search(r"until (\S+?Z)", str(bridge.broker.get(f"/jobs/{held_back}")))
+        assert until and datetime.fromisoformat(until[1]) > datetime.now(UTC) + timedelta(minutes=30)
+
+
 @pytest.mark.parametrize(("settings", "order"), [({}, [0, 5, 9]), ({"task_queue_max_priority": 9}, [9, 5, 0])])
 def test_priorities_follow_redis_unless_the_queue_has_a_maximum(
     bridge: Bridge, settings: dict[str, int], order: list[int]
@@ -193,6 +217,22 @@ def test_worker_follows_the_settings_and_names_the_bootstep_that_does_not_run(br
     assert "Timed" in bridge.worker.log_text()
 
 
+def test_process_has_its_index_and_serves_the_queue_that_a_receiver_has_added(bridge: Bridge) -> None:
+    assert bridge.result(bridge.send("describe_process", queue="added")) == [False, 0]
+
+
+@pytest.mark.full
+def test_shutdown_is_announced_while_tasks_still_run(tmp_path: Path) -> None:
+    with Bridge(tmp_path) as bridge:
+        worker = bridge.work("--concurrency=1")
+        task_id = bridge.send("hold", "gate")
+        bridge.events(task_id, "started")
+        worker.process.terminate()
+        bridge.events("shutdown", "begun")
+        bridge.open_gate("gate")
+        assert bridge.result(task_id) is False
+
+
 @pytest.mark.full
 def test_task_of_a_killed_worker_runs_again_and_its_chain_outlasts_an_outage(tmp_path: Path) -> None:
     with Bridge(tmp_path, worker_max_tasks_per_child=1) as bridge:
@@ -216,15 +256,22 @@ def test_task_of_a_killed_worker_runs_again_and_its_chain_outlasts_an_outage(tmp
 @pytest.mark.parametrize("pool", ["threads", "greenlets", "asyncio"])
 def test_tasks_run_concurrently_in_each_pool(tmp_path: Path, pool: str) -> None:
     with Bridge(tmp_path) as bridge:
-        bridge.work(f"--pool={pool}", "--concurrency=4")
+        worker = bridge.work(f"--pool={pool}", "--concurrency=6")
+        assert bridge.result(bridge.send("describe_process", queue="added")) == [True, None]
+        sharing = [bridge.send("share_a_semaphore") for _ in range(12)]
+        assert [bridge.result(task_id) for task_id in sharing] == [[task_id] * 3 for task_id in sharing]
         held = [bridge.send("hold", "never") for _ in range(2)]
         flaky = [bridge.send(task) for task in ("flaky", "flaky_in_context") * 10]
         assert [bridge.result(task_id) for task_id in flaky] == [[2, None], [2, "acme"]] * 10
         assert isinstance(bridge.result(bridge.send("sleep_for_ever"), "FAILURE"), SoftTimeLimitExceeded)
+        assert isinstance(bridge.result(bridge.send("overstay", 2), "FAILURE"), TimeLimitExceeded)
         bridge.app.control.terminate(held[0])
         assert bridge.events(held[0], "task_revoked")[-1] == ["task_revoked", True]
         bridge.open_gate("never")
-        assert bridge.result(held[1]) is False
+        assert bridge.result(held[1]) is False, "the other tasks must not have interrupted it"
+        cooperative = bridge.send("run_until_shutdown")
+        bridge.events(cooperative, "started")
+        assert worker.terminate() == 0 and bridge.result(cooperative) is True
 
 
 @pytest.mark.full

@@ -4,10 +4,12 @@ import asyncio
 import contextvars
 import json
 import os
+import threading
 import time
 from pathlib import Path
 
-from celery import Celery, Task, bootsteps, signals
+import billiard
+from celery import Celery, Task, bootsteps, current_task, signals
 from fastcore_client import Snooze, current
 
 app = Celery("jobs", broker=os.environ["BROKER_URL"], backend=os.environ["REDIS_URL"])
@@ -38,6 +40,22 @@ def on_revoked(request, terminated, **_):
 @signals.task_success.connect
 def on_success(sender, result, **_):
     record(sender.request.id, "task_success", result)
+
+
+main_process = {}
+shutting_down = threading.Event()
+
+
+@signals.celeryd_after_setup.connect
+def add_queue(instance, **_):
+    main_process["pid"] = os.getpid()
+    instance.app.amqp.queues.select_add("added")
+
+
+@signals.worker_shutting_down.connect
+def on_shutting_down(**_):
+    shutting_down.set()
+    record("shutdown", "begun")
 
 
 class Plain(bootsteps.Step):
@@ -79,6 +97,38 @@ def fail_until(gate, expected=False):
 @app.task
 def pid():
     return os.getpid()
+
+
+@app.task
+def describe_process():
+    return [main_process["pid"] == os.getpid(), getattr(billiard.current_process(), "index", None)]
+
+
+@app.task(bind=True)
+def run_until_shutdown(self):
+    record(self.request.id, "started")
+    return shutting_down.wait(60)
+
+
+@app.task(time_limit=0.1)
+def overstay(seconds):
+    time.sleep(seconds)
+
+
+one_at_a_time = asyncio.Semaphore()
+
+
+@app.task(bind=True)
+async def share_a_semaphore(self):
+    """Return the task's id as the coroutine, Celery's proxy and another thread see it."""
+    async with one_at_a_time:
+        await asyncio.sleep(0.01)
+    return [self.request.id, current_task.request.id, await asyncio.to_thread(lambda: self.request.id)]
+
+
+@app.task(rate_limit="1/h")
+def slowed_down(number):
+    record("slowed_down", number)
 
 
 @app.task(rate_limit="1/h")
