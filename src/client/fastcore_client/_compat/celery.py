@@ -87,6 +87,13 @@ def _context_fields(request: Any) -> dict[str, Any]:
     return fields
 
 
+def context_of(request: Any) -> Any:
+    """Return what `task.request` is while the tracer runs a worker's Request."""
+    from celery.app.task import Context
+
+    return Context(_context_fields(request), called_directly=False)
+
+
 def report_failure(request: Any, error: Exception) -> Any:
     """Report a failure as the tracer does: to the backend, the error callbacks, the hooks and the signal.
 

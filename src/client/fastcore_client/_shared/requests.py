@@ -44,5 +44,5 @@ def check_long_request(request: bytes, line_bytes: int, result_bytes: int) -> No
         limit = result_bytes
     raise TooLargeError(
         f"the {subject} has {len(request)} bytes, but the broker accepts at most {limit} (limits.{setting}); store "
-        "large data elsewhere and pass a reference to it, or raise the limit"
+        "large data elsewhere and pass a reference to it"
     )

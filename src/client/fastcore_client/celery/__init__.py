@@ -5,8 +5,9 @@ the module through an entry point.
 
     brokers       from Celery's settings to a client of the broker
     messages      from kombu's messages to jobs, and back
-    transport     what producers use: kombu's transport and channel, with `remote_control` and `revocation`
+    transport     what producers use: kombu's transport and channel, over `publishing` and `remote_control`
     worker_app    what our worker loads: `lifecycle` sends the worker's signals, and `executor` runs the jobs
+    chords        with `successors`: keeps a canvas correct when a job is delivered twice
 """
 
 from fastcore_client._compat import celery as internals

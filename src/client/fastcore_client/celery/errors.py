@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any
 
+from celery import Task
 from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import OperationalError
 
@@ -30,6 +31,15 @@ def raising_kombu_errors() -> Iterator[None]:
 
 class UnsupportedError(ImproperlyConfigured):  # type: ignore[misc]
     """Celery was asked for something that fastcore's broker cannot do. The message names the alternative."""
+
+
+def check_strategy(task: Any) -> None:
+    """Raise UnsupportedError for a task that takes over its messages from Celery's consumer."""
+    if task.Strategy != Task.Strategy:
+        raise UnsupportedError(
+            f"the task {task.name} has its own Strategy, as those of celery-batches do, which only Celery's worker can "
+            "run; keep it on its old broker, or make it an ordinary task that takes a list"
+        )
 
 
 class RefusedBackend:

@@ -31,9 +31,12 @@ from fastcore_client._internal.execution import outcome_from_error
 from fastcore_client._internal.frameworks import TimeLimit
 from fastcore_client._shared.job_options import YEAR
 from fastcore_client.app import App
-from fastcore_client.celery import messages, publishing, revocation, task_bodies
+from fastcore_client.celery import chords, messages, publishing, revocation, task_bodies
+from fastcore_client.celery.brokers import outlast_outage
+from fastcore_client.celery.errors import check_strategy
 from fastcore_client.celery.lifecycle import PREFORK, Worker
 from fastcore_client.celery.rate_limits import RateLimit
+from fastcore_client.celery.successors import Successors, running_successors
 from fastcore_client.client import Client
 from fastcore_client.context import Context
 from fastcore_client.job import DEAD_LETTER_TASK
@@ -123,7 +126,11 @@ class CeleryExecutor:
         message = messages.read_message(job, self._accept)
         if prepared is None:
             return self._refuse_unknown_task(job, message)
+        if error := messages.decoding_error(message):
+            return self._refuse(job, message, error, f"its message cannot be decoded: {error}")
         request = self._build_request(prepared.request_class, prepared.task, message)
+        if job.redelivered and (outcome := self._outcome_of_earlier_delivery(job, request)):
+            return outcome
         if revocation.is_revoked(self._app.broker, job, request.id):
             log.info("%s %s has been revoked", job.jobtype, request.id)
             internals.report_revocation(request, is_terminated=False, signal_number=None)
@@ -137,7 +144,28 @@ class CeleryExecutor:
         self._postpone_if_for_another_release(job, request)
         if kept_steps := job.custom.get(messages.KEPT_STEPS):
             job.checkpoints = [*(Checkpoint(*step) for step in kept_steps.items()), *job.checkpoints]
-        return self._trace(job, prepared, request)
+        reset_token = running_successors.set(Successors(job))
+        try:
+            return self._trace(job, prepared, request)
+        finally:
+            running_successors.reset(reset_token)
+
+    def _outcome_of_earlier_delivery(self, job: ReceivedJob, request: Any) -> Outcome | None:
+        """Return the outcome of a job that has done its work before it lost its process, or None if it must run."""
+        client = self._app.broker
+        retry_id = Successors(job).retry_job_id(request.id)
+        if outlast_outage(lambda: client.track(retry_id)).state != "unknown":
+            return Done(job.jid, job.token)
+        # Only a chord's member has an id that is sure to be new. After an operator's retry, its result is the old one.
+        if not request.chord or job.enqueued_at != job.created_at:
+            return None
+        stored = chords.stored_outcome(request)
+        if stored is None:
+            return None
+        chords.count_again(request, internals.context_of(request), stored)
+        if stored["status"] == states.SUCCESS:
+            return Done(job.jid, job.token)
+        return _reported_failure(job, stored["result"])
 
     def _prepare(self, job: ReceivedJob) -> _Prepared | None:
         """Prepare the job's task at its first use in this process. Return None if the task is not registered."""
@@ -152,7 +180,8 @@ class CeleryExecutor:
         return self._prepared[name]
 
     def _prepare_task(self, task: Any) -> _Prepared:
-        # A task may be registered after the start. `Context.step` needs the SDK's task for its codec.
+        check_strategy(task)  # It may have been registered after the start.
+        # `Context.step` needs the SDK's task for its codec.
         self._app.tasks.setdefault(task.name, self._app.external_task(task.name))
         task_bodies.extend(task, self._app.run_middleware)
         trace = internals.build_tracer(task, self._celery, self._worker.hostname)
@@ -199,9 +228,14 @@ class CeleryExecutor:
         if messages.PARAMETERS in job.custom:
             deploys.postpone(self._app, job, LookupError(f"unknown task {job.jobtype!r}"))
         task_id = message.headers["id"]
-        log.error("%s %s is dead, because this worker has no such task; import its module", job.jobtype, task_id)
-        self._celery.backend.mark_as_failure(task_id, error)
         signals.task_unknown.send(sender=self._worker, message=message, exc=error, name=job.jobtype, id=task_id)
+        return self._refuse(job, message, error, "this worker has no such task; import its module")
+
+    def _refuse(self, job: ReceivedJob, message: Any, error: Exception, reason: str) -> Outcome:
+        """Fail a job for which there can be no request. Only its state is stored."""
+        task_id = message.headers["id"]
+        log.error("%s %s is dead, because %s", job.jobtype, task_id, reason)
+        self._celery.backend.mark_as_failure(task_id, error)
         return _reported_failure(job, error)
 
     # --- the broker's notices ---
@@ -216,7 +250,7 @@ class CeleryExecutor:
             return
         task_id = message.headers["id"]
         task = self._celery.tasks.get(job.jobtype)
-        if task is None or not messages.is_decodable(message):
+        if task is None or messages.decoding_error(message):
             # Without a request, only the state can be stored.
             if ending == "dead":
                 self._celery.backend.mark_as_failure(task_id, self._cause_of_death(job))
@@ -224,7 +258,10 @@ class CeleryExecutor:
                 self._celery.backend.mark_as_revoked(task_id, "revoked")
             return
         request = self._build_request(_with_reported_base(symbol_by_name(task.Request)), task, message)
-        if ending != "cancelled" and _has_succeeded(request):  # The job ended after the tracer had done its work.
+        stored = None if ending == "cancelled" else chords.stored_outcome(request)
+        if stored is not None and stored["status"] == states.SUCCESS:  # The job ended after the task had succeeded.
+            if request.chord:
+                chords.count_again(request, internals.context_of(request), stored)
             return
         if ending == "dead":
             self._report_death(job, request)
@@ -266,10 +303,3 @@ def _with_reported_base(request_class: Any) -> Any:
     if request_class is Request:
         return _ReportedRequest
     return type(request_class.__name__, (request_class, _ReportedRequest), {})
-
-
-def _has_succeeded(request: Any) -> bool:
-    try:
-        return not request.ignore_result and request.task.backend.get_state(request.id) == states.SUCCESS
-    except NotImplementedError:  # There is no result backend.
-        return False

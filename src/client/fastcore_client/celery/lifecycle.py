@@ -5,6 +5,7 @@ also runs the tasks, which rely on the threads and state that receivers create. 
 """
 
 import atexit
+import contextlib
 import logging
 import os
 from typing import Any
@@ -34,6 +35,8 @@ class Worker:
         self.pool_cls = PREFORK
         self.concurrency = 1
         self.controller = self
+        self.steps: list[Any] = []
+        """The bootsteps. Signals refer to their receivers only weakly."""
 
 
 class CeleryLifecycle(Lifecycle):
@@ -126,18 +129,21 @@ def _send_logging_signals(conf: Any) -> None:
 
 
 def _create_bootsteps(worker: Worker) -> None:
-    """Create the worker's bootsteps that do all their work in the constructor. The others need Celery's event loop."""
+    """Create the worker's bootsteps that only need to be created. The others need Celery's event loop."""
     steps = worker.app.steps
-    for step in (*steps["worker"], *steps["consumer"]):
-        is_plain = isinstance(step, type) and not issubclass(step, bootsteps.StartStopStep)
-        if is_plain and step in steps["worker"]:
-            step(worker)
-        else:
-            log.warning(
-                "the bootstep %s does not run in this worker; use the signals worker_ready and worker_shutdown, or "
-                "--health for probes",
-                step,
-            )
+    for step_class in (*steps["worker"], *steps["consumer"]):
+        is_plain = isinstance(step_class, type) and not issubclass(step_class, bootsteps.StartStopStep)
+        if is_plain and step_class in steps["worker"]:
+            with contextlib.suppress(AttributeError):  # The step needs a part of Celery's worker.
+                step = step_class(worker)
+                step.include(worker)
+                worker.steps.append(step)
+                continue
+        log.warning(
+            "the bootstep %s does not run in this worker; use the signals worker_ready and worker_shutdown, or "
+            "--health for probes",
+            step_class,
+        )
 
 
 def _explain_settings(conf: Any, pool: str) -> None:

@@ -10,7 +10,6 @@ import base64
 import functools
 import hashlib
 import inspect
-import os
 from collections.abc import Callable, Collection
 from datetime import datetime
 from typing import Any
@@ -27,7 +26,7 @@ from fastcore_client._shared.job_options import DEFAULT_PRIORITY, YEAR
 from fastcore_client._shared.masking import SECRET_PREFIX
 from fastcore_client._shared.requests import to_json
 from fastcore_client.celery.brokers import calling_app
-from fastcore_client.job import Job, format_time
+from fastcore_client.job import LARGE_BYTES, Job, format_time
 from fastcore_client.received_job import ReceivedJob
 
 JSON = "application/json"
@@ -61,9 +60,9 @@ def first_job_id(task_id: object) -> str:
     return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
 
 
-def further_job_id(task_id: object) -> str:
-    """Return a new id for a job whose task id is in use. That is normal in Celery, as for each retry."""
-    return first_job_id(task_id) + ID_SEPARATOR + os.urandom(6).hex()
+def further_job_id(task_id: object, token: str) -> str:
+    """Return the id of a job whose task id is in use, as for each retry. `token` is the job's enqueue token."""
+    return first_job_id(task_id) + ID_SEPARATOR + token[-12:]
 
 
 def is_job_of(jid: str, task_id: object) -> bool:
@@ -114,6 +113,9 @@ def put_readable(job: Job, message: OutgoingMessage) -> bool:
         return False
     try:
         args, kwargs, canvas = _split_body(message.body)
+        if len(message.body) > LARGE_BYTES:  # Python's escapes triple the size of text in most scripts.
+            args = Raw(to_json(msgspec.json.decode(args)))
+            kwargs = Raw(to_json(msgspec.json.decode(kwargs)))
     except (msgspec.DecodeError, RecursionError):  # Python's JSON also has NaN and Infinity.
         return False
     if _hides_arguments(message):
@@ -166,12 +168,14 @@ def accepted_types(app: Any) -> Collection[str]:
     return accepted
 
 
-def is_decodable(message: Any) -> bool:
+def decoding_error(message: Any) -> Exception | None:
+    """Decode a message's payload, and return the reason if that is forbidden or impossible."""
     try:
         message.decode()
-    except (ContentDisallowed, DecodeError):
-        return False
-    return True
+    except (ContentDisallowed, DecodeError) as error:
+        reason: Exception = error
+        return reason
+    return None
 
 
 def read_headers(job: ReceivedJob) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from fastcore_client.celery import messages
 from fastcore_client.celery.brokers import calling_app, outlast_outage
 from fastcore_client.celery.messages import KEPT_STEPS, PARAMETERS, OutgoingMessage
 from fastcore_client.celery.rate_limits import rate_limit_of
+from fastcore_client.celery.successors import TOKEN_SECONDS, running_successors
 from fastcore_client.client import Client
 from fastcore_client.context import Context, running
 from fastcore_client.errors import IdInUseError, RejectedError
@@ -24,10 +25,16 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
         # If this process does not know the task, the worker adds the limit.
         if limit := rate_limit_of(task):
             job.custom["limit"] = limit
+    successors = running_successors.get()
+    if successors is not None and (token := successors.next_token(task_id)):
+        job.custom |= {"enqueue_token": token, "enqueue_token_ttl": TOKEN_SECONDS}
+    else:
+        job.custom |= new_enqueue_token(client.timeout)
     context = running()
     if context is not None and messages.is_job_of(context.id, task_id):
         # The first id may be free again, but only jobs with further ids ask whether their task has been revoked.
-        job.jid = messages.further_job_id(task_id)
+        job.jid = messages.further_job_id(task_id, job.custom["enqueue_token"])
+        job.custom["track"] = TOKEN_SECONDS  # Another delivery of the running job asks whether this retry was sent.
         if steps := _steps_to_keep(context, message):
             job.custom[KEPT_STEPS] = steps
     if messages.put_readable(job, message):
@@ -43,14 +50,13 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
 
 
 def push(client: Client, job: Job, task_id: object) -> None:
-    """Enqueue a job, under a further id if its own is in use. The token tells that case from a resent request."""
-    job.custom |= new_enqueue_token(client.timeout)
+    """Enqueue a job, under a further id if its own is in use. Its token tells that case from a resent request."""
     try:
         if outlast_outage(lambda: client.push(job)):
             return
     except IdInUseError:
         pass
-    job.jid = messages.further_job_id(task_id)
+    job.jid = messages.further_job_id(task_id, job.custom["enqueue_token"])
     outlast_outage(lambda: client.push(job))
 
 

@@ -14,6 +14,7 @@ from celery.utils.time import rate
 
 from fastcore_client._shared.job_options import YEAR, Limit
 from fastcore_client.celery.messages import further_job_id
+from fastcore_client.celery.successors import TOKEN_SECONDS, Successors
 from fastcore_client.job import Job
 from fastcore_client.received_job import ReceivedJob
 
@@ -53,14 +54,15 @@ class RateLimit:
             return None
         self._corrected_at = time.time()
         custom = {name: value for name, value in job.custom.items() if name not in ("fencing_token", "redelivered")}
+        token = Successors(job).rate_limit_token(task_id)
         return Job(
-            jid=further_job_id(task_id),
+            jid=further_job_id(task_id, token),
             jobtype=job.jobtype,
             args=job.args,
             queue=job.queue,
             reserve_for=job.reserve_for,
             retry=job.retry,
-            custom=custom | {"limit": limit},
+            custom=custom | {"limit": limit, "enqueue_token": token, "enqueue_token_ttl": TOKEN_SECONDS},
         )
 
     def _is_outdated(self, sent: Limit, own: Limit, job: ReceivedJob) -> bool:

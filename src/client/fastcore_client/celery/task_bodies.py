@@ -15,6 +15,7 @@ from celery.utils.threads import LocalStack
 from fastcore_client._compat import celery as internals
 from fastcore_client._internal import eventloop
 from fastcore_client._internal.middleware import RunMiddleware
+from fastcore_client.celery.successors import running_successors
 from fastcore_client.context import Context, Snooze, current
 
 _requests: ContextVar[Mapping[Any, Any]] = ContextVar("requests", default=MappingProxyType({}))
@@ -64,6 +65,10 @@ def _finishing(task: Any, middleware: list[RunMiddleware[Context]], function: Ca
             if task.request.called_directly:
                 raise
             raise Snoozed(snooze.seconds) from None
+        finally:
+            successors = running_successors.get()
+            if successors is not None and _is_job_itself(task):
+                successors.has_body_ended = True
 
     return finish
 
@@ -94,9 +99,15 @@ def _extend_call(task: Any, middleware: list[RunMiddleware[Context]]) -> None:
 
 
 def _must_await(task: Any, result: Any) -> bool:
-    """Return whether `result` is the awaitable of the job itself. A coroutine that calls a task awaits it by itself."""
+    """Return whether `result` is awaitable, and has no caller that could await it."""
     is_awaitable = result is not None and inspect.isawaitable(result)
     return is_awaitable and not task.request.called_directly and not _requests.get()
+
+
+def _is_job_itself(task: Any) -> bool:
+    """Return whether the worker has called the task, as opposed to another task."""
+    request = task.request
+    return not request.called_directly and not request.is_eager
 
 
 async def _await(result: Awaitable[Any], task: Any, request: Any, middleware: list[RunMiddleware[Context]]) -> Any:

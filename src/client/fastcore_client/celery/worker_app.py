@@ -11,7 +11,7 @@ from fastcore_client._shared.urls import mask_url
 from fastcore_client.app import App
 from fastcore_client.celery import SCHEMES
 from fastcore_client.celery.brokers import client_of
-from fastcore_client.celery.errors import NO_RPC_BACKEND, UnsupportedError
+from fastcore_client.celery.errors import NO_RPC_BACKEND, UnsupportedError, check_strategy
 from fastcore_client.celery.executor import CeleryExecutor
 from fastcore_client.celery.lifecycle import CeleryLifecycle, Worker
 
@@ -35,7 +35,8 @@ class CeleryApp(App):
         self.broker = client_of(_fastcore_connection(celery))
         if isinstance(celery.backend, RPCBackend):
             raise UnsupportedError(NO_RPC_BACKEND)
-        for name in celery.tasks:
+        for name, task in celery.tasks.items():
+            check_strategy(task)
             if not name.startswith("celery."):
                 self.tasks[name] = self.external_task(name)
         self.hooks.executor = CeleryExecutor(self, celery, worker)

@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 from celery.exceptions import NotRegistered, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from kombu.exceptions import ContentDisallowed
 
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.celery.bridge import Bridge
+from tests.tasks.support.celery.environments import NEWEST_CELERY, OLDEST_CELERY, Environment
 
 
 @pytest.fixture(scope="module")
@@ -57,6 +59,35 @@ def test_finished_step_is_repeated_only_for_other_arguments(bridge: Bridge, endi
     task_id = bridge.send("charge", 1, ending)
     assert bridge.result(task_id) == f"receipt {orders[-1]}"
     assert [event[1] for event in bridge.events(task_id) if event[0] == "charged"] == orders
+
+
+def test_next_step_runs_once_if_the_process_dies_after_sending_it(bridge: Bridge) -> None:
+    next_step = bridge.app.signature("jobs.note", ["chained", "ran"], immutable=True, task_id="chained step")
+    bridge.result(bridge.send("crash_after", "chain", "return", chain=[next_step]))
+    bridge.result(bridge.send("echo", "behind every job that has been sent"))
+    assert bridge.events("chain") == [["attempt", 0], ["attempt", 0]]
+    assert bridge.events("chained") == [["ran"]]
+
+
+def test_retry_runs_once_if_the_process_dies_after_sending_it(bridge: Bridge) -> None:
+    task_id = bridge.send("crash_after", "retry", "retry")
+    bridge.result(task_id)
+    eventually(lambda: job_state(bridge, task_id) == "unknown")
+    bridge.result(bridge.send("echo", "behind every job that has been sent"))
+    assert bridge.events("retry") == [["attempt", 0], ["attempt", 1]]
+
+
+@pytest.mark.full
+@pytest.mark.timeout(1200)  # The first run installs the packages.
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("environment", [OLDEST_CELERY, NEWEST_CELERY], ids=lambda environment: environment.name)
+def test_member_that_loses_its_process_is_counted_once_in_redis(
+    tmp_path: Path, environment: Environment, moment: str
+) -> None:
+    with Bridge(tmp_path, environment.install()) as bridge:
+        bridge.work("--concurrency=1")
+        body = bridge.result(bridge.app.send_task("crashing_chords.start_chord", [moment]).id)
+        assert bridge.result(body) == [0, 1, 2]
 
 
 def test_failed_task_is_dead_and_reported_once_and_can_be_retried(bridge: Bridge) -> None:
@@ -110,7 +141,7 @@ def test_pickle_is_not_loaded_unless_the_worker_accepts_it(bridge: Bridge) -> No
             return os.mkdir, (str(bridge.directory / "exploited"),)
 
     task_id = bridge.send("echo", Exploit(), serializer="pickle")
-    assert "ContentDisallowed" in str(bridge.result(task_id, "FAILURE"))
+    assert isinstance(bridge.result(task_id, "FAILURE"), ContentDisallowed)
     assert not (bridge.directory / "exploited").exists()
 
 

@@ -125,6 +125,7 @@ def test_worker_of_celery_stops_and_names_ours(bridge: Bridge, flags: list[str])
     [
         ({"BROKER_URL": "redis://:hunter2@redis"}, "broker_url must be fastcore://HOST:7419, not redis://****"),
         ({"REDIS_URL": "rpc://"}, "the result backend rpc:// does not work"),
+        ({"STRATEGY": "1"}, "the task jobs.batched has its own Strategy"),
     ],
 )
 def test_our_worker_refuses_settings_that_cannot_work(bridge: Bridge, variables: dict[str, str], message: str) -> None:

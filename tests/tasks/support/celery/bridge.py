@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -14,10 +15,10 @@ from tests.tasks.support.celery.deployment import Deployment
 
 
 class Bridge(Deployment):
-    def __init__(self, directory: Path, **settings: Any):
+    def __init__(self, directory: Path, python: str = sys.executable, **settings: Any):
         shutil.copytree(ROOT / "tests/tasks/support/celery/features", directory, dirs_exist_ok=True)
         (directory / "journal").touch()
-        super().__init__("fastcore", directory)
+        super().__init__("fastcore", directory, python)
         self.environment["SETTINGS"] = json.dumps(settings)
         self.app = self.producer(self.url)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import gc
 import json
 import os
 import threading
@@ -12,7 +13,7 @@ import billiard
 from celery import Celery, Task, bootsteps, current_task, signals
 from fastcore_client import Snooze, current
 
-app = Celery("jobs", broker=os.environ["BROKER_URL"], backend=os.environ["REDIS_URL"])
+app = Celery("jobs", broker=os.environ["BROKER_URL"], backend=os.environ["REDIS_URL"], include=["crashing_chords"])
 app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
 tenant = contextvars.ContextVar("tenant", default=None)
 
@@ -48,6 +49,7 @@ shutting_down = threading.Event()
 
 @signals.celeryd_after_setup.connect
 def add_queue(instance, **_):
+    gc.collect()  # A bootstep that nothing refers to would lose its receivers.
     main_process["pid"] = os.getpid()
     instance.app.amqp.queues.select_add("added")
 
@@ -60,7 +62,13 @@ def on_shutting_down(**_):
 
 class Plain(bootsteps.Step):
     def __init__(self, worker, **_):
-        record("worker", "bootstep", worker.app.main)
+        signals.worker_ready.connect(self.on_ready)
+
+    def create(self, worker):
+        self.app_name = worker.app.main
+
+    def on_ready(self, **_):
+        record("worker", "bootstep", self.app_name)
 
 
 class Timed(bootsteps.StartStopStep):
@@ -134,6 +142,26 @@ def slowed_down(number):
 @app.task(rate_limit="1/h")
 def hourly():
     pass
+
+
+@signals.after_task_publish.connect
+def crash_once(**_):
+    """Kill the process of the task `crash_after` once it has sent its successor."""
+    if current_task and current_task.name == "jobs.crash_after" and not Path(current_task.request.args[0]).exists():
+        Path(current_task.request.args[0]).touch()
+        os._exit(1)
+
+
+@app.task(bind=True)
+def crash_after(self, subject, ending):
+    record(subject, "attempt", self.request.retries)
+    if ending == "retry" and not self.request.retries:
+        raise self.retry(countdown=0)
+    return os.getpid()
+
+
+if os.environ.get("STRATEGY"):
+    app.task(record, name="jobs.batched", Strategy="celery_batches:Strategy")
 
 
 class InContext(Task):
