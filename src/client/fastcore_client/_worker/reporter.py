@@ -1,6 +1,7 @@
 """The thread that reports job outcomes to the broker.
 
-Outcomes that arrive during a request are batched into the next one, so batching adds no delay at low load.
+Outcomes that arrive during a request are batched into the next one, so batching adds no delay at low load. Each request
+costs the broker a disk sync, so during a backlog there is also a short pause between them.
 """
 
 import logging
@@ -17,7 +18,7 @@ from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_log import JobLog
-from fastcore_client._worker.job_table import DONE, ENDED, FREE
+from fastcore_client._worker.job_table import DONE, ENDED, FREE, QUEUED
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.client import Client
 from fastcore_client.commands import FRAME_BYTES, from_json
@@ -30,6 +31,7 @@ KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
 """Maps each outcome class to (its JSON key in the broker's REPORT command, its index in `JobTable.counts`)."""
 RETRY_DELAY = 1.0  # Seconds to wait before resending job outcomes after the broker has rejected the request.
 SLOW_SECONDS = 3.0  # A report that takes longer is logged.
+GATHER_SECONDS = 0.005  # The pause after a report while fetched jobs are waiting to start.
 
 FinishedJob = tuple[int, Outcome, float]
 """A job's table index, outcome and run time in seconds."""
@@ -85,11 +87,18 @@ class Reporter:
                 self._send_step(self._steps.popleft())
             if finished:
                 self._send(finished)
+                self._gather()
             elif is_last_round:
                 self._log.flush()
                 return
             else:
                 self._wait()
+
+    def _gather(self) -> None:
+        """Let the next batch grow if more outcomes will follow soon. A finished step or `finish` ends the pause."""
+        self._wake.clear()
+        if not self._steps and not self._stopping and self._inflight.table.count(QUEUED):
+            self._wake.wait(GATHER_SECONDS)
 
     def _wait(self) -> None:
         """Sleep until there is something to send. `put` wakes this thread only while `_waiting` is set."""
