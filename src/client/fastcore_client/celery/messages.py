@@ -134,9 +134,14 @@ def _hides_arguments(message: OutgoingMessage) -> bool:
     """Return whether the caller may have set `argsrepr` or `kwargsrepr`, which keep secrets out of logs."""
     args, kwargs, _ = serialization.loads(message.body, message.content_type, message.content_encoding)
     described_args = message.headers.get("argsrepr")
-    if not any(saferepr(kind(args), REPR_CHARACTERS) == described_args for kind in (tuple, list)):
+    if _describe(tuple(args)) != described_args and _describe(args) != described_args:
         return True
-    return bool(saferepr(kwargs, REPR_CHARACTERS) != message.headers.get("kwargsrepr"))
+    return _describe(kwargs) != message.headers.get("kwargsrepr")
+
+
+def _describe(arguments: Collection[Any]) -> str:
+    """Return Celery's description of arguments. Most calls leave one kind empty, and `saferepr` is slow."""
+    return saferepr(arguments, REPR_CHARACTERS) if arguments else repr(arguments)
 
 
 def put_sealed(job: Job, message: OutgoingMessage) -> None:
