@@ -8,7 +8,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static const fc_slice option_names[] = {{"priority", 8}, {"unique_for", 10}};
+static const fc_slice option_names[] = {
+    {"priority", 8}, {"unique_for", 10}, {"notify", 6}, {"enqueue_token", 13}, {"enqueue_token_ttl", 17}};
 static const fc_jobtext_options options = {option_names, FC_ARRAY_LEN(option_names)};
 
 static void must(bool holds)

@@ -13,6 +13,9 @@
 #define RESERVE_SECONDS 1800u
 #define RESERVE_MIN 60u
 #define RESERVE_MAX (366u * 86400u)
+/* The limits of an enqueue token, as in fastcore_client/_shared/job_options.py. */
+#define TOKEN_MAX 64u
+#define TOKEN_SECONDS_MAX (366 * 86400)
 
 typedef enum {
     JID,
@@ -93,8 +96,38 @@ static bool is_option(fc_slice name, fc_jobtext_options options)
     return false;
 }
 
-/* Reads `priority` from a job's `custom` JSON object. Returns false if the job needs the full parser, for example
- * because the object has another broker option, such as `unique_for`. */
+/* Parses a JSON string of 1 to 255 printable ASCII bytes without escapes. */
+static bool read_name(fc_slice text, fc_slice *name)
+{
+    if (text.n < 3 || text.n > FC_JOBTEXT_NAME_MAX + 2 || text.p[0] != '"')
+        return false;
+    *name = (fc_slice){text.p + 1, text.n - 2};
+    for (size_t i = 0; i < name->n; i++)
+        if (name->p[i] < 0x20 || name->p[i] > 0x7e || name->p[i] == '\\')
+            return false;
+    return true;
+}
+
+static bool is_enqueue_token(fc_slice text)
+{
+    fc_slice token;
+    return read_name(text, &token) && token.n <= TOKEN_MAX && memchr(token.p, ' ', token.n) == NULL;
+}
+
+/* Reads one of the broker's options. Returns false if it is invalid, or needs more at a push than a look at its id. */
+static bool read_option(fc_slice name, fc_slice value, fc_jobtext *job)
+{
+    int32_t seconds;
+    if (equals(name, "enqueue_token_ttl"))
+        return read_number(value, &seconds) && seconds >= 1 && seconds <= TOKEN_SECONDS_MAX;
+    job->is_linked = true;
+    if (equals(name, "enqueue_token"))
+        return is_enqueue_token(value);
+    return equals(name, "notify") && equals(value, "true");
+}
+
+/* Reads the options in a job's `custom` JSON object. Returns false if the job needs the full parser, for example
+ * because it has the option `unique_for`. */
 static bool read_custom(fc_slice text, fc_jobtext_options options, fc_jobtext *job)
 {
     if (text.p[0] != '{')
@@ -114,23 +147,11 @@ static bool read_custom(fc_slice text, fc_jobtext_options options, fc_jobtext *j
                 return false;
             seen = true;
             job->priority = (uint8_t)number;
-        } else if (is_option(name, options)) {
+        } else if (is_option(name, options) && !read_option(name, value, job)) {
             return false;
         }
     }
     job->custom = trimmed(text.p + 1, end - 1);
-    return true;
-}
-
-/* Parses a JSON string of 1 to 255 printable ASCII bytes without escapes. */
-static bool read_name(fc_slice text, fc_slice *name)
-{
-    if (text.n < 3 || text.n > FC_JOBTEXT_NAME_MAX + 2 || text.p[0] != '"')
-        return false;
-    *name = (fc_slice){text.p + 1, text.n - 2};
-    for (size_t i = 0; i < name->n; i++)
-        if (name->p[i] < 0x20 || name->p[i] > 0x7e || name->p[i] == '\\')
-            return false;
     return true;
 }
 
@@ -211,9 +232,10 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext_options o
 
 /* --- msgpack ------------------------------------------------------------------------------------------------------ */
 
-/* A job is encoded as a msgpack array of the first 11 fields of the Python class Job. Its other fields get their
- * default values when it is decoded. */
+/* A job is encoded as a msgpack array of the first 11 fields of the Python class Job, and of the 12th if it is linked.
+ * Its other fields get their default values when it is decoded. */
 #define MEMBERS 11
+#define MSGPACK_TRUE 0xc3
 
 static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 {
@@ -265,7 +287,7 @@ size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out)
 {
     char *p = out;
     bool joined = job->before.n > 0 && job->after.n > 0;
-    *p++ = (char)(0x90 | MEMBERS);
+    *p++ = (char)(0x90 | (MEMBERS + job->is_linked));
     p = put_text(p, job->jid);
     p = put_text(p, job->jobtype);
     p = put_text(p, job->queue);
@@ -282,5 +304,7 @@ size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out)
     p = put_bytes(p, job->after.p, job->after.n);
     p = put_binary_head(p, job->custom.n);
     p = put_bytes(p, job->custom.p, job->custom.n);
+    if (job->is_linked)
+        *p++ = (char)MSGPACK_TRUE;
     return (size_t)(p - out);
 }

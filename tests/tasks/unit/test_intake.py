@@ -10,9 +10,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fastcore.disk import SimDisk
+from fastcore_client._shared.job_options import YEAR
 from fastcore_client.job import LARGE_BYTES
 from fastcore_services.tasks.core.job import RESERVED_OPTIONS, InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import StoreRules
 from tests.support.short_runs import runs
 
 NOW = 1_800_000_000_000
@@ -73,6 +75,51 @@ def test_fast_path_parser_and_full_parser_produce_the_same_job(
         assert normalize(found) == normalize(read_job(text, NOW))
 
 
+@pytest.mark.parametrize(
+    ("name", "accepted", "others"),
+    [
+        ("notify", [True], [False, 1, "true", None]),
+        ("enqueue_token", ["a", "~" * 64], ["", "x" * 65, "a b", "é", 'q"q', 5, None]),
+        ("enqueue_token_ttl", [1, YEAR], [0, -1, YEAR + 1, 1.5, "1", None]),
+    ],
+)
+def test_fast_path_takes_valid_tokens_and_requests_for_notices(
+    store: EmbeddedStore, name: str, accepted: list[Any], others: list[Any]
+) -> None:
+    def job_with(value: Any) -> bytes:
+        return json.dumps({"jid": "a", "jobtype": "t", "args": [], "custom": {name: value}}).encode()
+
+    for text in map(job_with, accepted):
+        found = parse_with_fast_path(store, text)
+        assert found is not None
+        assert normalize(found) == normalize(read_job(text, NOW))
+    for text in map(job_with, others):
+        assert parse_with_fast_path(store, text) is None
+
+
+def job_with_token(jid: str) -> bytes:
+    return json.dumps({"jid": jid, "jobtype": "t", "args": [], "custom": {"enqueue_token": "mine"}}).encode()
+
+
+@pytest.mark.parametrize("is_flushed", [False, True], ids=["in memory", "on disk"])
+def test_fast_path_does_not_enqueue_a_resent_job_that_has_ended(is_flushed: bool) -> None:
+    with closing(EmbeddedStore(SimDisk(1), None, NOW, segment_bytes=1 << 20)) as store:
+        store.push_texts([job_with_token("a")], NOW)
+        store.cancel(["a"], NOW)
+        if is_flushed:
+            store._db.flush()
+        assert store.push_texts([job_with_token("a")], NOW) == [None]
+        assert store.push_array(b"[%b]" % job_with_token("a"), NOW) == {}
+        assert store.job("a") is None
+
+
+def test_fast_path_obeys_the_limit_on_receipts() -> None:
+    with closing(EmbeddedStore(SimDisk(1), StoreRules(receipts_max=1), NOW, segment_bytes=1 << 20)) as store:
+        store.push_texts([job_with_token("a")], NOW)
+        store.cancel(["a"], NOW)
+        assert "deduplication records" in str(store.push_texts([job_with_token("b")], NOW))
+
+
 @pytest.mark.parametrize("size", [LARGE_BYTES, LARGE_BYTES + 1])
 def test_fast_path_leaves_a_large_job_to_the_full_parser(size: int) -> None:
     text = b'{"jid":"a","jobtype":"t","args":[]'.ljust(size - 1) + b"}"
@@ -95,7 +142,8 @@ def test_every_push_method_rejects_number_beyond_double_range(store: EmbeddedSto
 
 
 PLAIN = (
-    b'{"jid":"a","jobtype":"t","args":[1,-0.5e3,"x\\n",{"a":[true,null]}],"queue":"q","custom":{"priority":9,"m":{}}}'
+    b'{"jid":"a","jobtype":"t","args":[1,-0.5e3,"x\\n",{"a":[true,null]}],"queue":"q","custom":{"priority":9,"m":{},'
+    b'"notify":true,"enqueue_token":"e","enqueue_token_ttl":70}}'
 )
 
 

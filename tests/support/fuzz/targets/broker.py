@@ -27,6 +27,7 @@ OPTIONS: list[dict[str, Any]] = [
     {"priority": 200, "fairness_key": "k", "expires_at": FUTURE, "track": 60},
     {"unique_for": 60, "unique_until": "start", "kwargs": {"b": 1}, "arg_names": ["a"]},
     {"unique_for": 60, "unique_key": "k", "dedupe_for": 1, "enqueue_token": "t", "enqueue_token_ttl": 1},
+    {"notify": True, "enqueue_token": "t", "enqueue_token_ttl": 70},
     {"limit": {"key": "k", "concurrency": 1, "rate": 100, "per": 1}},
     {"backoff": {"kind": "exponential", "base": 2, "first": 1, "cap": 9, "jitter": True, "max_age": 60}},
     {"backoff": {"kind": "linear", "step": 1}},

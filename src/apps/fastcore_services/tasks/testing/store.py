@@ -8,10 +8,9 @@ import msgspec
 
 from fastcore import lsm
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.core.job import RESERVED_OPTIONS, Job
+from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.database import SEGMENT_BYTES, Database
-from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
@@ -54,9 +53,7 @@ class MemoryStore(EmbeddedStore):
             self._db.store.close()
             del self._db.write  # Remove this override, because the store grows only once.
             Database.__init__(self._db, self._disk, lambda: self._now / 1000, SEGMENT_BYTES, **ENGINE_OPTIONS)
-            self._intake = Intake(
-                self._db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, self._db.workflows
-            )
+            self._intake = self._open_intake()
             raise StoreResizedError("the in-memory store has grown; repeat the operation") from None
 
     def tick(self, now: int) -> None:
@@ -65,7 +62,7 @@ class MemoryStore(EmbeddedStore):
         except StoreResizedError:
             super().tick(now)
 
-    def _fast_path_capacity(self) -> int:
+    def _fast_path_capacity(self, now: int) -> int:
         return 0  # The fast path writes to the index directly, so its jobs would not be observed.
 
     def is_duplicate(self, job: Job, now: int) -> bool:

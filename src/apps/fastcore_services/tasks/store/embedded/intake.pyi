@@ -7,7 +7,7 @@ from fastcore.lsm import Keyspace
 @final
 class Intake:
     def __init__(
-        self, jobs: Keyspace, ready: JobIndex, options: Iterable[str], workflows: Keyspace | None = None
+        self, jobs: Keyspace, ready: JobIndex, options: Iterable[str], workflows: Keyspace, receipts: Keyspace
     ) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None: ...
     def push_array(

@@ -41,6 +41,7 @@ cdef extern from "fc/proto/json.h" nogil:
 cdef extern from "fc/proto/jobtext.h" nogil:
     ctypedef struct fc_jobtext:
         fc_slice jid, jobtype, queue, before, behind, custom
+        bint is_linked
         uint8_t priority
         int32_t retry
         uint32_t reserve_seconds
@@ -57,13 +58,13 @@ cdef class Intake:
     """Parses, stores and indexes pushed jobs in C, if they use only the basic options in fc/proto/jobtext.h.
 
     Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
-    may be in use if it is a key of `jobs` or of the keyspace `workflows`.
+    may be in use if it is a key of `jobs` or of the keyspace `workflows`, or for a linked job, of `receipts`.
 
-    `options` has the names in a job's `custom` object that the broker interprets. A job that uses one, except for
-    `priority`, is left to the caller. So are all later jobs, which would otherwise overtake it.
+    `options` has the names in a job's `custom` object that the broker interprets. A job with one that the parser does
+    not know is left to the caller. So are all later jobs, which would otherwise overtake it.
     """
 
-    cdef Writer jobs, workflows
+    cdef Writer jobs, workflows, receipts
     cdef JobIndex ready
     cdef list option_names  # Owns the bytes to which `options` points.
     cdef fc_jobtext_options options
@@ -72,11 +73,14 @@ cdef class Intake:
     cdef char *packed
     cdef size_t packed_capacity
 
-    def __init__(self, Writer jobs not None, JobIndex ready not None, options, Writer workflows=None):
+    def __init__(
+        self, Writer jobs not None, JobIndex ready not None, options, Writer workflows not None, Writer receipts not None
+    ):
         self.set_options(options)
         self.jobs = jobs
         self.ready = ready
         self.workflows = workflows
+        self.receipts = receipts
 
     cdef set_options(self, options):
         cdef list encoded = [name.encode() for name in options]
@@ -191,7 +195,9 @@ cdef class Intake:
             return {}
         if self.n > 1 and has_repeated_id(self.found, self.n):
             return None
-        if self.may_have_id(self.jobs) or (self.workflows is not None and self.may_have_id(self.workflows)):
+        if self.may_have_id(self.jobs) or self.may_have_id(self.workflows):
+            return None
+        if has_linked_job(self.found, self.n) and self.may_have_id(self.receipts):
             return None
         # Buffering in memory is safe, because the broker syncs the store to disk before it acknowledges the jobs.
         batch = self.jobs.write_batch(durability="memory")
@@ -270,6 +276,14 @@ cdef class Intake:
         if run:
             added[queue] = added.get(queue, 0) + run
         return added
+
+
+cdef bint has_linked_job(const fc_jobtext *jobs, size_t n) noexcept:
+    cdef size_t i
+    for i in range(n):
+        if jobs[i].is_linked:
+            return True
+    return False
 
 
 cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:

@@ -87,7 +87,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
-        self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, db.workflows)
+        self._intake = self._open_intake()
         self.workers = self._memory.workers
         self.ended = self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
@@ -98,6 +98,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._change_in_chunks(self._memory.unreadable, Transaction.kill_if_unreadable, now)
 
     # --- producers ---
+
+    def _open_intake(self) -> Intake:
+        db = self._db
+        return Intake(db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, db.workflows, db.receipts)
 
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         """Enqueue jobs in one transaction. Return, for each, None if it was accepted or else the error."""
@@ -121,7 +125,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             return self.push_texts(texts[:half], now) + self.push_texts(texts[half:], now)
         errors: list[InvalidJobError | RejectedError | None] = [None] * len(texts)
         fast_result = None
-        if not is_large and self._fast_path_capacity() >= len(texts):
+        if not is_large and self._fast_path_capacity(now) >= len(texts):
             try:
                 with self._db.errors():
                     fast_result = self._intake.push(texts, now)
@@ -144,7 +148,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
         """Enqueue a JSON array of jobs, through the compiled fast path if possible. Return the errors by job id."""
         with self._db.errors():
-            fast_result = self._intake.push_array(text, now, max(0, self._fast_path_capacity()))
+            fast_result = self._intake.push_array(text, now, max(0, self._fast_path_capacity(now)))
         if fast_result is None:
             return super().push_array(text, now)
         added, slow_path = fast_result
@@ -154,13 +158,13 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 log_enqueued_texts(split_array(text), (index for index, _ in slow_path))
         return self.push_each(slow_path, now) if slow_path else {}
 
-    def _fast_path_capacity(self) -> int:
+    def _fast_path_capacity(self, now: int) -> int:
         """Return how many more jobs the compiled fast path for pushes may enqueue without exceeding `limits.jobs`.
 
-        Returns 0 once the limit on distinct queues is reached, because the fast path does not enforce that limit, and
-        during a purge, because it does not set `Job.spared_by`.
+        Returns 0 once the limit on distinct queues or on receipts is reached, because the fast path does not enforce
+        those, and during a purge, because it does not set `Job.spared_by`.
         """
-        if self._memory.purges or len(self.counters.pushed) >= QUEUES_MAX:
+        if self._memory.purges or len(self.counters.pushed) >= QUEUES_MAX or not self._memory.can_add_receipt(now):
             return 0
         return self._memory.rules.jobs_max - len(self._memory.waiting) - len(self._memory.leases)
 
