@@ -27,8 +27,8 @@ typedef struct fc_jobtext_options {
 } fc_jobtext_options;
 
 /* Parses the Faktory job in the JSON object at `p`, which must be valid UTF-8. Returns the object's end, or NULL if the
- * job is invalid or needs the full Python parser, as it does with any of `options` but "priority", "notify" and those of
- * an enqueue token. The slices in `job` point into the input. */
+ * job is invalid or needs the full Python parser, as it does with any of `options` but "priority", "notify" and those
+ * of an enqueue token. The slices in `job` point into the input. */
 const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext_options options, fc_jobtext *job);
 
 /* Returns the buffer size that fc_jobtext_pack needs. */
