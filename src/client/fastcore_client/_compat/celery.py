@@ -23,12 +23,9 @@ def applications() -> Iterator[Any]:
     yield from list(_state._get_active_apps())
 
 
-def find_task(name: str) -> Any:
-    """Return this process's task of this name, or None. Unlike `app.tasks`, this finalizes no application."""
-    for app in applications():
-        if name in app._tasks:
-            return app._tasks[name]
-    return None
+def find_task(app: Any, name: str) -> Any:
+    """Return the registered task of this name, or None. Unlike `app.tasks`, this does not finalize the application."""
+    return app._tasks.get(name)
 
 
 def set_up_worker(app: Any, hostname: str) -> None:

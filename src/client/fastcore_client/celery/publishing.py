@@ -20,7 +20,7 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
     """Enqueue a message, and return once the broker has stored it durably. Raises TasksError."""
     task_id = message.headers["id"]
     job = messages.build_job(message, queue, priority_offset)
-    if (task := internals.find_task(job.jobtype)) is not None:
+    if (task := internals.find_task(calling_app(), job.jobtype)) is not None:
         job.custom[PARAMETERS] = messages.parameters_of(task)
         # If this process does not know the task, the worker adds the limit.
         if limit := rate_limit_of(task):

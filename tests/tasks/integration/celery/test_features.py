@@ -218,6 +218,17 @@ def test_rate_limit_of_the_worker_replaces_that_of_queued_tasks(bridge: Bridge, 
         assert until and datetime.fromisoformat(until[1]) > datetime.now(UTC) + timedelta(minutes=30)
 
 
+def test_task_does_not_get_the_rate_limit_of_its_namesake_in_another_application(bridge: Bridge) -> None:
+    other = bridge.producer("memory://")
+
+    @other.task(name="jobs.echo", rate_limit="1/h", shared=False, lazy=False)
+    def namesake() -> None: ...
+
+    bridge.app.set_current()
+    task_id = bridge.send("echo", 1, countdown=3600)
+    assert "limit" not in bridge.broker.get(f"/jobs/{task_id}")["custom"]
+
+
 @pytest.mark.parametrize(("settings", "order"), [({}, [0, 5, 9]), ({"task_queue_max_priority": 9}, [9, 5, 0])])
 def test_priorities_follow_redis_unless_the_queue_has_a_maximum(
     bridge: Bridge, settings: dict[str, int], order: list[int]
