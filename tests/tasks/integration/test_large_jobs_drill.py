@@ -53,6 +53,16 @@ def first_jid(reply: bytes) -> str:
     return match[1].decode()
 
 
+def list_jids(broker: BrokerProcess, query: str) -> list[str]:
+    """Return the sorted ids of the jobs on all pages of a listing."""
+    jids: list[str] = []
+    path: str | None = f"/jobs?{query}&limit=1000"
+    while path is not None:
+        page, path = broker.get_page(path)
+        jids += [job["jid"] for job in page]
+    return sorted(jids)
+
+
 class Drill:
     def __init__(self, broker: BrokerProcess, jobs: int, size: int):
         self.broker = broker
@@ -144,12 +154,7 @@ class Drill:
         assert self.work(report) == 3 * len(self.jids)
 
     def list_dead(self) -> None:
-        listed: list[Any] = []
-        path: str | None = "/jobs?state=dead&limit=1000"
-        while path is not None:
-            page, path = self.broker.get_page(path)
-            listed += page
-        assert sorted(job["jid"] for job in listed) == sorted(self.jids)
+        assert list_jids(self.broker, "state=dead") == sorted(self.jids)
         assert len(self.broker.get(f"/jobs/{self.jids[0]}")["args"][0]) == self._size
 
     def retry_dead(self) -> None:
@@ -218,7 +223,8 @@ def test_large_jobs_pass_through_every_state_in_bounded_memory(
                 assert main(["tasks", "migrate", "--data", restored, "--store", url]) == 0
                 successor = BrokerProcess(tmp_path / "unused", f"store: {url}\n")
                 stack.callback(successor.kill)
-                assert successor.counts() == {"ready": jobs}
+                # The backup may also hold a small job.
+                assert list_jids(successor, "state=ready&queue=large") == sorted(drill.jids)
 
 
 @contextlib.contextmanager
