@@ -127,3 +127,26 @@ def wrap_body(task: Any, wrap: Callable[[Callable[..., Any]], Callable[..., Any]
 def allow_another_call(task: Any) -> None:
     """Let the next `Task.__call__` use the current request, as the first one in each attempt does."""
     task.request._protected = 0
+
+
+def prepare_recount_in_redis(backend: Any, member: Any, state: str, result: Any) -> None:
+    """Make the next count of a chord's member add no second result, and send the body if the chord is complete."""
+    client = backend.client
+    results, counted, claim = (backend.get_key_for_group(member.group, suffix) for suffix in (".j", ".d", ".c"))
+
+    def is_earlier(entry: bytes) -> bool:
+        return bool(backend.decode(entry)[1] == member.id)
+
+    # One transaction, because another member may be reading the results.
+    with client.pipeline() as transaction:
+        if backend._chord_zset:
+            index = "+inf" if member.group_index is None else member.group_index
+            later = backend.encode([1, member.id, state, backend.encode_result(result, state)])
+            for entry in filter(is_earlier, client.zrangebyscore(results, index, index)):
+                transaction.zrem(results, entry)
+                transaction.zadd(results, {later: index})
+        elif not client.exists(counted):  # With that key, Celery skips a member that it has counted.
+            for entry in filter(is_earlier, client.lrange(results, 0, -1)):
+                transaction.lrem(results, 1, entry)
+        transaction.delete(claim)  # The right to send the body may belong to a dead process.
+        transaction.execute()

@@ -1,59 +1,109 @@
-"""Counts a member of a chord once, although its job may be delivered again after the member has finished.
+"""Keeps a chord correct although its members run at least once.
 
-Celery stores a member's result, and then counts the member in the result backend. A process can die between these
-steps or after them. Running the member again would then count it twice, and the chord's body would start too early.
+Celery counts each finished member in the result backend, and the member that completes the count sends the body. A
+process can die anywhere in between, and its job then runs again. So a second count of a member must add nothing, or the
+body would start without some results, but it must still send the body if that is due, or the body would be lost.
 """
 
+import functools
+from collections.abc import Callable
 from typing import Any
 
-from celery import states
+from celery import signature
 from celery.result import GroupResult
 
-from fastcore_client.context import Snooze
+from fastcore_client._compat import celery as internals
+from fastcore_client.celery.successors import sending_body_of
 
-POLL_SECONDS = 2.0
-
-
-def stored_outcome(request: Any) -> dict[str, Any] | None:
-    """Return a task's `status` and `result` if the result backend says that it has succeeded or failed."""
-    if request.ignore_result:
-        return None
-    try:
-        meta: dict[str, Any] = request.task.backend.get_task_meta(request.id, cache=False)
-    except (AttributeError, NotImplementedError):  # There is no result backend.
-        return None
-    return meta if meta["status"] in (states.SUCCESS, states.FAILURE) else None
+Count = Callable[[], None]
+"""Counts a member as the backend does."""
 
 
-def count_again(request: Any, context: Any, outcome: dict[str, Any]) -> None:
-    """Count a finished member that may have been counted already. Raises Snooze while that could do harm.
+def guard(backend: Any) -> None:
+    """Make it safe to start a chord, or to count a member, twice through this instance of a result backend."""
+    if "on_chord_part_return" in vars(backend):
+        return
+    count_once = _way_of_counting(backend)
+    own_count = backend.on_chord_part_return
 
-    Redis keeps a set of results, so the same result counts once. A backend with a plain counter cannot tell, but once
-    all members have finished, an additional count only starts the body that is due anyway.
-    """
-    backend = request.task.backend
-    if _has_plain_counter(backend):
-        members = _members(backend, request.group)
-        if members is None:  # The body has been started.
+    def on_chord_part_return(request: Any, state: str, result: Any, **options: Any) -> None:
+        count = functools.partial(own_count, request, state, result, **options)
+        if count_once is None or not request.group:
+            count()
             return
-        if not members.ready():
-            raise Snooze(POLL_SECONDS)
-    backend.on_chord_part_return(context, outcome["status"], outcome["result"])
+        with sending_body_of(request.group):
+            count_once(backend, request, state, result, count)
+
+    backend.on_chord_part_return = on_chord_part_return
+    if count_once in (_count_in_django, _count_in_counter):
+        backend.apply_chord = functools.partial(_create_counter_once, backend, backend.apply_chord)
+
+
+def _way_of_counting(backend: Any) -> Callable[[Any, Any, str, Any, Count], None] | None:
+    """Return None for a backend that counts nothing, because a task polls it for the members' results."""
+    if _is_from(backend, "celery.backends.redis"):
+        return _count_in_redis
+    if _is_django_database(backend):
+        return _count_in_django
+    return _count_in_counter if getattr(backend, "implements_incr", False) else None
+
+
+def _is_from(backend: Any, module: str) -> bool:
+    return any(kind.__module__ == module for kind in type(backend).__mro__)
 
 
 def _is_django_database(backend: Any) -> bool:
-    return any(kind.__module__ == "django_celery_results.backends.database" for kind in type(backend).__mro__)
+    return _is_from(backend, "django_celery_results.backends.database")
 
 
-def _has_plain_counter(backend: Any) -> bool:
-    return _is_django_database(backend) or getattr(backend, "implements_incr", False)
+def _count_in_redis(backend: Any, member: Any, state: str, result: Any, count: Count) -> None:
+    """Redis collects the results, so a later one can take the place of the earlier."""
+    if not _mark(backend, member):
+        internals.prepare_recount_in_redis(backend, member, state, result)
+    count()
 
 
-def _members(backend: Any, group_id: str) -> Any:
-    """Return the results of a chord's members, or None if the backend no longer counts them."""
-    if not _is_django_database(backend):
-        return GroupResult.restore(group_id, backend=backend)
+def _count_in_counter(backend: Any, member: Any, _state: str, _result: Any, count: Count) -> None:
+    """A plain counter cannot tell whether an earlier attempt has reached it, so Celery's polling task takes over."""
+    if _mark(backend, member):
+        count()
+    elif (members := GroupResult.restore(member.group, backend=backend)) is not None:
+        backend.fallback_chord_unlock(members, signature(member.chord, app=backend.app))
+
+
+def _mark(backend: Any, member: Any) -> bool:
+    """Record that a member is about to be counted, and return whether this is the first time."""
+    key = backend.get_key_for_group(member.group, f".{member.id}.{member.group_index}")
+    if backend.get(key):
+        return False
+    backend.set(key, "1")  # It expires with the results.
+    return True
+
+
+def _count_in_django(backend: Any, member: Any, _state: str, _result: Any, count: Count) -> None:
+    """The counter runs down to zero. Extra counts are harmless if its last step waits until all members have finished.
+
+    That step deletes the counter, so it commits only after the body has been sent.
+    """
+    from django.db import router, transaction
     from django_celery_results.models import ChordCounter
 
-    counter = ChordCounter.objects.filter(group_id=group_id).first()
-    return None if counter is None else counter.group_result(app=backend.app)
+    with transaction.atomic(using=router.db_for_write(ChordCounter)):
+        counter = ChordCounter.objects.select_for_update().filter(group_id=member.group).first()
+        if counter is not None and (counter.count > 1 or counter.group_result(app=backend.app).ready()):
+            count()
+
+
+def _create_counter_once(backend: Any, create: Callable[..., None], header: Any, body: Any, **options: Any) -> None:
+    """A second counter would be refused, or would forget the members that have finished."""
+    group_id, _ = header
+    if not _has_counter(backend, group_id):
+        create(header, body, **options)
+
+
+def _has_counter(backend: Any, group_id: str) -> bool:
+    if not _is_django_database(backend):
+        return GroupResult.restore(group_id, backend=backend) is not None
+    from django_celery_results.models import ChordCounter
+
+    return bool(ChordCounter.objects.filter(group_id=group_id).exists())

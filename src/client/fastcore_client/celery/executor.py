@@ -36,7 +36,7 @@ from fastcore_client.celery.brokers import outlast_outage
 from fastcore_client.celery.errors import check_strategy
 from fastcore_client.celery.lifecycle import PREFORK, Worker
 from fastcore_client.celery.rate_limits import RateLimit
-from fastcore_client.celery.successors import Successors, running_successors
+from fastcore_client.celery.successors import Successors, running_successors, sending_body_of
 from fastcore_client.client import Client
 from fastcore_client.context import Context
 from fastcore_client.job import DEAD_LETTER_TASK
@@ -45,6 +45,7 @@ from fastcore_client.received_job import Checkpoint, ReceivedJob
 
 log = logging.getLogger("fastcore.tasks.worker")
 
+CHORD_POLLING_TASK = "celery.chord_unlock"  # Its first argument is the id of the chord's group.
 KILL_SECONDS = 1.0  # The time from a hard limit until the process of a task that ignores it is killed.
 
 
@@ -118,7 +119,13 @@ class CeleryExecutor:
 
     def attempt(self, context: Context) -> Outcome:
         """Run a job. An exception that escapes makes it dead, and the broker's notice then reports that."""
-        job = context.job
+        reset_token = running_successors.set(Successors(context.job))
+        try:
+            return self._attempt(context.job)
+        finally:
+            running_successors.reset(reset_token)
+
+    def _attempt(self, job: ReceivedJob) -> Outcome:
         if job.jobtype == DEAD_LETTER_TASK:
             self._deliver_notice(job)
             return Done(job.jid, job.token)
@@ -129,8 +136,8 @@ class CeleryExecutor:
         if error := messages.decoding_error(message):
             return self._refuse(job, message, error, f"its message cannot be decoded: {error}")
         request = self._build_request(prepared.request_class, prepared.task, message)
-        if job.redelivered and (outcome := self._outcome_of_earlier_delivery(job, request)):
-            return outcome
+        if job.redelivered and self._has_sent_retry(job, request):
+            return Done(job.jid, job.token)
         if revocation.is_revoked(self._app.broker, job, request.id):
             log.info("%s %s has been revoked", job.jobtype, request.id)
             internals.report_revocation(request, is_terminated=False, signal_number=None)
@@ -144,28 +151,15 @@ class CeleryExecutor:
         self._postpone_if_for_another_release(job, request)
         if kept_steps := job.custom.get(messages.KEPT_STEPS):
             job.checkpoints = [*(Checkpoint(*step) for step in kept_steps.items()), *job.checkpoints]
-        reset_token = running_successors.set(Successors(job))
-        try:
-            return self._trace(job, prepared, request)
-        finally:
-            running_successors.reset(reset_token)
+        if job.jobtype == CHORD_POLLING_TASK:
+            with sending_body_of(request.args[0]):
+                return self._trace(job, prepared, request)
+        return self._trace(job, prepared, request)
 
-    def _outcome_of_earlier_delivery(self, job: ReceivedJob, request: Any) -> Outcome | None:
-        """Return the outcome of a job that has done its work before it lost its process, or None if it must run."""
-        client = self._app.broker
+    def _has_sent_retry(self, job: ReceivedJob, request: Any) -> bool:
+        """Return whether an earlier delivery of the job has handed the task over to a retry or a replacement."""
         retry_id = Successors(job).retry_job_id(request.id)
-        if outlast_outage(lambda: client.track(retry_id)).state != "unknown":
-            return Done(job.jid, job.token)
-        # Only a chord's member has an id that is sure to be new. After an operator's retry, its result is the old one.
-        if not request.chord or job.enqueued_at != job.created_at:
-            return None
-        stored = chords.stored_outcome(request)
-        if stored is None:
-            return None
-        chords.count_again(request, internals.context_of(request), stored)
-        if stored["status"] == states.SUCCESS:
-            return Done(job.jid, job.token)
-        return _reported_failure(job, stored["result"])
+        return outlast_outage(lambda: self._app.broker.track(retry_id)).state != "unknown"
 
     def _prepare(self, job: ReceivedJob) -> _Prepared | None:
         """Prepare the job's task at its first use in this process. Return None if the task is not registered."""
@@ -188,6 +182,7 @@ class CeleryExecutor:
         return _Prepared(task, symbol_by_name(task.Request), trace, RateLimit(task))
 
     def _build_request(self, request_class: Any, task: Any, message: Any) -> Any:
+        chords.guard(task.backend)  # Each thread has its own.
         return request_class(message, app=self._celery, task=task, hostname=self._worker.hostname)
 
     def _trace(self, job: ReceivedJob, prepared: _Prepared, request: Any) -> Outcome:
@@ -258,10 +253,10 @@ class CeleryExecutor:
                 self._celery.backend.mark_as_revoked(task_id, "revoked")
             return
         request = self._build_request(_with_reported_base(symbol_by_name(task.Request)), task, message)
-        stored = None if ending == "cancelled" else chords.stored_outcome(request)
+        stored = None if ending == "cancelled" else _stored_meta(request)
         if stored is not None and stored["status"] == states.SUCCESS:  # The job ended after the task had succeeded.
             if request.chord:
-                chords.count_again(request, internals.context_of(request), stored)
+                task.backend.on_chord_part_return(internals.context_of(request), states.SUCCESS, stored["result"])
             return
         if ending == "dead":
             self._report_death(job, request)
@@ -289,6 +284,17 @@ class CeleryExecutor:
         else:
             error = WorkerLostError(f"{job.failure.errtype}: {job.failure.message}")
         return error
+
+
+def _stored_meta(request: Any) -> dict[str, Any] | None:
+    """Return a task's `status` and `result` in the result backend, or None if they are not stored."""
+    if request.ignore_result:
+        return None
+    try:
+        meta: dict[str, Any] = request.task.backend.get_task_meta(request.id, cache=False)
+    except (AttributeError, NotImplementedError):  # There is no result backend.
+        return None
+    return meta
 
 
 def _reported_failure(job: ReceivedJob, error: Exception) -> Outcome:

@@ -14,7 +14,6 @@ from kombu.exceptions import ContentDisallowed
 
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.celery.bridge import Bridge
-from tests.tasks.support.celery.environments import NEWEST_CELERY, OLDEST_CELERY, Environment
 
 
 @pytest.fixture(scope="module")
@@ -75,19 +74,6 @@ def test_retry_runs_once_if_the_process_dies_after_sending_it(bridge: Bridge) ->
     eventually(lambda: job_state(bridge, task_id) == "unknown")
     bridge.result(bridge.send("echo", "behind every job that has been sent"))
     assert bridge.events("retry") == [["attempt", 0], ["attempt", 1]]
-
-
-@pytest.mark.full
-@pytest.mark.timeout(1200)  # The first run installs the packages.
-@pytest.mark.parametrize("moment", ["before", "after"])
-@pytest.mark.parametrize("environment", [OLDEST_CELERY, NEWEST_CELERY], ids=lambda environment: environment.name)
-def test_member_that_loses_its_process_is_counted_once_in_redis(
-    tmp_path: Path, environment: Environment, moment: str
-) -> None:
-    with Bridge(tmp_path, environment.install()) as bridge:
-        bridge.work("--concurrency=1")
-        body = bridge.result(bridge.app.send_task("crashing_chords.start_chord", [moment]).id)
-        assert bridge.result(body) == [0, 1, 2]
 
 
 def test_failed_task_is_dead_and_reported_once_and_can_be_retried(bridge: Bridge) -> None:

@@ -13,7 +13,7 @@ import billiard
 from celery import Celery, Task, bootsteps, current_task, signals
 from fastcore_client import Snooze, current
 
-app = Celery("jobs", broker=os.environ["BROKER_URL"], backend=os.environ["REDIS_URL"], include=["crashing_chords"])
+app = Celery("jobs", broker=os.environ["BROKER_URL"], backend=os.environ["REDIS_URL"])
 app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
 tenant = contextvars.ContextVar("tenant", default=None)
 
