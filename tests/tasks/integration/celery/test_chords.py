@@ -41,6 +41,6 @@ def test_body_runs_once_with_all_results(tmp_path: Path, environment: Environmen
         bridge.finish(bridge.start("crashing_chords.py", *inputs), 3 * SECONDS)
         bridge.start_worker("crashing_chords", ["celery"], 2)
         eventually(lambda: bridge.broker.counts().keys() <= {"dead"}, "the end of all jobs", 3 * SECONDS)
-        outcomes = {case: [event for event in bridge.events(case) if event[0] in ("crashed", "body")] for case in inputs}
-        expected = {case: [["body", names], ["crashed"]] for case, names in inputs.items()}
-        assert {case: sorted(events) for case, events in outcomes.items()} == expected, bridge.logs()
+        for case, names in inputs.items():
+            events = sorted(event for event in bridge.events(case) if event[0] in ("body", "crashed"))
+            assert events == [["body", names], ["crashed"]], f"{case}\n{bridge.logs()}"
