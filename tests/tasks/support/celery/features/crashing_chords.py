@@ -23,7 +23,11 @@ class CounterBackend(KeyValueStoreBackend):
 
     implements_incr = True
     client = redis.from_url(os.environ["REDIS_URL"])
-    get, mget, set, delete, incr = client.get, client.mget, client.set, client.delete, client.incr
+    get = client.get
+    mget = client.mget
+    set = client.set
+    delete = client.delete
+    incr = client.incr
 
 
 BACKEND = os.environ["BACKEND"]
