@@ -129,6 +129,11 @@ def allow_another_call(task: Any) -> None:
     task.request._protected = 0
 
 
+def has_chord_in_redis(backend: Any, group_id: str) -> bool:
+    """Return whether Redis has results of a chord's members. They are deleted when its body has been sent."""
+    return bool(backend.client.exists(backend.get_key_for_group(group_id, ".j")))
+
+
 def prepare_recount_in_redis(backend: Any, member: Any, state: str, result: Any) -> None:
     """Make the next count of a chord's member add no second result, and send the body if the chord is complete."""
     client = backend.client

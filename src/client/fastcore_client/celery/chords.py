@@ -6,6 +6,7 @@ body would start without some results, but it must still send the body if that i
 """
 
 import functools
+import uuid
 from collections.abc import Callable
 from typing import Any
 
@@ -30,8 +31,7 @@ def guard(backend: Any) -> None:
         count = functools.partial(own_count, request, state, result, **options)
         if count_once is None or not request.group:
             count()
-            return
-        with sending_body_of(request.group):
+        else:
             count_once(backend, request, state, result, count)
 
     backend.on_chord_part_return = on_chord_part_return
@@ -57,41 +57,68 @@ def _is_django_database(backend: Any) -> bool:
 
 
 def _count_in_redis(backend: Any, member: Any, state: str, result: Any, count: Count) -> None:
-    """Redis collects the results, so a later one can take the place of the earlier."""
-    if not _mark(backend, member):
+    """Redis collects the results, so a later one can take the place of the earlier.
+
+    Until the body has been sent, a hash has the members that have begun to count, and an id for this run of the chord.
+    """
+    if getattr(member, "subtask_type", None) == "group":
+        # Celery counts a group behind a failed step as one member. That cannot complete the chord, and after a retry of
+        # the step, it would be one too many.
+        return
+    key = backend.get_key_for_group(member.group, ".fastcore")
+    with backend.client.pipeline() as transaction:
+        transaction.hsetnx(key, _name_of(member), 1)
+        transaction.hsetnx(key, "run", uuid.uuid4().hex)
+        transaction.hget(key, "run")
+        if seconds := getattr(backend, "chord_expires", backend.expires):
+            transaction.expire(key, seconds)
+        is_first, _, run, *_ = transaction.execute()
+    if not is_first:
         internals.prepare_recount_in_redis(backend, member, state, result)
-    count()
+    with sending_body_of(f"{member.group}.{run!r}"):
+        count()
+    if not internals.has_chord_in_redis(backend, member.group):
+        backend.delete(key)
 
 
 def _count_in_counter(backend: Any, member: Any, _state: str, _result: Any, count: Count) -> None:
     """A plain counter cannot tell whether an earlier attempt has reached it, so Celery's polling task takes over."""
-    if _mark(backend, member):
-        count()
+    key = backend.get_key_for_group(member.group, f".{_name_of(member)}")
+    if not backend.get(key):
+        backend.set(key, "1")  # It expires with the results.
+        with sending_body_of(member.group):
+            count()
     elif (members := GroupResult.restore(member.group, backend=backend)) is not None:
         backend.fallback_chord_unlock(members, signature(member.chord, app=backend.app))
 
 
-def _mark(backend: Any, member: Any) -> bool:
-    """Record that a member is about to be counted, and return whether this is the first time."""
-    key = backend.get_key_for_group(member.group, f".{member.id}.{member.group_index}")
-    if backend.get(key):
-        return False
-    backend.set(key, "1")  # It expires with the results.
-    return True
+def _name_of(member: Any) -> str:
+    """Return what identifies a member in its chord. A frozen signature can be in it twice, with one task id."""
+    return f"{member.id}.{member.group_index}"
 
 
 def _count_in_django(backend: Any, member: Any, _state: str, _result: Any, count: Count) -> None:
     """The counter runs down to zero. Extra counts are harmless if its last step waits until all members have finished.
 
-    That step deletes the counter, so it commits only after the body has been sent.
+    The backend's own last step would delete the counter before it sends the body.
     """
     from django.db import router, transaction
+    from django_celery_results.backends.database import trigger_callback
     from django_celery_results.models import ChordCounter
 
     with transaction.atomic(using=router.db_for_write(ChordCounter)):
         counter = ChordCounter.objects.select_for_update().filter(group_id=member.group).first()
-        if counter is not None and (counter.count > 1 or counter.group_result(app=backend.app).ready()):
+        if counter is None:
+            return
+        if counter.count > 1:
             count()
+            return
+    # The application's error callbacks must not run in that transaction.
+    members = counter.group_result(app=backend.app)
+    if members.ready():
+        with sending_body_of(f"{member.group}.{counter.pk}"):
+            trigger_callback(backend.app, signature(member.chord, app=backend.app), members)
+        counter.delete()
 
 
 def _create_counter_once(backend: Any, create: Callable[..., None], header: Any, body: Any, **options: Any) -> None:

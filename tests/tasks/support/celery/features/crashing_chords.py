@@ -1,4 +1,4 @@
-"""Chords in which the task "x" loses its process once, at a chosen moment. Run this file to start all of them.
+"""Chords in which the task "x" crashes once. Run this file with cases, each of the form "place, moment", to start them.
 
 BACKEND selects the result backend. Each run of a task returns another value, so that Redis cannot merge two of them.
 """
@@ -6,6 +6,7 @@ BACKEND selects the result backend. Each run of a task returns another value, so
 import json
 import os
 import sys
+import time
 import uuid
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from celery import Celery, chord, current_task, group, signals
 from celery.backends.base import KeyValueStoreBackend
 from django.conf import settings
 from django.core.management import call_command
+from django.db import connection
 from fastcore_client import Snooze
 
 
@@ -81,6 +83,10 @@ def member(self, *_, case, name, after=None, runs=1):
     """Finish once the task named `after` has finished `runs` times."""
     if after and count_runs(case, after) < runs:
         raise Snooze(0.2)
+    if name == "x" and case.endswith("by an exception") and not Path(case).exists():
+        Path(case).touch()
+        record(case, "crashed")
+        raise OSError(case)
     if name == "x" and case.endswith("before counting") and not Path(case).exists():
         self.backend.on_chord_part_return = lambda *_: crash_at("before counting")
     return [name, uuid.uuid4().hex]
@@ -96,10 +102,23 @@ def replaced(self, case, name):
     return self.replace(member.s(case=case, name="first") | member.s(case=case, name="second"))
 
 
+def names_in(results):
+    for result in results:
+        if isinstance(result[0], str):
+            yield result[0]
+        else:
+            yield from names_in(result)
+
+
 @app.task(name="body")
 def body(results, case, name):
-    record(case, name, sorted(result[0] for result in results))
+    record(case, name, sorted(names_in(results)))
     return [name]
+
+
+@app.task(name="on_error")
+def on_error(request, error, traceback):
+    record("error callback", "called", BACKEND == "django" and connection.in_atomic_block)
 
 
 def build(case):
@@ -117,6 +136,10 @@ def build(case):
         return chord([step("x", replaced), step("other"), step("late", after="second", runs=2)], step("body", body))
     if shape == "step before":
         return step("x") | group(others) | step("body", body)
+    if shape == "step before a member group":
+        return chord([step("x") | group(step("first"), step("second")), *others], step("body", body))
+    if shape == "failing member":
+        return chord([step("x"), step("other")], step("body", body).on_error(on_error.s()))
     last = [step("other"), step("x", after="other")]
     if shape == "last member":
         return chord(last, step("body", body))
@@ -128,5 +151,11 @@ if __name__ == "__main__":
     if BACKEND == "django":
         call_command("migrate", verbosity=0)
     for each in sys.argv[1:]:
-        build(each).delay()
+        canvas = build(each)
+        if each.endswith("sent twice"):
+            canvas.freeze()
+            canvas.delay()
+            while not count_runs(each, "x"):
+                time.sleep(0.01)
+        canvas.delay()
     os._exit(0)  # The results' finalizers would wait for Redis.
