@@ -212,8 +212,8 @@ def sdk_upload(size: int) -> None:
             with broker.accept() as wire:
                 wire.send(b'+HI {"v":2}\r\n+OK\r\n')
                 wire.read_until(b"INFO \r\n")
-                second = pool.submit(client.call, "PUSH", bytes(size))
-                slow(wire.sock).read(len(b"PUSH \r\n") + size)
+                second = pool.submit(client.call, "REPORT", bytes(size))  # A large push has its own connection.
+                slow(wire.sock).read(len(b"REPORT \r\n") + size)
                 wire.send(b"+first\r\n+second\r\n")
                 assert (first.result(), second.result()) == (b"first", b"second")
 

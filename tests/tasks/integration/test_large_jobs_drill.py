@@ -186,7 +186,7 @@ class Drill:
     ("store", "jobs", "size"),
     [
         ("embedded", 3, 6_000_000),
-        ("postgres", 3, 2_000_000),
+        ("postgres", 3, 6_000_000),  # Concurrent fetches share a budget of 1 MiB each, which one job must exceed.
         pytest.param("embedded", 100, 15_000_000, marks=pytest.mark.full),
         pytest.param("postgres", 40, 15_000_000, marks=pytest.mark.full),
     ],
