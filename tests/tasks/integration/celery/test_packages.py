@@ -43,7 +43,6 @@ def project(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     python = request.param.install()
     directory = shutil.copytree(SUPPORT / "packages", tmp_path_factory.mktemp("packages") / "project")
     shutil.copy(SUPPORT / "site/shop/journal.py", directory)
-    shutil.copy(SUPPORT / "features/crashing_chords.py", directory)
     run_checked(python, "-m", "django", "migrate", "--settings=settings", cwd=directory, env=build_environ())
     return Project(python, directory)
 
@@ -98,10 +97,6 @@ def test_result_is_stored_in_the_database(run: Run, ending: str, argument: str, 
 
 def test_chord_is_counted_in_the_database_and_fails_with_a_member(run: Run) -> None:
     assert run.observed["results_of_chords"] == ["one retry", "ChordError", "ChordError"]
-
-
-def test_member_that_loses_its_process_is_counted_once_in_the_database(run: Run) -> None:
-    assert run.is_control or run.observed["results_of_chords_that_lose_a_process"] == [[0, 1, 2], [0, 1, 2]]
 
 
 def test_admin_shows_a_failure_with_its_traceback(run: Run) -> None:

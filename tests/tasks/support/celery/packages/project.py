@@ -17,7 +17,7 @@ from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
 sentry_sdk.init(os.environ["SENTRY_DSN"], traces_sample_rate=1)
 
-app = Celery("project", include=["crashing_chords"])
+app = Celery("project")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.conf.ONCE = {"backend": "celery_once.backends.Redis", "settings": {"url": os.environ["REDIS_URL"]}}
 tracer = trace.get_tracer("project")

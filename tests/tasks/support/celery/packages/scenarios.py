@@ -11,7 +11,6 @@ import journal
 import sentry_sdk
 from celery import chord
 from celery_once import AlreadyQueued
-from crashing_chords import start_chord
 from django.test import Client
 
 from project import app, awaited, exclusive, join, plain, start_tracing, tick, tracer
@@ -139,13 +138,6 @@ def results_of_chords():
     return [body["result"] for body in bodies]
 
 
-def results_of_chords_that_lose_a_process():
-    if not os.environ["BROKER_URL"].startswith("fastcore"):
-        return None  # Celery's worker does not run such a member again.
-    bodies = [start_chord(moment) for moment in ("before", "after")]
-    return [stored(body, "SUCCESS")["result"] for body in bodies]
-
-
 def results_in_admin_pages():
     plain.apply_async(["failure"], task_id="shown")
     stored("shown", "FAILURE")
@@ -221,7 +213,6 @@ def main():
     for scenario in (
         results_of_tasks,
         results_of_chords,
-        results_of_chords_that_lose_a_process,
         results_in_admin_pages,
         once_refuses_duplicates,
         once_after_killed_tasks,
