@@ -109,7 +109,9 @@ def test_once_refuses_a_duplicate_until_the_task_has_ended(run: Run) -> None:
 
 
 def test_once_releases_the_lock_of_a_killed_task_only_on_the_bridge(run: Run) -> None:
-    assert run.observed["once_after_killed_tasks"] == [run.is_control, run.is_control]
+    is_locked_after_crash, is_locked_after_time_limit = run.observed["once_after_killed_tasks"]
+    assert is_locked_after_crash == run.is_control
+    assert run.is_control or not is_locked_after_time_limit  # On Celery's worker, this varies from run to run.
 
 
 def test_sentry_gets_one_event_for_a_failure_and_none_for_a_retry_or_an_expected_exception(run: Run) -> None:

@@ -140,11 +140,11 @@ def build(case):
         return chord([step("x") | group(step("first"), step("second")), *others], step("body", body))
     if shape == "failing member":
         return chord([step("x"), step("other")], step("body", body).on_error(on_error.s()))
-    last = [step("other"), step("x", after="other")]
     if shape == "last member":
-        return chord(last, step("body", body))
+        return chord([step("other"), step("x", after="other")], step("body", body))
     assert shape == "last member of an inner chord"
-    return chord([chord(last, step("inner", body)), *others], step("body", body))
+    inner = chord([step("first"), step("x", after="first")], step("inner", body))
+    return chord([inner, *others], step("body", body))
 
 
 if __name__ == "__main__":

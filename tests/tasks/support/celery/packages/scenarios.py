@@ -171,7 +171,7 @@ def once_refuses_duplicates():
 
 
 def once_after_killed_tasks():
-    """Celery's worker does not call `after_return` for these tasks, and so leaves their locks."""
+    """Celery's worker can end these tasks without `after_return`, and so leave their locks."""
     for ending, options in (("crash", {}), ("hang", {"time_limit": 1})):
         Path(f"gate {ending}").touch()
         result = exclusive.apply_async([ending], **options)
