@@ -14,7 +14,7 @@ from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, get
 from tests.support.tokens import ISSUER, jwk, rsa_key, token
 from tests.support.upstream import RawUpstream
-from tests.support.waiting import SECONDS
+from tests.support.waiting import SECONDS, eventually
 
 KEY = "fc_a-key.of~alice"
 DIGEST = hashlib.sha256(KEY.encode()).hexdigest()
@@ -156,6 +156,34 @@ def revoke(gateway: Gateway, **selector: str) -> tuple[int, dict[str, Any]]:
         connection.request("POST", "/tokens/revoke", json.dumps(selector), {"Content-Type": "application/json"})
         response = connection.getresponse()
         return response.status, json.loads(response.read())
+
+
+def wait_for_keys(gateway: Gateway) -> None:
+    """Wait until every worker has the keys of every JWKS provider.
+
+    A gateway is ready before that. Until then, a worker parks tokens and trusts no cached result, so a test that counts
+    either must call this first.
+    """
+    workers_with_keys = set()
+
+    def all_workers_have_keys() -> bool:
+        status, providers = _ask_one_worker(gateway, "/status", "/auth")
+        if all(provider["keys"] for provider in providers if "keys" in provider):
+            workers_with_keys.add(status["pid"])
+        return len(workers_with_keys) == gateway.workers
+
+    eventually(all_workers_have_keys, "every worker has fetched the keys")
+
+
+def _ask_one_worker(gateway: Gateway, *paths: str) -> list[Any]:
+    """Return the control plane's JSON for each path. The requests share a connection, so one worker answers them."""
+    documents = []
+    connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
+    with contextlib.closing(connection):
+        for path in paths:
+            connection.request("GET", path, headers=gateway.authorization)
+            documents.append(json.load(connection.getresponse()))
+    return documents
 
 
 def auth_metrics(gateway: Gateway) -> dict[str, float]:

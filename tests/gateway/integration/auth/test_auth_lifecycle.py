@@ -15,7 +15,18 @@ from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.verification import tag
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
-from tests.support.issuers import DIGEST, KEY, Issuer, auth_metrics, bearer, make_token, revoke, send_tagged, settings
+from tests.support.issuers import (
+    DIGEST,
+    KEY,
+    Issuer,
+    auth_metrics,
+    bearer,
+    make_token,
+    revoke,
+    send_tagged,
+    settings,
+    wait_for_keys,
+)
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -24,7 +35,9 @@ from tests.support.waiting import SECONDS, eventually
 def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     """Start the shared gateway. Revocations persist, so a test must revoke only credentials that no other test uses."""
     with contextlib.closing(Issuer()) as issuer, contextlib.closing(RawUpstream().serve()) as upstream:
-        yield start_shared_gateway(settings(issuer, upstream, log="off"), workers=2)
+        gateway = start_shared_gateway(settings(issuer, upstream, log="off"), workers=2)
+        wait_for_keys(gateway)
+        yield gateway
 
 
 @pytest.fixture
@@ -67,7 +80,7 @@ def test_many_pipelined_uncached_tokens_are_each_verified_once(gateway: Gateway)
             assert [client.read_response().status for _ in range(50)] == [200] * 50
     metrics = auth_metrics(gateway)
     assert metrics["auth_verified_total"] - before["auth_verified_total"] == 400
-    assert metrics["auth_parked_total"] - before["auth_parked_total"] <= len(clients)  # These wait for keys.
+    assert metrics["auth_parked_total"] == before["auth_parked_total"]
 
 
 def test_uncached_tokens_from_many_clients_are_each_verified_once(gateway: Gateway) -> None:

@@ -8,7 +8,17 @@ import pytest
 
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
-from tests.support.issuers import KEY, Issuer, auth_metrics, bearer, last_request, make_token, send_tagged, settings
+from tests.support.issuers import (
+    KEY,
+    Issuer,
+    auth_metrics,
+    bearer,
+    last_request,
+    make_token,
+    send_tagged,
+    settings,
+    wait_for_keys,
+)
 from tests.support.upstream import RawUpstream
 
 
@@ -31,10 +41,7 @@ def gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: Raw
 
 
 def test_token_is_verified_once_and_cached_for_all_workers(gateway: Gateway) -> None:
-    earlier = bearer(make_token(sub="earlier"))
-    for _ in range(100):  # A worker trusts no cached result until it has fetched the keys, for which a request waits.
-        assert send_tagged(gateway, "/token", earlier).status == 200
-    before = auth_metrics(gateway)
+    wait_for_keys(gateway)
     credential = bearer(make_token())
     assert send_tagged(gateway, "/token", credential).status == 200
     for _ in range(60):  # Each request uses a new connection, so both workers receive some.
@@ -44,14 +51,15 @@ def test_token_is_verified_once_and_cached_for_all_workers(gateway: Gateway) -> 
             client.send(get("/token", credential))
             assert client.read_response().status == 200
     metrics = auth_metrics(gateway)
-    assert metrics["auth_verified_total"] - before["auth_verified_total"] == 1
-    assert metrics["auth_parked_total"] == before["auth_parked_total"]
-    assert metrics["auth_cache_hits_total"] - before["auth_cache_hits_total"] == 100
+    assert metrics["auth_verified_total"] == 1
+    assert metrics["auth_parked_total"] == 0
+    assert metrics["auth_cache_hits_total"] == 100
     assert metrics["auth_refused_total"] == 0
     assert not any("MonkeyPatchWarning" in line for line in gateway.log)
 
 
-def test_invalid_token_is_verified_once_and_then_rejected_from_cache(gateway: Gateway) -> None:
+def test_invalid_token_is_refused_without_parking_the_request(gateway: Gateway) -> None:
+    wait_for_keys(gateway)
     damaged = make_token()[:-8] + "AAAAAAAA"
     for _ in range(20):
         response = send_tagged(gateway, "/token", bearer(damaged))
@@ -60,7 +68,7 @@ def test_invalid_token_is_verified_once_and_then_rejected_from_cache(gateway: Ga
             'Bearer realm="fastcore", error="invalid_token", error_description="the token\'s signature is invalid"'
         )
     metrics = auth_metrics(gateway)
-    assert metrics["auth_parked_total"] <= 1 and metrics["auth_verified_total"] == 0
+    assert metrics["auth_parked_total"] == 0 and metrics["auth_verified_total"] == 0
     assert metrics['auth_refused_total{reason="signature"}'] == 20
 
 
