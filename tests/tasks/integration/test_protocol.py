@@ -190,13 +190,13 @@ def test_malformed_request_returns_error_and_keeps_connection(broker: BrokerProc
     "first", ["INFO", "PUSH {}", "HELLO {", "HELLO []", 'HELLO {"wid":5}', 'HELLO {"wid":"w","beat_timeout":0}']
 )
 def test_connection_is_closed_without_valid_hello(broker: BrokerProcess, first: str) -> None:
-    peer = Peer(broker.port, greet=False)
-    peer.sock.sendall(f"{first}\r\nINFO\r\n".encode())
-    with pytest.raises(OSError, match="ERR"):
-        peer.read_reply()
-    with pytest.raises(EOFError):
-        peer.read_reply()
-    peer.close()
+    with Peer(broker.port, greet=False) as peer:
+        peer.sock.sendall(f"{first}\r\nINFO\r\n".encode())
+        with pytest.raises(OSError, match="ERR"):
+            peer.read_reply()
+        # The kernel resets the connection if INFO is still unread when the broker closes it.
+        with pytest.raises((EOFError, ConnectionResetError)):
+            peer.read_reply()
 
 
 def test_hello_timeout_job_limit_and_line_limit_are_enforced(start: Callable[..., BrokerProcess]) -> None:
