@@ -121,11 +121,12 @@ test-upgrade: dev ## upgrade that deployment under load, from the revision FROM 
 	cd build/earlier && $(CURDIR)/$(PY) setup.py -q build --build-lib lib
 	FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib $(PY) -m pytest -s tests/deploy/chaos -k high-availability
 
-# The fuzz test starts a sanitized server, which does not allow another preloaded library. The corpus replay
-# would take a paused server for an idle one.
+# The fuzz test and the load generator's parser test start sanitized programs, which do not allow another preloaded
+# library. The corpus replay would take a paused server for an idle one.
 test-jitter: dev ## run the integration tests (or TESTS=path) with random pauses, to expose races
 	$(CC) -O2 -shared -fPIC -o build/jitter.so tests/support/jitter.c
 	LD_PRELOAD=$(CURDIR)/build/jitter.so $(PYTEST_PARALLEL) -m 'not full' --ignore-glob '*/test_command_fuzz.py' \
+	    --deselect tests/benchmarks/integration/test_loadgen.py::test_reply_parser_passes_its_c_tests \
 	    --ignore-glob '*/test_fuzz_corpus.py' $(or $(TESTS),$(TEST_ROOTS)/integration)
 
 test-aarch64: build/arm64 ## cross-compile the C tests for aarch64, and run them under qemu-user (needs Debian)
