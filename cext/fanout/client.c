@@ -96,8 +96,8 @@ static bool close_if_stalled(fc_client *c)
 static void ping(fc_client *c)
 {
     const fc_client_policy *m = c->policy;
-    c->pinged = true;
-    c->ping_at_ms = now_ms(c) + m->pong_ms;
+    c->pinged = m->pong_ms != 0;
+    c->ping_at_ms = now_ms(c) + (c->pinged ? m->pong_ms : m->ping_ms);
     fc_client_send(c, m->ping.n ? encoding_of(c, NULL)->byte0 : FC_WS_FIN | FC_WS_PING, m->ping.p, m->ping.n);
 }
 

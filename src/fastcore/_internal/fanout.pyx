@@ -95,7 +95,7 @@ cdef class ConnectionOptions:
 
     Args:
         ping: Seconds between pings; 0 disables them.
-        pong: Seconds to wait for a pong.
+        pong: Seconds to wait for a pong; 0 if the client sends none.
         write: Seconds without write progress after which a client is closed with SLOW.
         queue: Maximum queued bytes from `Client.send`. A client that exceeds it is closed with SLOW.
         text: A message to use as both ping and pong, because browser scripts cannot see Ping frames. It is sent with
@@ -109,10 +109,10 @@ cdef class ConnectionOptions:
     def __cinit__(self, *, double ping=25, double pong=8, double write=10, uint32_t queue=1 << 20,
                   bytes text=b"", bint reads_to_end=False, uint16_t too_big_code=1009,
                   Encoding encoding=None):
-        if not (0 <= ping < 1e6 and 0 < pong < 1e6 and 0 < write < 1e6):
+        if not (0 <= ping < 1e6 and 0 <= pong < 1e6 and 0 < write < 1e6):
             raise ValueError(
                 f"invalid ping interval ({ping}), pong timeout ({pong}) or write timeout ({write}): each must be "
-                "positive and below 1e6 seconds, except that the ping interval may be 0"
+                "positive and below 1e6 seconds, except that the first two may be 0"
             )
         if queue > 1 << 30:
             raise ValueError(f"a client's send queue limit must be at most 1 GiB, not {queue} bytes")

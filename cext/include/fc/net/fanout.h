@@ -49,7 +49,7 @@ typedef struct fc_subscription fc_subscription;
 /* Keepalive settings and limits shared by a group of clients. Must outlive those clients. */
 typedef struct fc_client_policy {
     uint32_t ping_ms;  /* Ping interval; 0 disables pings. */
-    uint32_t pong_ms;  /* Time to wait for a pong. */
+    uint32_t pong_ms;  /* Time to wait for a pong; 0 if the client sends none. */
     uint32_t write_ms; /* A client that reads none of its pending output for this long is disconnected. */
     /* Maximum bytes that fc_client_send may queue for one client. Above it, the client is disconnected as too slow. */
     uint32_t queue_max;
