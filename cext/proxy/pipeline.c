@@ -78,6 +78,7 @@ static upstream_error_phase *const upstream_error_phases[] = {
 
 /* These may respond instead of any error that the gateway generates. */
 static error_phase *const error_phases[] = {
+    routing_ask_to_reconnect,
     routing_show_error_page,
 };
 
@@ -89,8 +90,8 @@ static error_phase *const error_phases[] = {
 static const struct { response_filter *run; uint32_t sources; } response_filters[] = {
     {forwarding_add_date, FROM_ANY & ~FROM_UPGRADE},
     {transform_location, FROM_ORIGIN | FROM_INTERIM},
-    {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
     {routing_add_accel_headers, FROM_ANY},
+    {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
     {transform_cookies, FROM_ANY},
     {routing_restore_error_status, FROM_ANY & ~FROM_ERROR},
     {transform_response_headers, FROM_ANY | FROM_INTERIM},
