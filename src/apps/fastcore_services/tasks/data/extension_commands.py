@@ -10,6 +10,7 @@ from fastcore_client._shared.job_options import NAME_MAX, YEAR, Name
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
+from fastcore_services.tasks.core.finished import TRACK_STATES
 from fastcore_services.tasks.core.job import Checkpoint, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Done, Report, reject_result, result_too_large
 from fastcore_services.tasks.core.timestamps import parse_time
@@ -21,7 +22,7 @@ from fastcore_services.tasks.data.faktory_commands import push_reply
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import DeferredReply, Reply, fetching_worker, require_worker
 from fastcore_services.tasks.data.watches import LOOKUPS_MAX, REPLY_BYTES
-from fastcore_services.tasks.store.interface import JobStore, RejectedError
+from fastcore_services.tasks.store.interface import JobStore, RejectedError, Track
 from fastcore_services.tasks.store.round_robin import WEIGHT_MAX
 
 FETCH_JOBS_MAX = 10_000
@@ -232,14 +233,23 @@ def track(context: CommandContext, client: ClientConnection, rest: bytes, now: i
         case b"GET":
             return _get_status(context.store, client, protocol.utf8(argument).decode(), now)
         case b"MANY":
-            statuses = _encode_statuses(context.store, read_jids(argument)[:LOOKUPS_MAX], now)
-            return protocol.bulk(b"[%b]" % b",".join(statuses))
+            texts = _encode_statuses(context.store, read_jids(argument)[:LOOKUPS_MAX], now)
+            return protocol.bulk(b"[%b]" % b",".join(texts))
+        case b"STATES":
+            statuses = context.store.track_many(read_jids(argument)[:LOOKUPS_MAX], now)
+            return protocol.bulk(to_json({status.jid: _last_state(context.store, status, now) for status in statuses}))
         case b"JOB":
             job = context.store.job(protocol.utf8(argument).decode())
             return protocol.bulk(None if job is None else job.to_wire(token=0))  # A lookup grants no lease.
         case b"WAIT":
             return _wait(context, protocol.utf8(argument).decode(), now)
-    raise BadRequestError("TRACK subcommand must be GET, JOB, MANY, SET or WAIT")
+    raise BadRequestError("TRACK subcommand must be GET, JOB, MANY, SET, STATES or WAIT")
+
+
+def _last_state(store: JobStore, status: Track, now: int) -> str:
+    """Return a job's state. If the job is not tracked and has ended, the job history may still know how."""
+    finished = store.finished(status, now) if status.state == "unknown" else None
+    return status.state if finished is None else TRACK_STATES[finished.outcome]
 
 
 def _is_status_request(request: bytes) -> bool:
