@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from urllib.parse import parse_qs
 
+from fastcore_client._shared import stream_grants
 from fastcore_services.realtime.api import ServerApi
 from fastcore_services.realtime.api.tracing import ApiTracer
 from fastcore_services.realtime.collab.backoff import client_key
@@ -17,10 +18,11 @@ from fastcore_services.realtime.data import http_streams
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import Session
 from fastcore_services.realtime.data.upgrade import RejectedSession, UpgradeHandler, UpgradeRejectedError
+from fastcore_services.realtime.streams.endpoint import StreamEndpoint
 
 WEBSOCKET_PATH = "/connection/websocket"
 COLLAB_PREFIX = "/collab/"
-CLIENT_PATHS = {WEBSOCKET_PATH, *http_streams.METHODS}
+CLIENT_PATHS = {WEBSOCKET_PATH, stream_grants.PATH, *http_streams.METHODS}
 SUBPROTOCOLS = {"centrifuge-json": WEBSOCKET_JSON, "centrifuge-protobuf": WEBSOCKET_PROTOBUF}
 
 
@@ -28,11 +30,17 @@ class DataPlaneApp:
     """The WSGI application that serves client traffic on the addresses in the `listen` setting."""
 
     def __init__(
-        self, node: Node, upgrade_handler: UpgradeHandler, tracer: ApiTracer, rooms: RoomManager | None = None
+        self,
+        node: Node,
+        upgrade_handler: UpgradeHandler,
+        tracer: ApiTracer,
+        stream_endpoint: StreamEndpoint,
+        rooms: RoomManager | None = None,
     ):
         """Create the app. `rooms` is None if collaborative editing is disabled."""
         self._node = node
         self._upgrade_handler = upgrade_handler
+        self._stream_endpoint = stream_endpoint
         self._rooms = rooms
         self._origins = node.settings.origins
         self._api = ServerApi(node, tracer, rooms)
@@ -40,7 +48,7 @@ class DataPlaneApp:
         self._forwarded_headers = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        """Route a request to the server API, a collaboration room, the WebSocket endpoint or the HTTP streams."""
+        """Route a request to the server API, a collaboration room, the WebSocket endpoint or a kind of stream."""
         path = environ["PATH_INFO"]
         is_editor = self._rooms is not None and path.startswith(COLLAB_PREFIX)
         if path not in CLIENT_PATHS and not is_editor:
@@ -53,8 +61,10 @@ class DataPlaneApp:
         if self._rooms is not None and is_editor:
             self._rooms.backoff.wait(client_key(environ, address))
         try:
+            if path == stream_grants.PATH:
+                response = self._stream_endpoint.serve(environ, address)
             # Without this check, any website could connect with its visitor's cookies (RFC 6455, section 10.2).
-            if origin is not None and not is_origin_allowed(origin, environ.get("HTTP_HOST", ""), self._origins):
+            elif origin is not None and not is_origin_allowed(origin, environ.get("HTTP_HOST", ""), self._origins):
                 response = self._refuse_origin(environ, address, is_editor)
             elif self._rooms is not None and is_editor:
                 # Validate the handshake first. Any website can cause a plain GET that has cookies but no Origin, and

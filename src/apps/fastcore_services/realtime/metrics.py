@@ -48,6 +48,7 @@ SHARED_GAUGES = {
     "history_capacity_bytes": "Memory available for channel history",
     "history_entries": "Entries in the history store, including metadata entries",
     "idempotency_used_percent": "Use of memory.idempotency. New keys fail from 90%, and in broadcasts from 70%",
+    "streams_used_percent": "Use of memory.streams. At 100%, streams are evicted before streams.keep has passed",
 }
 SHARED_COUNTERS = {
     "ring_written_bytes": "Bytes written to the ring buffer",
@@ -118,6 +119,8 @@ class RealtimeMetrics:
             self.backend_calls(webhook)  # The call creates the webhook's series.
         self.lifecycle_drops = metrics.counter(f"{PREFIX}_lifecycle_drops", "Lifecycle events that were dropped")
         self.publications = labelled("publications", "Messages published, by namespace", "namespace")
+        self.stream_bytes = metrics.counter(f"{PREFIX}_stream_written_bytes", "Bytes of events written to streams")
+        self.full_streams = metrics.counter(f"{PREFIX}_full_streams", "Streams that have reached streams.max_bytes")
         self.updates = metrics.counter(f"{PREFIX}_document_updates", "Document updates stored and relayed")
         self.document_sync_failures = metrics.counter(
             f"{PREFIX}_document_sync_failures", "Failed disk syncs, each of which made a worker's documents read-only"
@@ -149,6 +152,7 @@ class RealtimeMetrics:
         self._shared_counters = [metrics.counter(f"{PREFIX}_{name}", text) for name, text in SHARED_COUNTERS.items()]
         self.rates = Rates()
         self.idempotency_fill: Callable[[], float] = lambda: 0.0
+        self.streams_fill: Callable[[], float] = lambda: 0.0
 
     def backend_calls(self, name: str) -> LabelledCounters:
         """Return the counters of a webhook by outcome. Those that alerts use are exported as 0 at once."""
@@ -203,7 +207,8 @@ class RealtimeMetrics:
         stats = history.stats()
         size, written = channels.ring
         # The values are in the order of SHARED_GAUGES.
-        values = (size, stats.bytes, stats.capacity, stats.entries, round(100 * self.idempotency_fill()))
+        percentages = [round(100 * fill()) for fill in (self.idempotency_fill, self.streams_fill)]
+        values = (size, stats.bytes, stats.capacity, stats.entries, *percentages)
         for gauge, value in zip(self._shared_gauges, values, strict=True):
             gauge.set(value if is_reporter else 0)
         for counter, total in zip(self._shared_counters, (written, stats.evictions), strict=True):

@@ -16,6 +16,7 @@ from fastcore._internal.channels import Channels
 from fastcore._internal.fanout import Fanout
 from fastcore.reactor import Reactor, descriptor_share
 from fastcore.worker import FastcoreWorker, wsgi_server
+from fastcore_client._shared import stream_grants
 from fastcore_services.common.control.history import History
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.process.service_app import ServiceApp
@@ -32,7 +33,7 @@ from fastcore_services.realtime.config.settings import WORKERS_MAX, Flags, Realt
 from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.query_handlers import QueryHandlers
 from fastcore_services.realtime.data.http_streams import STREAM_PATHS
-from fastcore_services.realtime.data.node import DRAIN_DELAY_SECONDS, Node
+from fastcore_services.realtime.data.node import DRAIN_DELAY_SECONDS, Connection, Node
 from fastcore_services.realtime.data.upgrade import UpgradeHandler
 from fastcore_services.realtime.data_plane import DataPlaneApp
 from fastcore_services.realtime.engine.base import Engine, EngineError
@@ -41,8 +42,11 @@ from fastcore_services.realtime.engine.embedded.engine import EmbeddedEngine
 from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys
 from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
 from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+from fastcore_services.realtime.engine.embedded.streams import EmbeddedStreams
 from fastcore_services.realtime.engine.presence_table import PresenceTable
+from fastcore_services.realtime.engine.streams import StreamLimits
 from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
+from fastcore_services.realtime.streams.endpoint import StreamEndpoint
 
 log = logging.getLogger("fastcore.realtime")
 
@@ -108,6 +112,7 @@ class RealtimeService:
             connections=settings.limits.connections,
         )
         engine = self._create_engine(worker, metrics)
+        metrics.streams_fill = engine.streams.fill
         self.node = Node(settings, self.fanout, engine, metrics)
         QueryHandlers(self.node)  # It registers its handlers with the node's messenger.
         self.node.start()
@@ -124,8 +129,10 @@ class RealtimeService:
         if settings.collab is not None:
             self._open_rooms(self.node, upgrade_handler)
         self._tracer = ApiTracer(settings, worker.region, worker.metrics)
-        self._server = wsgi_server(worker, reactor, DataPlaneApp(self.node, upgrade_handler, self._tracer, self.rooms))
-        self._server.stream_paths = STREAM_PATHS
+        self._streams = StreamEndpoint(self.node, upgrade_handler)
+        app = DataPlaneApp(self.node, upgrade_handler, self._tracer, self._streams, self.rooms)
+        self._server = wsgi_server(worker, reactor, app)
+        self._server.stream_paths = STREAM_PATHS | {stream_grants.PATH}
         self._server.is_proxy = lambda peer: any(ip_address(peer) in each for each in settings.trusted_proxies)
         # Every stream client can keep a second connection for `/emulation`, which `limits.connections` does not count.
         self._server.idle_max = max(1, descriptor_share() // 2)
@@ -142,16 +149,18 @@ class RealtimeService:
     def _create_engine(self, worker: FastcoreWorker, metrics: RealtimeMetrics) -> Engine:
         """Return the Redis engine if `redis` is set, or else the shared-memory engine for a single machine."""
         presence = PresenceTable(worker.region, self.settings.memory.presence)
+        stream_limits = StreamLimits(self.settings.memory.streams, self.settings.streams.keep)
         if self.settings.redis is None:
             counts = PresenceCounts(worker.region, counts_bytes(self.settings))
             keys = IdempotencyKeys(worker.region, self.settings.memory.idempotency)
             metrics.idempotency_fill = keys.fill
             broker = EmbeddedBroker(self.fanout, keys)
-            return EmbeddedEngine(self.fanout, broker, EmbeddedPresence(presence, counts, broker.send))
+            streams = EmbeddedStreams(worker.region, self.fanout.channels, stream_limits)
+            return EmbeddedEngine(self.fanout, broker, EmbeddedPresence(presence, counts, broker.send), streams)
         from fastcore_services.realtime.engine.redis import RedisEngine  # redis-py is an optional dependency.
 
         namespaces = [self.settings.channels, *self.settings.namespaces.values()]
-        return RedisEngine(self.fanout, self.settings.redis, presence, metrics, namespaces)
+        return RedisEngine(self.fanout, self.settings.redis, presence, metrics, namespaces, stream_limits)
 
     def drain(self) -> None:
         """Stop accepting connections, and disconnect the existing clients gradually to avoid a reconnect storm."""
@@ -192,8 +201,12 @@ class RealtimeService:
             seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
         # The end of the time, at most a third of it, is left for the last connections to close.
         closing_seconds = min(seconds / 3, CLOSING_SECONDS)
-        list_editors = self.rooms.editors if self.rooms else lambda: ()
-        self.node.drain(seconds - closing_seconds, list_editors)
+        self.node.drain(seconds - closing_seconds, self._other_connections)
+
+    def _other_connections(self) -> list[Connection]:
+        """Return the connections that have no session: the readers of streams, and the editors of documents."""
+        editors = self.rooms.editors() if self.rooms else ()
+        return [*self._streams.readers(), *editors]
 
     def drained(self) -> bool:
         """Return whether all requests and connections have finished after `drain`."""
@@ -215,6 +228,7 @@ class RealtimeService:
             self._server.stop()
             if self.rooms is not None:
                 self.rooms.stop()
+            self._streams.stop()
             self._statsd.stop()
             self.node.stop()
             self._tracer.stop()

@@ -14,6 +14,7 @@ from fastcore_services.common.process.shared_region import SPAN_BYTES, size_regi
 from fastcore_services.common.process.worker_account import load_plan, prepare_directory
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.engine.embedded.schedule import LEASE_BYTES, schedule_bytes
+from fastcore_services.realtime.engine.embedded.streams import LOCK_BYTES
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
 # Limits concurrent webhook calls, which need one socket each. The unit is `descriptor_share()`, a small fraction of the
@@ -52,7 +53,7 @@ def apply_file_limit(settings: Realtime) -> Realtime:
 
 
 def table_bytes(settings: Realtime) -> int:
-    """Return the size of the shared memory for the ring buffer, history, idempotency keys, presence and spans.
+    """Return the size of the shared memory for the ring buffer, history, streams, idempotency keys, presence and spans.
 
     It allows for twice the maximum number of workers, because old and new workers overlap during a reload. Untouched
     pages cost no memory.
@@ -60,7 +61,8 @@ def table_bytes(settings: Realtime) -> int:
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
     presence = 2 * WORKERS_MAX * memory.presence + schedule_bytes(memory.presence) + LEASE_BYTES
-    return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings) + SPAN_BYTES
+    caches = 2 * (memory.history + memory.streams + memory.idempotency) + LOCK_BYTES
+    return ring + caches + presence + counts_bytes(settings) + SPAN_BYTES
 
 
 def plan(launch: Launch, settings: Realtime) -> Plan:

@@ -24,6 +24,7 @@ from fastcore_services.realtime.data import messenger
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.request_handlers import presence_object, publication_of, read_history, stats_object
 from fastcore_services.realtime.engine.base import EngineError, Outcome, Publication
+from fastcore_services.realtime.streams.writing import StreamWriter
 
 CHUNK = 512  # Channels that are validated or reported between two checks of the time slice.
 CONCURRENT_MAX = 256  # Commands of a batch that wait for Redis or for other workers at the same time.
@@ -61,9 +62,11 @@ class Methods:
 
     def __init__(self, node: Node, extra_methods: Mapping[str, Method]):
         self._node = node
+        self._stream_writer = StreamWriter(node.engine.streams, node.settings.streams, node.metrics)
         self.table = {
             "publish": Method("Publish a message to a channel.", requests.Publish, self.publish),
             "broadcast": Method("Publish one message to several channels.", requests.Broadcast, self.broadcast),
+            "stream_write": Method("Append events to streams.", requests.StreamWrite, self.stream_write),
             "subscribe": Method("Subscribe a user's clients to a channel.", requests.Subscribe, self.subscribe),
             "unsubscribe": Method("Unsubscribe a user's clients.", requests.Unsubscribe, self.unsubscribe),
             "disconnect": Method("Disconnect a user's clients.", requests.Disconnect, self.disconnect),
@@ -77,7 +80,11 @@ class Methods:
             "batch": Method("Execute several methods in one request.", requests.Batch, self.batch),
             **extra_methods,
         }
-        self._sequential = {"batch", *extra_methods}  # Their commands take several steps, which must not overlap.
+        self._sequential = {
+            "batch",
+            "stream_write",
+            *extra_methods,
+        }  # Their commands take several steps, which must not overlap.
         self._batchable = self.table.keys() - {"batch"}
         self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in self.table.items()}
 
@@ -284,6 +291,10 @@ class Methods:
             if published:
                 self._node.metrics.published(published)
         return results
+
+    def stream_write(self, request: requests.StreamWrite) -> bytes:
+        receipts = self._stream_writer.write(request.batches)
+        return encode({"receipts": receipts, "max_bytes": self._node.settings.streams.max_bytes})
 
     # --- queries ---
 

@@ -5,6 +5,7 @@ from typing import Any
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore_services.realtime.core.messages import PublishOptions, Since
+from fastcore_services.realtime.core.stream_log import Batch as StreamBatch
 
 
 class Request(Struct, frozen=True, forbid_unknown_fields=True):
@@ -32,6 +33,12 @@ class Broadcast(_Publication, frozen=True, kw_only=True):
     """Publishes the same message to several channels."""
 
     channels: list[str]
+
+
+class StreamWrite(Request, frozen=True):
+    """Appends events to streams."""
+
+    batches: list[StreamBatch]
 
 
 class ClientSelector(Request, frozen=True, kw_only=True):

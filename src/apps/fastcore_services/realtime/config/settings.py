@@ -19,6 +19,7 @@ from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import KeySources, RequiredClaims, check_sources
 from fastcore_services.realtime.config.collab import Collab, check_collab
 from fastcore_services.realtime.config.redis import Redis
+from fastcore_services.realtime.config.streams import BrokerUrls, Streams, check_streams
 from fastcore_services.realtime.config.webhooks import Webhooks, check_webhooks
 from fastcore_services.realtime.core.origins import check_pattern
 
@@ -188,6 +189,8 @@ class Memory(Section):
     """Memory for channel history. When it is full, the publisher that uses the most loses its oldest publications. In
     channels with history, a publication larger than about a sixteenth of this size is rejected.
     """
+    streams: Annotated[Size, Field(ge=1 << 20, le=1 << 38)] = 128 << 20
+    """Memory for all streams together, in Redis if that is used. When it is full, the oldest streams are evicted."""
     idempotency: Annotated[Size, Field(ge=1 << 20, le=1 << 38)] = 256 << 20
     """Idempotency keys of the last five minutes, at about 300 bytes each, or a few bytes per channel of a broadcast.
     When it is full, publications with a new key
@@ -245,6 +248,11 @@ class Realtime(ProcessSettings):
     """
     webhooks: Webhooks = Webhooks()
     """HTTP callbacks to your backend that authorize clients, validate publications and execute RPCs."""
+    streams: Streams = Streams()
+    """The lifetime and size of [streams](streams.md)."""
+    tasks: BrokerUrls | None = None
+    """The task queue's URL, as in FASTCORE_TASKS_URL. The server asks it how a job has ended, so that the job's stream
+    also ends if the job is cancelled or its worker is killed."""
     collab: Annotated[Collab, short_for("directory")] | None = None
     """Collaborative editing at `/collab/`. A bare path is short for `directory`."""
     compress: Annotated[Size, Field(ge=1)] | None = None
@@ -282,6 +290,7 @@ def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Findin
         if sources is not None:
             yield from check_sources((name,), sources)
     yield from check_tracing(settings.tracing)
+    yield from check_streams(settings.streams, settings.memory.streams)
     yield from check_webhooks(settings.webhooks, ("webhooks",))
     if settings.redis is not None:
         yield from check_connection(settings.redis)

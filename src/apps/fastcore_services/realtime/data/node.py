@@ -102,6 +102,8 @@ class Node:
         self.stop_deadline = math.inf
         """The monotonic time by which a draining worker must have finished its work."""
         self.sessions: dict[str, Session] = {}
+        self.channel_readers: dict[str, set[Connection]] = {}
+        """The clients that read each channel as plain server-sent events. They have no session."""
         self.users = UserIndex()
         self.time_slice_of: Callable[[str], TimeSlice] = lru_cache(TIME_SLICES_MAX)(lambda client_id: TimeSlice())
         self._connect_deadlines: deque[tuple[float, list[Session]]] = deque()
@@ -184,7 +186,7 @@ class Node:
 
     def count_subscribers(self) -> Counter[str]:
         """Return the number of this worker's clients that are subscribed to each channel."""
-        counts: Counter[str] = Counter()
+        counts = Counter({channel: len(readers) for channel, readers in self.channel_readers.items()})
         for session in self.sessions.values():
             for subscription in session.subscriptions:
                 counts[subscription.channel] += 1

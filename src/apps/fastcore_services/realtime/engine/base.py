@@ -13,6 +13,7 @@ import msgspec
 from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
+from fastcore_services.realtime.engine.streams import StreamStore
 
 LEASE_SECONDS = 6.0
 """How long a command can have to wait for a worker that has lost its backend, is frozen or has been killed."""
@@ -266,7 +267,7 @@ class Control(Protocol):
 
 
 class Engine(Protocol):
-    """The three parts of one backend, and the health and lifetime that they share."""
+    """The four parts of one backend, and the health and lifetime that they share."""
 
     may_block: bool
     """Whether a call can block on network I/O."""
@@ -279,6 +280,9 @@ class Engine(Protocol):
 
     @property
     def control(self) -> Control: ...
+
+    @property
+    def streams(self) -> StreamStore: ...
 
     def health(self) -> BackboneHealth:
         """Return the state of this worker's backbone. This never blocks."""

@@ -7,6 +7,7 @@ from fastcore._internal.fanout import Fanout
 from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, BackboneHealth, OrphanHandler, Recipients
 from fastcore_services.realtime.engine.embedded.broker import EmbeddedBroker
 from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
+from fastcore_services.realtime.engine.embedded.streams import EmbeddedStreams
 
 
 class EmbeddedControl:
@@ -39,9 +40,10 @@ class EmbeddedEngine:
 
     may_block = False
 
-    def __init__(self, fanout: Fanout, broker: EmbeddedBroker, presence: EmbeddedPresence):
+    def __init__(self, fanout: Fanout, broker: EmbeddedBroker, presence: EmbeddedPresence, streams: EmbeddedStreams):
         self.broker = broker
         self.presence = presence
+        self.streams = streams
         self.control = EmbeddedControl(fanout)
 
     def start(self, on_control: Callable[[bytes], None], on_orphan: OrphanHandler) -> None:

@@ -17,7 +17,9 @@ from fastcore_services.realtime.engine.redis.broker import RedisBroker
 from fastcore_services.realtime.engine.redis.control import RedisControl
 from fastcore_services.realtime.engine.redis.health import HealthMonitor
 from fastcore_services.realtime.engine.redis.presence import RedisPresence
+from fastcore_services.realtime.engine.redis.streams import RedisStreams
 from fastcore_services.realtime.engine.redis.topics import Topics
+from fastcore_services.realtime.engine.streams import StreamLimits
 from fastcore_services.realtime.metrics import RealtimeMetrics
 
 SELF_TEST_CHANNEL = "\x00self-test"
@@ -39,11 +41,13 @@ class RedisEngine:
         presence: PresenceTable,
         metrics: RealtimeMetrics,
         namespaces: Iterable[ChannelOptions],
+        stream_limits: StreamLimits,
     ):
         self._topics = Topics(fanout, settings, metrics)
         self.control = RedisControl(self._topics)
         self.presence = RedisPresence(self._topics, presence)
         self.broker = RedisBroker(fanout, self._topics, settings.cluster)
+        self.streams = RedisStreams(self._topics, stream_limits)
         # The self-test uses a namespace with history if there is one, because history needs more Redis commands.
         self._tested_options = max(namespaces, key=lambda options: options.history_size)
         self._monitor = HealthMonitor(self._topics, metrics, self._self_test)

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from fastcore_services.realtime.core.messages import CLIENT_FIELD
 from fastcore_services.realtime.core.publications import PUSH_TAIL
+from fastcore_services.realtime.core.stream_log import PAGE_BYTES, VERSION_BYTES
 
 UNUSED_SECONDS = 60
 """Seconds for which Redis keeps the metadata of a channel without publications, and the minimum for others.
@@ -367,6 +368,66 @@ redis.call('EXPIRE', KEYS[1], {SCHEDULE_SECONDS})
 return ARGV[3] == '1' and redis.call('DEL', KEYS[2]) or redis.call('PEXPIRE', KEYS[2], ARGV[2])
 """)
 
+# Implements `StreamStore.commit` for one partition, and deletes expired and excess streams. Returns the partition's
+# size in bytes, and 1 for each change that was applied or else 0.
+#
+# KEYS[1] is a hash, with each stream's record under its key, its pages under "NUMBER:KEY", and the total under "bytes".
+# KEYS[2] sorts the streams' keys by the time of their last write.
+# ARGV: the partition's capacity, and the milliseconds for which a stream is kept. Then, for each change: the key, the
+# expected version, the record, 1 if it starts an epoch, the number of the first new page, and the new pages.
+COMMIT_STREAMS = _script(f"""
+local PAGE, OVERHEAD = {PAGE_BYTES}, 150 -- Redis needs about this many more bytes for a field.
+local data, written, capacity, keep = KEYS[1], KEYS[2], tonumber(ARGV[1]), tonumber(ARGV[2])
+local bytes = tonumber(redis.call('HGET', data, 'bytes') or 0)
+local function delete(key)
+  local record = redis.call('HGET', data, key)
+  if record then bytes = bytes - #record - 2 * OVERHEAD end
+  redis.call('HDEL', data, key)
+  redis.call('ZREM', written, key)
+  local number = 0
+  while redis.call('HDEL', data, number .. ':' .. key) == 1 do
+    bytes = bytes - PAGE - OVERHEAD
+    number = number + 1
+  end
+end
+local applied = {{}}
+for i = 3, #ARGV, 6 do
+  local key, version, record, starts_epoch, first_page, pages = unpack(ARGV, i, i + 5)
+  local old = redis.call('HGET', data, key)
+  local is_current = string.sub(old or '', 1, {VERSION_BYTES}) == version
+  if is_current then
+    if old and starts_epoch == '1' then
+      delete(key)
+      old = false
+    end
+    redis.call('HSET', data, key, record)
+    bytes = bytes + #record + (old and -#old or 2 * OVERHEAD)
+    for at = 0, #pages - 1, PAGE do
+      local field = string.format('%d:', first_page + at / PAGE) .. key
+      bytes = bytes + redis.call('HSET', data, field, string.sub(pages, at + 1, at + PAGE)) * (PAGE + OVERHEAD)
+    end
+    redis.call('ZADD', written, now, key)
+  end
+  applied[#applied + 1] = is_current and 1 or 0
+end
+for _, key in ipairs(redis.call('ZRANGEBYSCORE', written, '-inf', now - keep, 'LIMIT', 0, #applied + 16)) do
+  delete(key)
+end
+while bytes > capacity do
+  local oldest = redis.call('ZRANGEBYSCORE', written, '-inf', '+inf', 'LIMIT', 0, 1)[1]
+  if oldest then
+    delete(oldest)
+  else -- Redis has evicted the sorted set, so the streams that it listed cannot be deleted one by one.
+    redis.call('DEL', data)
+    bytes = 0
+  end
+end
+redis.call('HSET', data, 'bytes', bytes)
+redis.call('PEXPIRE', data, keep)
+redis.call('PEXPIRE', written, keep)
+return {{bytes, applied}}
+""")
+
 SCRIPTS = (
     PUBLISH,
     READ,
@@ -384,4 +445,5 @@ SCRIPTS = (
     SCHEDULE_LAG,
     CLAIM_SCHEDULE,
     UPDATE_SCHEDULE,
+    COMMIT_STREAMS,
 )

@@ -1,0 +1,177 @@
+"""This worker's followers of streams, and the periodic check of those whose writers are silent."""
+
+import logging
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import in_chunks
+from fastcore_services.realtime.core.publications import Position
+from fastcore_services.realtime.core.server_sent_events import Outcome
+from fastcore_services.realtime.core.stream_log import State, decode_record, stream_key
+from fastcore_services.realtime.engine.base import Engine, EngineError
+from fastcore_services.realtime.streams.follower import Follower, StreamReader
+from fastcore_services.realtime.streams.jobs import REQUEST_JOBS, JobOutcomes
+from fastcore_services.realtime.streams.updates import updates_channel
+
+log = logging.getLogger("fastcore.realtime")
+
+# A stream is checked after a second without updates, and then at intervals that grow with the silence.
+SILENCE_SECONDS = 1.0
+CHECK_SECONDS_MAX = 8.0
+# A job's last batch travels apart from its outcome, so readers wait for it after the task queue has reported the end.
+LAST_BATCH_SECONDS = 2.0
+# They wait longer if the job has succeeded, because its writer is then alive, and may be changing to another node.
+LIVE_WRITER_SECONDS = 8.0
+# An unknown job may be about to be enqueued, and the owner of a lost stream sends it again within this time.
+ABSENCE_SECONDS = 15.0
+
+
+@dataclass(slots=True)
+class _Watch:
+    """A follower, and what the checks have found."""
+
+    follower: Follower
+    job_id: str
+    """The ID of the job that the stream is named after, or empty for a named stream."""
+    stop_listening: Callable[[], None]
+    checked_at: float = 0.0
+    ended_at: float | None = None
+    """The monotonic time at which a check first found that the job has ended, or that the stream is absent."""
+
+
+class Followers:
+    """Starts and stops following streams, repairs lost updates, and ends the streams whose writers never will.
+
+    Args:
+        jobs: None if the `tasks` setting is missing.
+    """
+
+    def __init__(self, engine: Engine, jobs: JobOutcomes | None):
+        self._broker = engine.broker
+        self._store = engine.streams
+        self._jobs = jobs
+        self._watches: dict[str, _Watch] = {}
+        self._has_warned = False
+        self._checker = background.spawn(self._check_forever)
+
+    def stop(self) -> None:
+        self._checker.kill()
+        if self._jobs is not None:
+            self._jobs.close()
+
+    def readers(self) -> Iterator[StreamReader]:
+        for watch in self._watches.values():
+            yield from watch.follower.readers
+
+    def follow(
+        self, kind: str, name: str, position: Position | None, connect: Callable[[StreamReader], object]
+    ) -> None:
+        """Add a reader of a stream. `connect` gives it a client. Raises EngineError and what `connect` raises."""
+        key = stream_key(kind, name)
+        job_id = name if kind == "job" else ""
+        outdated_epoch = self._find_outdated_epoch(key, job_id) if job_id else ""
+        watch = self._watches.get(key)
+        if watch is None:
+            follower = Follower(key, self._store, self._unfollow)
+            watch = _Watch(follower, job_id, self._broker.listen(updates_channel(key), follower.on_update))
+            self._watches[key] = watch
+        follower = watch.follower
+        if outdated_epoch:
+            follower.outdated_epoch = outdated_epoch
+        reader = StreamReader(follower, position)
+        try:
+            connect(reader)
+        except BaseException:
+            follower.remove(reader)
+            raise
+        follower.add(reader)
+
+    def _unfollow(self, follower: Follower) -> None:
+        self._watches.pop(follower.key).stop_listening()
+
+    def _find_outdated_epoch(self, key: str, job_id: str) -> str:
+        """Return the stream's epoch if it has ended although its job waits or runs, because the ID is used again."""
+        if self._jobs is None:
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning(
+                    "set `tasks`, or readers will wait forever for jobs that are cancelled or whose workers die"
+                )
+            return ""
+        with suppress(EngineError):  # The reader connects anyway, and gets its events when the store has recovered.
+            [record] = self._store.load([key])
+            state = decode_record(record, time.time())
+            if state is not None and state.outcome is not None and self._jobs.look_up([job_id]) == {job_id: None}:
+                return state.epoch
+        return ""
+
+    # --- checks ---
+
+    def _check_forever(self) -> None:
+        while True:
+            background.wait_for_tick()
+            for watches in in_chunks(list(self._watches.values()), REQUEST_JOBS):
+                now = time.monotonic()
+                due = [watch for watch in watches if _is_due(watch, now)]
+                if due:
+                    with suppress(EngineError):
+                        self._check(due)
+
+    def _check(self, watches: list[_Watch]) -> None:
+        """Compare the streams with their readers, and with their jobs."""
+        started = time.monotonic()
+        records = self._store.load([watch.follower.key for watch in watches])
+        states = [watch.follower.state_in(record) for watch, record in zip(watches, records, strict=True)]
+        job_ids = [watch.job_id if state is None else state.job for watch, state in zip(watches, states, strict=True)]
+        outcomes = self._jobs.look_up([*filter(None, job_ids)]) if self._jobs else {}
+        for watch, state, job_id in zip(watches, states, job_ids, strict=True):
+            watch.checked_at = started
+            follower = watch.follower
+            if follower.updated_at >= started:  # The state is outdated.
+                continue
+            if state is not None and not follower.compare(state):
+                continue
+            if job_id and self._jobs is not None:
+                if job_id in outcomes:  # Otherwise the task queue is away.
+                    _end_with_job(watch, state, outcomes[job_id])
+            else:
+                _end_if_absent(watch, state)
+
+
+def _is_due(watch: _Watch, now: float) -> bool:
+    silence = now - watch.follower.updated_at
+    if silence < SILENCE_SECONDS:
+        return False
+    return watch.ended_at is not None or now - watch.checked_at >= min(silence / 2, CHECK_SECONDS_MAX)
+
+
+def _end_with_job(watch: _Watch, state: State | None, outcome: Outcome | None) -> None:
+    """End the responses if the job has ended, and its writer has had time to end the stream."""
+    if outcome is None:
+        watch.ended_at = None
+        return
+    if state is None:
+        seconds = ABSENCE_SECONDS if outcome == "unknown" else LAST_BATCH_SECONDS
+    else:
+        seconds = LIVE_WRITER_SECONDS if outcome in ("success", "unknown") else LAST_BATCH_SECONDS
+    if _has_waited(watch, seconds):
+        watch.follower.abandon(list(watch.follower.readers), outcome, is_absent=state is None)
+
+
+def _end_if_absent(watch: _Watch, state: State | None) -> None:
+    """End the responses of the readers that have a part of a stream which is gone. The others wait for its start."""
+    stranded = [reader for reader in watch.follower.readers if reader.position is not None]
+    if state is not None or not stranded:
+        watch.ended_at = None
+    elif _has_waited(watch, ABSENCE_SECONDS):
+        watch.follower.abandon(stranded, "unknown", is_absent=True)
+
+
+def _has_waited(watch: _Watch, seconds: float) -> bool:
+    """Return whether `seconds` have passed since the first check that found an end, and since the last update."""
+    if watch.ended_at is None:
+        watch.ended_at = watch.checked_at
+    return watch.checked_at - max(watch.ended_at, watch.follower.updated_at) >= seconds
