@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar, Token
@@ -16,6 +17,8 @@ from fastcore_client.received_job import ReceivedJob
 
 if TYPE_CHECKING:
     from fastcore_client.app import App
+    from fastcore_client.realtime.job_streams import JobStream
+    from fastcore_client.realtime.streams import Writer
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -54,7 +57,18 @@ class Snooze(Exception):
 class Context:
     """Information about one attempt of a job. Tasks obtain it from `current()`."""
 
-    __slots__ = ("_app", "_next_progress", "_reset_token", "_steps", "cancelled", "is_fork", "job", "started")
+    __slots__ = (
+        "_app",
+        "_next_progress",
+        "_reset_token",
+        "_steps",
+        "_stream",
+        "cancelled",
+        "is_fork",
+        "job",
+        "started",
+        "stream_name",
+    )
 
     stopping: ClassVar[bool] = False
     """Whether the worker is shutting down. The task gets WorkerShutdown unless it ends within the grace period."""
@@ -67,6 +81,9 @@ class Context:
         """Whether cancellation was requested. The task gets JobCancelled unless it ends within two seconds."""
         self.is_fork = False
         """Whether this process was forked by the task. It exits when the task returns or raises."""
+        self.stream_name = job.jid
+        """The ID under which `stream_response` finds the job's stream."""
+        self._stream: JobStream | None = None
         self._next_progress = 0.0
         self._steps: Steps | None = None
         self._reset_token: Token[Context | None]
@@ -112,6 +129,39 @@ class Context:
     def traceparent(self) -> str | None:
         """The producer's W3C `traceparent`, or None if the job is not traced."""
         return self.job.custom.get("traceparent")
+
+    @property
+    def stream(self) -> "Writer":
+        """The job's stream, which pages read through `stream_response(job_id)`. See docs/realtime/streams.md.
+
+        Each attempt starts it anew, and it ends with the job. Outside a job, its events are discarded.
+        """
+        return self._stream or self.open_stream()
+
+    def open_stream(self) -> "JobStream":
+        """Return the job's stream with the methods that only the worker needs, and start it if necessary."""
+        from fastcore_client.realtime.job_streams import JobStream
+
+        with _stream_mutex:
+            if self._stream is None:
+                job = self.job
+                # A stream that began after its attempt would never be ended.
+                is_running = active_contexts.get(job.jid) is self
+                name = self.stream_name if is_running else ""
+                self._stream = JobStream(name, job.jid, job.token or 1, self._record_event)
+                if is_running:
+                    streaming_contexts[job.jid, job.token] = self
+        return self._stream
+
+    def stream_if_configured(self) -> "JobStream | None":
+        """Return `open_stream()` if there is a real-time server. Use it for events that the task has not asked for."""
+        from fastcore_client.realtime import settings
+
+        return self.open_stream() if settings.is_configured() else None
+
+    def _record_event(self, event: bytes) -> None:
+        if self._steps is not None:
+            self._steps.events.record(event, is_in_job_context=running() is self)
 
     def step(self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call `function` and store its result durably. If the job runs again, return that result without the call.
@@ -165,11 +215,11 @@ class Context:
 
     def _get_steps(self) -> Steps | None:
         if self._steps is None and self._app is not None:
-            self._steps = Steps(self._app, self.job)
+            self._steps = Steps(self._app, self.job, lambda events: self.open_stream().replay(events))
         return self._steps
 
     def progress(self, percent: float, desc: str | None = None) -> None:
-        """Report progress for `Handle.progress` and the web console. Broker errors are ignored.
+        """Report progress for `Handle.progress`, the web console and the job's stream. Broker errors are ignored.
 
         At most two updates per second are sent, but 100 percent is always sent. In an `async def` task, the update is
         sent in the background, once the task awaits something; see `aprogress`.
@@ -181,6 +231,7 @@ class Context:
         app = self._app
         if app is None or not self._is_progress_due(app, percent):
             return
+        self._stream_progress(percent, desc)
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:  # There is no event loop, so the caller is synchronous and may block.
@@ -194,7 +245,12 @@ class Context:
         """Report progress like `progress`, and wait until the broker has received it."""
         app = self._app
         if app is not None and self._is_progress_due(app, percent):
+            self._stream_progress(percent, desc)
             await arun(self._progress_op(app, int(percent), desc))
+
+    def _stream_progress(self, percent: float, desc: str | None) -> None:
+        if stream := self.stream_if_configured():
+            stream.report_progress(int(percent), desc)
 
     def _is_progress_due(self, app: "App", percent: float) -> bool:
         if percent < 100 and app.timer() < self._next_progress:
@@ -228,6 +284,9 @@ running = _running.get
 
 active_contexts: dict[str, Context] = {}
 """The contexts of this process's running jobs, by jid. The worker uses them to deliver cancellations."""
+streaming_contexts: dict[tuple[str, int | None], Context] = {}
+"""The contexts that have a stream, by jid and fencing token, until the broker has stored their outcome."""
+_stream_mutex = threading.RLock()
 
 
 def current() -> Context:

@@ -1,11 +1,12 @@
 """The steps of one attempt of a job. See `Context.step`."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from fastcore_client._internal import step_delivery
 from fastcore_client._internal.operation import Operation
+from fastcore_client._internal.step_events import StepEvents, detach
 from fastcore_client._internal.values import ValuePathError
 from fastcore_client._shared.requests import to_json
 from fastcore_client.codecs import Decoder, Encoder
@@ -20,12 +21,17 @@ if TYPE_CHECKING:
 
 
 class Steps:
-    def __init__(self, app: "App", job: ReceivedJob):
+    """`replay` writes the stream events of a step that is skipped."""
+
+    def __init__(self, app: "App", job: ReceivedJob, replay: Callable[[list[bytes]], None]):
         self._app = app
         self._job = job
         self._task = app.tasks[job.jobtype]
         self._results = {checkpoint.name: checkpoint.result for checkpoint in job.checkpoints}
         self._used: set[str] = set()
+        self._finished_earlier = set(self._results)
+        self._replay = replay
+        self.events = StepEvents()
 
     @contextmanager
     def enter(self, name: str) -> Iterator[bool]:
@@ -36,8 +42,13 @@ class Steps:
         if len(self._used) >= STEPS_MAX:
             raise StepError(f"a job must have at most {STEPS_MAX} steps; process several items in each step")
         self._used.add(name)
+        if name in self._finished_earlier:
+            self._finished_earlier.remove(name)
+            if events := self.events.restore(self._results[name]):
+                self._replay(events)
         try:
-            yield name not in self._results
+            with self.events.recording(name):
+                yield name not in self._results
         except BaseException:
             self._used.remove(name)
             raise
@@ -56,8 +67,9 @@ class Steps:
             raise StepError(error.describe(f"the result of step {name!r} cannot be stored", "result")) from None
         except SerializationError as error:
             raise StepError(f"the result of step {name!r} cannot be stored: {error}") from None
-        step_delivery.keep(self._job, name, encoded)
-        self._results[name] = encoded
+        stored = self.events.attach(name, encoded)
+        step_delivery.keep(self._job, name, stored)
+        self._results[name] = stored
 
     def store_op(self, name: str) -> Operation[None]:
         """Wait until the broker has stored the result of a finished step."""
@@ -74,4 +86,5 @@ class Steps:
 
     def result(self, name: str) -> Any:
         """Decode a step's result. The attempt that ran the step thus gets the same value as later ones."""
-        return Decoder(self._task.signature.types, self._app.codec).decode(self._results[name])[0]
+        encoded, _ = detach(self._results[name])
+        return Decoder(self._task.signature.types, self._app.codec).decode(encoded)[0]

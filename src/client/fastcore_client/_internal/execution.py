@@ -77,6 +77,7 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
     """
     with Context(app, job) as context, sentry.job_scope(job):
         try:
+            _reset_stream(context)
             task = _find_or_postpone(app, job)
             result = await _run_async(task, context)
             return outcome_from_result(task, job, result)
@@ -112,8 +113,15 @@ def attempt(app: "App", context: Context) -> Outcome:
             )
         app.hooks.run_dead_letter(dead_job)
         return Done(job.jid, job.token)
+    _reset_stream(context)
     task = _find_or_postpone(app, job)
     return outcome_from_result(task, job, run(task, context))
+
+
+def _reset_stream(context: Context) -> None:
+    """Withdraw what an earlier attempt may have streamed, even if this one writes late or never."""
+    if context.job.failure is not None or context.job.redelivered:
+        context.stream_if_configured()
 
 
 def fail(app: "App", context: Context, error: BaseException) -> Outcome:

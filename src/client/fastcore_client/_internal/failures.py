@@ -33,12 +33,17 @@ def log_final_failure(job: ReceivedJob, outcome: Failed) -> None:
     _log(logging.ERROR, job, outcome, DEAD)
 
 
+def is_last_attempt(job: ReceivedJob, outcome: Failed) -> bool:
+    """Return whether the broker certainly does not retry a job that has failed."""
+    retries = DEFAULT_RETRIES if job.retry is None else job.retry
+    return outcome.final or job.failures >= retries
+
+
 def _predict_fate(job: ReceivedJob, outcome: Failed) -> str:
     """Describe what the broker will do with a failed job. Waiting for its reply would delay the log in an outage."""
     if job.retry == 0 and not outcome.final:  # In the Faktory protocol, 0 deletes a failed job, and -1 keeps it.
         return "is discarded"
-    retries = DEFAULT_RETRIES if job.retry is None else job.retry
-    if outcome.final or job.failures >= retries:
+    if is_last_attempt(job, outcome):
         return DEAD
     backoff = job.custom.get("backoff") or {}
     if backoff.get("max_age") is not None:

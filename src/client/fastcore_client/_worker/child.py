@@ -11,7 +11,7 @@ import time
 
 from msgspec.structs import replace
 
-from fastcore_client._internal import sentry
+from fastcore_client._internal import sentry, streaming
 from fastcore_client._internal.failover import failover_for
 from fastcore_client._internal.forks import exit_process
 from fastcore_client._worker import memory, messages, process_tree, signals, slots
@@ -78,6 +78,7 @@ def fork(
                 # `_leave_template` has used the first three descriptors: the control socket and the two outputs.
                 Child(config, request, control, fds[3:], app, broker, pool_class).run()
                 app.hooks.run_stop()
+        streaming.flush_streams()
         _flush_telemetry()
         sys.exit(not has_started)  # The status is 1 if a start hook has failed.
     finally:

@@ -10,7 +10,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from fastcore_client._internal import step_delivery
+from fastcore_client._internal import step_delivery, streaming
 from fastcore_client._internal.failures import log_final_failure
 from fastcore_client._internal.operation import run
 from fastcore_client._shared import logformat
@@ -145,6 +145,7 @@ class Reporter:
         self._log.write(finished)
         for index, outcome, _ in finished:
             self._count_and_log(index, outcome, rejected)
+            streaming.end_stream(outcome, is_accepted=outcome.jid not in rejected)
             self._inflight.jobs[index] = None  # A large job must not stay in memory until its entry is reused.
             self._states[index] = FREE
         self._on_reported()

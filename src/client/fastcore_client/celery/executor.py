@@ -8,7 +8,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from celery import signals, states
@@ -38,7 +38,7 @@ from fastcore_client.celery.lifecycle import PREFORK, Worker
 from fastcore_client.celery.rate_limits import RateLimit
 from fastcore_client.celery.successors import Successors, running_successors, sending_body_of
 from fastcore_client.client import Client
-from fastcore_client.context import Context
+from fastcore_client.context import Context, current
 from fastcore_client.job import DEAD_LETTER_TASK
 from fastcore_client.outcome import Done, Failed, Outcome, Released
 from fastcore_client.received_job import Checkpoint, ReceivedJob
@@ -121,11 +121,12 @@ class CeleryExecutor:
         """Run a job. An exception that escapes makes it dead, and the broker's notice then reports that."""
         reset_token = running_successors.set(Successors(context.job))
         try:
-            return self._attempt(context.job)
+            return self._attempt(context)
         finally:
             running_successors.reset(reset_token)
 
-    def _attempt(self, job: ReceivedJob) -> Outcome:
+    def _attempt(self, context: Context) -> Outcome:
+        job = context.job
         if job.jobtype == DEAD_LETTER_TASK:
             self._deliver_notice(job)
             return Done(job.jid, job.token)
@@ -136,17 +137,24 @@ class CeleryExecutor:
         if error := messages.decoding_error(message):
             return self._refuse(job, message, error, f"its message cannot be decoded: {error}")
         request = self._build_request(prepared.request_class, prepared.task, message)
+        context.stream_name = messages.first_job_id(request.id)
+        if job.redelivered or job.jid != context.stream_name:  # This withdraws what an earlier run has streamed.
+            context.stream_if_configured()
         if job.redelivered and self._has_sent_retry(job, request):
+            publishing.hand_over_stream(context, Successors(job).retry_job_id(request.id))
             return Done(job.jid, job.token)
         if revocation.is_revoked(self._app.broker, job, request.id):
             log.info("%s %s has been revoked", job.jobtype, request.id)
             internals.report_revocation(request, is_terminated=False, signal_number=None)
+            _end_stream("cancelled")
             return Done(job.jid, job.token)
         if request.expires and request.revoked():  # This reports the expiry.
+            _end_stream("cancelled")
             return Done(job.jid, job.token)
         if limited := prepared.rate_limit.correct(job, request.id):
             assert isinstance(self._app.broker, Client)
             publishing.push(self._app.broker, limited, request.id)
+            publishing.hand_over_stream(context, limited.jid)
             return Done(job.jid, job.token)
         self._postpone_if_for_another_release(job, request)
         if kept_steps := job.custom.get(messages.KEPT_STEPS):
@@ -203,7 +211,10 @@ class CeleryExecutor:
             return Released(job.jid, job.token, error.seconds)
         if isinstance(error, Reject) and error.requeue:
             return Released(job.jid, job.token, interrupted=True)
-        if isinstance(error, (Retry, Ignore)) or (prepared.task.throws and isinstance(error, prepared.task.throws)):
+        if isinstance(error, (Retry, Ignore)):
+            return Done(job.jid, job.token)
+        if prepared.task.throws and isinstance(error, prepared.task.throws):
+            _end_stream("failed")
             return Done(job.jid, job.token)
         return _reported_failure(job, error)
 
@@ -284,6 +295,12 @@ class CeleryExecutor:
         else:
             error = WorkerLostError(f"{job.failure.errtype}: {job.failure.message}")
         return error
+
+
+def _end_stream(outcome: Literal["failed", "cancelled"]) -> None:
+    """End the stream of a task that has not succeeded, although its job does."""
+    if stream := current().stream_if_configured():
+        stream.end(outcome)
 
 
 def _stored_meta(request: Any) -> dict[str, Any] | None:

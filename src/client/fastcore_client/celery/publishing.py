@@ -31,12 +31,26 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
     else:
         job.custom |= new_enqueue_token(client.timeout)
     context = running()
-    if context is not None and messages.is_job_of(context.id, task_id):
+    is_retry = context is not None and messages.is_job_of(context.id, task_id)
+    if context is not None and is_retry:
         # The first id may be free again, but only jobs with further ids ask whether their task has been revoked.
         job.jid = messages.further_job_id(task_id, job.custom["enqueue_token"])
         job.custom["track"] = TOKEN_SECONDS  # Another delivery of the running job asks whether this retry was sent.
         if steps := _steps_to_keep(context, message):
             job.custom[KEPT_STEPS] = steps
+    _push_message(client, job, message)
+    if context is not None and is_retry:
+        hand_over_stream(context, job.jid)
+
+
+def hand_over_stream(context: Context, job_id: str) -> None:
+    """Keep the task's stream open after the running job, because the job `job_id` continues the task."""
+    if stream := context.stream_if_configured():
+        stream.hand_over(job_id)
+
+
+def _push_message(client: Client, job: Job, message: OutgoingMessage) -> None:
+    task_id = message.headers["id"]
     if messages.put_readable(job, message):
         try:
             push(client, job, task_id)

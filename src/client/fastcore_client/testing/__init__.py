@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from fastcore_client._internal.execution import execute
+from fastcore_client._internal.streaming import end_stream
 from fastcore_client.commands import Commands
 from fastcore_client.outcome import Done, Failed, Released
 from fastcore_client.testing.eager import EagerMode
@@ -42,5 +43,7 @@ def work(
             [outcome for outcome in outcomes if isinstance(outcome, Failed)],
             [outcome for outcome in outcomes if isinstance(outcome, Released)],
         )
+        for outcome in outcomes:
+            end_stream(outcome)
         count += len(jobs)
     return count

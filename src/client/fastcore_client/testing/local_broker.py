@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from fastcore_client._internal import execution, sentry
+from fastcore_client._internal import execution, sentry, streaming
 from fastcore_client._internal.operation import Operation
 from fastcore_client._shared.requests import to_json
 from fastcore_client.commands import Commands, JobStatus, from_json
@@ -109,6 +109,11 @@ class LocalBroker(Commands):
 
     def _attempt(self, job: ReceivedJob) -> tuple[Outcome, BaseException | None]:
         """Run a job, and return its outcome and the exception that it raised. KeyboardInterrupt propagates."""
+        outcome, error = self._run_job(job)
+        streaming.end_stream(outcome)
+        return outcome, error
+
+    def _run_job(self, job: ReceivedJob) -> tuple[Outcome, BaseException | None]:
         with Context(self._app, job) as context, sentry.job_scope(job):
             try:
                 with time_limit(job.reserve_for, execution.is_async(self._app, job)):

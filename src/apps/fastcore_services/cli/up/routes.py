@@ -18,6 +18,7 @@ DEMO_REALTIME_ROUTES = """\
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
   - {name: collab, path: /collab/, upstream: realtime}
+  - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
 """
 APP_REALTIME_ROUTES = """\
   # Real-time clients. The API that publishes (/api/) is for the application, which reaches it directly.
@@ -26,6 +27,8 @@ APP_REALTIME_ROUTES = """\
   - {name: sse, exact: /connection/sse, upstream: realtime}
   - {name: emulation, exact: /emulation, methods: [POST, OPTIONS], upstream: realtime}
   - {name: collab, path: /collab/, headers: {Upgrade: websocket}, upstream: realtime}
+  # A view that returns stream_response() hands its connection over to this route.
+  - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
 """
 APP_UPSTREAM = """\
   # A request that has hung or crashed the application's process must not be sent to its replacement.

@@ -219,6 +219,8 @@ class Services:
             for service in self.all:
                 service.add_defaults(log_level="warning")
         self._assign_addresses()
+        if self.realtime and self.tasks:
+            self.realtime.add_defaults(tasks=_broker_url(self.tasks))
 
     def allocate(self, name: str) -> Address:
         """Return the default of the ServiceAddresses field `name` if it is available, and otherwise a free port."""
@@ -241,7 +243,7 @@ class Services:
         """Return the environment variables with which an application reaches the services."""
         variables = {}
         if tasks := self.tasks:
-            variables["FASTCORE_TASKS_URL"] = f"tcp://{_credentials(tasks.settings.password)}{tasks.address}"
+            variables["FASTCORE_TASKS_URL"] = _broker_url(tasks)
         if kv := self.kv:
             variables["FASTCORE_KV_URL"] = f"redis://default{_credentials(kv.settings.password)}{kv.address}"
         if realtime := self.realtime:
@@ -322,6 +324,10 @@ def url(address: Address, *, tls: bool = False) -> str:
         return ""
     scheme = "https" if tls else "http"
     return f"{scheme}://{reachable(address)}"
+
+
+def _broker_url(tasks: Service) -> str:
+    return f"tcp://{_credentials(tasks.settings.password)}{tasks.address}"
 
 
 def _credentials(password: SecretStr) -> str:

@@ -1,0 +1,16 @@
+"""Streams in Falcon views."""
+
+from falcon import Response
+
+from fastcore_client.realtime.redirect import BODY, JobId, redirect_headers
+
+
+def stream_response(
+    resp: Response, job_id: JobId | None = None, *, name: str | None = None, channel: str | None = None
+) -> None:
+    """Make `resp` stream a job's events, a named stream or a channel. Check the user's access first.
+
+    The proxy hands the connection to the real-time server. See `redirect_headers` for the errors.
+    """
+    resp.set_headers(redirect_headers(job_id, name=name, channel=channel))
+    resp.data = BODY
