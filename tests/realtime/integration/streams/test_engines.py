@@ -1,0 +1,230 @@
+"""Streams and channels as server-sent events, written through the server API on one node and read on another."""
+
+import contextlib
+import json
+import secrets
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from tests.kv.support.process import KvProcess
+from tests.realtime.support import backbones
+from tests.realtime.support.event_reader import COMPLETE, Event, EventReader, signed_path
+from tests.realtime.support.process import ALLOWED, RealtimeProcess
+from tests.support.redis_cluster import RedisCluster
+from tests.support.redis_server import RedisServer
+
+SETTINGS = f"""\
+anonymous: true
+channels: {{{ALLOWED}}}
+namespaces: {{live: {{}}, short: {{history_size: 2, history_ttl: 5m}}}}
+streams: {{max_bytes: 1MB}}
+memory: {{streams: 16MB}}
+"""
+OTHER_BACKBONES = [
+    pytest.param(kind, marks=pytest.mark.full) for kind in ("cluster", "kv", "kv-follower", "kv-sharded")
+]
+
+
+class Nodes:
+    def __init__(self, writing: RealtimeProcess, reading: RealtimeProcess):
+        self.writing = writing
+        self.reading = reading
+
+    def write(self, name: str, *events: Any, **batch: Any) -> Any:
+        [receipt] = self.writing.api("stream_write", batches=[{"name": name, "events": events, **batch}])["receipts"]
+        return receipt
+
+    def read(self, name: str, last_id: str = "", **options: Any) -> EventReader:
+        return EventReader(self.reading.port, signed_path("named", name), last_id, **options)
+
+    def read_channel(self, name: str) -> EventReader:
+        reader = EventReader(self.reading.port, signed_path("channel", name))
+        reader.await_position()
+        return reader
+
+
+@pytest.fixture(scope="module", params=["memory", "redis", *OTHER_BACKBONES])
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    directory = tmp_path_factory.mktemp("streams")
+    with contextlib.ExitStack() as stack:
+        if request.param == "memory":
+            settings = ""
+        elif request.param == "redis":
+            settings = f"redis: '{stack.enter_context(contextlib.closing(RedisServer(directory))).url}'\n"
+        elif request.param == "cluster":
+            cluster = stack.enter_context(contextlib.closing(RedisCluster(directory)))
+            settings = f"redis: {{urls: '{cluster.url}', cluster: true}}\n"
+        elif request.param == "kv":
+            store = KvProcess(directory)
+            stack.callback(store.stop)
+            settings = f"redis: {backbones.url(store)}\n"
+        else:
+            settings = stack.enter_context(backbones.start(request.param, directory)).yaml
+        servers = []
+        for workers in (1, 1) if settings else (2,):
+            servers.append(RealtimeProcess(directory, SETTINGS + settings, workers=workers))
+            stack.callback(servers[-1].stop)
+        yield Nodes(servers[0], servers[-1])
+
+
+@pytest.fixture
+def name() -> str:
+    return secrets.token_hex(8)
+
+
+def test_reader_that_connects_first_gets_each_event_and_then_204(nodes: Nodes, name: str) -> None:
+    with nodes.read(name) as reader:
+        assert reader.response.getheader("Content-Type") == "text/event-stream; charset=utf-8"
+        nodes.write(name, " one", "two\n\nid: 7\r\nlines\n", "", "größe 🙂")
+        assert [reader.next().data for _ in range(4)] == [" one", "two\n\nid: 7\nlines\n", "", "größe 🙂"]
+        nodes.write(name, {"event": "table", "data": "{}"}, outcome="success")
+        assert reader.next() == Event("table", "{}")
+        assert reader.read_to_end() == COMPLETE
+        reader.reconnect()
+        assert reader.response.status == 204
+
+
+def test_reader_resumes_exactly_after_any_event(nodes: Nodes, name: str) -> None:
+    # The lengths put the ends of events at many places in a page. One event is longer than a read.
+    events = [f"{number}:{'x' * (number * 37 % 700)}" for number in range(120)] + ["y" * 200_000, "last"]
+    nodes.write(name, *events, outcome="success")
+    with nodes.read(name) as reader:
+        for event in events:
+            assert reader.next().data == event
+            reader.reconnect()
+        assert reader.read_to_end() == COMPLETE
+
+
+def test_readers_that_join_during_the_writes_get_everything_once(nodes: Nodes, name: str) -> None:
+    with contextlib.ExitStack() as stack:
+        readers = []
+        for number in range(0, 2000, 20):
+            readers.append(stack.enter_context(nodes.read(name)))
+            nodes.write(name, *(f"{each} " for each in range(number, number + 20)))
+        nodes.write(name, outcome="success")
+        for reader in readers:
+            assert reader.read_to_end() == COMPLETE
+            assert reader.text == "".join(f"{number} " for number in range(2000))
+
+
+def test_reader_that_stalls_gets_everything_later(nodes: Nodes, name: str) -> None:
+    events = [f"{number:05}" * 200 for number in range(900)]
+    with nodes.read(name, receive_buffer=4096) as reader:
+        for begin in range(0, len(events), 3):
+            nodes.write(name, *events[begin : begin + 3])
+        nodes.write(name, outcome="success")
+        assert reader.read_to_end() == COMPLETE
+        assert reader.text == "".join(events)
+
+
+@pytest.mark.parametrize("writer", [{"attempt": 1}, {"writer": "w"}])
+def test_repeated_batch_adds_nothing(nodes: Nodes, name: str, writer: dict[str, Any]) -> None:
+    assert nodes.write(name, "a", "b", **writer) == {"next": 2}
+    assert nodes.write(name, "a", "b", "c", **writer) == {"next": 3}
+    assert nodes.write(name, "a", **writer) == {"next": 3}
+    for _ in range(2):
+        assert nodes.write(name, "d", start=3, outcome="success", **writer) == {"next": 4}
+    with nodes.read(name) as reader:
+        assert (reader.read_to_end(), reader.text) == (COMPLETE, "abcd")
+
+
+def test_concurrent_appenders_lose_nothing(nodes: Nodes, name: str) -> None:
+    def append(writer: int) -> None:
+        server = (nodes.writing, nodes.reading)[writer % 2]
+        for number in range(50):
+            batch = {"name": name, "writer": str(writer), "start": number, "events": [f"{writer} {number}"]}
+            while "error" in server.call("stream_write", {"batches": [batch]}):
+                pass
+
+    with nodes.read(name) as reader, ThreadPoolExecutor(4) as pool:
+        list(pool.map(append, range(4)))
+        nodes.write(name, outcome="success")
+        assert reader.read_to_end() == COMPLETE
+    for writer in range(4):
+        own = [data for _, data in reader.events if data.startswith(f"{writer} ")]
+        assert own == [f"{writer} {number}" for number in range(50)]
+
+
+def test_later_attempt_resets_readers_and_fences_off_the_earlier_one(nodes: Nodes, name: str) -> None:
+    nodes.write(name, "draft " * 500, attempt=1)
+    with nodes.read(name) as live, nodes.read(name) as away:
+        live.next()
+        away.next()
+        nodes.write(name, "final", attempt=2)
+        assert "refused" in nodes.write(name, "zombie", attempt=1, start=1)
+        nodes.write(name, attempt=2, start=1, outcome="success")
+        away.reconnect()
+        for reader in (live, away):
+            assert (reader.read_to_end(), reader.names, reader.text) == (COMPLETE, ["reset", "end"], "final")
+    with nodes.read(name) as late:
+        assert (late.read_to_end(), late.names, late.text) == (COMPLETE, ["end"], "final")
+
+
+@pytest.mark.parametrize(
+    "forged", ["{epoch}-3", "{epoch}-999999", "{epoch}--1", "other-0", "7", "-", "é-" + "9" * 5000]
+)
+def test_position_that_is_not_in_the_stream_causes_a_reset(nodes: Nodes, name: str, forged: str) -> None:
+    nodes.write(name, "one", "two", outcome="success")
+    with nodes.read(name) as first:
+        first.next()
+    with nodes.read(name, forged.format(epoch=first.last_id.partition("-")[0])) as reader:
+        assert (reader.read_to_end(), reader.names, reader.text) == (COMPLETE, ["reset", "end"], "onetwo")
+
+
+def test_stream_at_its_limit_tells_its_readers(nodes: Nodes, name: str) -> None:
+    nodes.write(name, "x" * 900_000, "y" * 900_000, "z")
+    nodes.write(name, "z", outcome="success")
+    with nodes.read(name) as reader:
+        assert reader.read_to_end() == {"outcome": "success", "complete": False}
+        assert (reader.names, reader.text) == (["gone", "end"], "x" * 900_000)
+    nodes.writing.wait_log("has reached streams.max_bytes")
+
+
+def test_full_store_evicts_old_streams_and_asks_their_owners_to_send_again(nodes: Nodes, name: str) -> None:
+    nodes.write(name, "old" * 1000, attempt=1)
+    for number in range(200):
+        nodes.write(f"{name}-{number}", "x" * 200_000, outcome="success")
+    assert nodes.write(name, "new", attempt=1, start=1) == {"next": 0}
+    with nodes.read(f"{name}-199") as reader:
+        assert reader.read_to_end() == COMPLETE
+
+
+def test_appender_whose_earlier_events_are_lost_leaves_a_gone_event(nodes: Nodes, name: str) -> None:
+    nodes.write(name, "rest", writer="w", start=5, outcome="success")
+    with nodes.read(name) as reader:
+        assert reader.read_to_end() == {"outcome": "success", "complete": False}
+        assert reader.names == ["gone", "end"]
+
+
+def test_channel_reader_gets_the_payloads_and_recovers_its_whole_history(nodes: Nodes, name: str) -> None:
+    nodes.writing.api("publish", channel=name, data="before")
+    with nodes.read_channel(name) as reader:
+        reader.close()  # It has a position, although it has had no event.
+        commands = [{"publish": {"channel": name, "data": {"number": number}}} for number in range(800)]
+        nodes.writing.call("batch", {"commands": commands})
+        reader.reconnect()
+        nodes.writing.api("publish", channel=name, data="<li>\n</li>", tags={"event": "item"})
+        assert [json.loads(reader.next().data)["number"] for _ in range(800)] == list(range(800))
+        assert reader.next() == Event("item", "<li>\n</li>")
+        reader.reconnect()
+        nodes.writing.api("publish", channel=name, data="after", tags={"event": "end"})
+        assert reader.next() == Event("message", "after")
+        assert nodes.writing.api("channels", pattern=name)["channels"][name]["num_clients"] >= 1
+
+
+@pytest.mark.parametrize("namespace", ["short", "live"])
+def test_channel_reader_is_told_that_its_position_is_gone(nodes: Nodes, name: str, namespace: str) -> None:
+    channel = f"{namespace}:{name}"
+    with nodes.read_channel(channel) as reader:
+        reader.close()
+        for number in range(50):
+            nodes.writing.api("publish", channel=channel, data=number)
+        reader.reconnect()
+        assert reader.next().name == "gone"
+        nodes.writing.api("publish", channel=channel, data="live")
+        while reader.next().data != "live":
+            pass
+        assert reader.names == ["gone"]

@@ -1,0 +1,109 @@
+"""Tasks that stream. They wait at gates, which are files in the working directory that the test creates."""
+
+import asyncio
+import os
+import signal
+import threading
+from pathlib import Path
+
+from fastcore_client import App, Fixed, current
+from tests.support.waiting import SECONDS, eventually
+
+app = App()
+
+
+def pass_gate(name: str) -> None:
+    Path(f"{current().id}.at-{name}").write_text(str(os.getpid()))
+    eventually(Path(f"{current().id}.{name}").exists, name, 6 * SECONDS)
+
+
+def is_first(what: str) -> bool:
+    marker = Path(f"{current().id}.did-{what}")
+    has_done = marker.exists()
+    marker.touch()
+    return not has_done
+
+
+def write_tokens(first: int, end: int) -> None:
+    for number in range(first, end):
+        current().stream.write(f"{number} ")
+
+
+@app.task(track=True)
+def answer(count: int, gates: list[int]) -> int:
+    """Write `count` tokens, and wait before each one whose number is in `gates`."""
+    for first, end in zip([0, *gates], [*gates, count], strict=True):
+        write_tokens(first, end)
+        if end in gates:
+            pass_gate(str(end))
+    return count
+
+
+@app.task
+async def answer_async(count: int) -> None:
+    for number in range(count):
+        current().stream.write(f"{number} ")
+        await asyncio.sleep(0)
+
+
+@app.task
+def report() -> None:
+    current().progress(10, "reading")
+    current().stream.write({"rows": 3}, event="table")
+    current().progress(100)
+
+
+@app.task
+def stay_silent() -> None:
+    pass_gate("end")
+
+
+@app.task(retry=2, backoff=Fixed(delay=0))
+def fail_once(writes_again: bool) -> None:
+    if is_first("fail"):
+        current().stream.write("draft")
+        pass_gate("fail")
+        raise OSError("the model is overloaded")
+    if writes_again:
+        current().stream.write("final")
+
+
+@app.task(retry=0)
+def fail() -> None:
+    current().stream.write("draft")
+    raise OSError("the model is overloaded")
+
+
+@app.task
+def die() -> None:
+    current().stream.write("draft")
+    pass_gate("die")
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@app.task
+def write_chapters() -> None:
+    """Die once in the last step. Each call of a step writes other text, as a model would."""
+    stream = current().stream
+
+    def chapter(name: str) -> str:
+        version = "first" if is_first(name) else "second"
+        # The text comes from a thread without the job's context, as from a library's callback.
+        thread = threading.Thread(target=stream.write, args=[f"[{name} {version}]"])
+        thread.start()
+        thread.join()
+        if name == "two" and version == "first":
+            pass_gate("die")
+            os.kill(os.getpid(), signal.SIGKILL)
+        return name
+
+    stream.write("<title>")
+    assert current().step("one", chapter, "one") == "one"
+    stream.write("<break>")
+    current().step("two", chapter, "two")
+
+
+@app.task
+def write_until_cancelled() -> None:
+    current().stream.write("draft")
+    eventually(lambda: current().cancelled, "the cancellation")
