@@ -15,8 +15,8 @@ from fastcore_client.context import Context
 from fastcore_client.job import Job
 from fastcore_client.outcome import Outcome
 from fastcore_client.received_job import ReceivedJob
-from fastcore_client.testing import _django_commits as django_commits
-from fastcore_client.testing._commits import after_commit_op
+from fastcore_client._internal import django_commits
+from fastcore_client._internal.commits import after_commit_op
 from fastcore_client.testing._threads import await_off_loop, call_off_loop
 from fastcore_client.testing._time_limits import time_limit
 

@@ -1,4 +1,4 @@
-"""Holds back the jobs of `enqueue_with` until the application's transaction commits, without the broker's schema.
+"""Holds back a delivery, such as the jobs of `enqueue_with` in a test, until the application's transaction commits.
 
 Django and SQLAlchemy each need their own way to observe commits and savepoints. A library is imported only when one of
 its connections is seen.
@@ -8,12 +8,12 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from fastcore_client._internal import django_commits
 from fastcore_client._internal.databases import Database
 from fastcore_client._internal.operation import Operation, arun, run, step
-from fastcore_client.testing import _django_commits as django_commits
 
 Delivery = Callable[[], Operation[None]]
-"""Sends jobs to the broker. The only strong references to it are dropped when its transaction ends."""
+"""Sends jobs or a publication. The only strong references to it are dropped when its transaction ends."""
 
 
 def after_commit_op(connection: Any, delivery: Delivery) -> Operation[None]:
