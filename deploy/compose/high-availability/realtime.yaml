@@ -14,4 +14,3 @@ redis:
 
 # Every client with a valid token may subscribe to the channels that have no namespace, such as `orders`.
 channels: {allow_subscribe_for_client: true, allow_recovery: true, history_size: 2000, history_ttl: 10m}
-limits: {history: 2000}  # A client that reconnects can recover this many publications.

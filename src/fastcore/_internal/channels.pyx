@@ -257,24 +257,28 @@ cdef class Channels:
         check(fc_channels_lookup(&self.c, slice_of(name), now_ms(), &position), channel)
         return position_from(&position)
 
-    def entries(self, channel, uint32_t epoch, uint64_t first, uint64_t last):
+    def entries(self, channel, uint32_t epoch, uint64_t first, uint64_t last, *, bint reverse=False, max_bytes=None):
         """Return the channel's stored messages with offsets `first` to `last` inclusive, or None if any is unavailable.
 
-        `epoch` identifies the message stream that the offsets belong to. Take it from `Position.epoch`.
+        `epoch` identifies the message stream that the offsets belong to. Take it from `Position.epoch`. With `reverse`,
+        the newest message comes first. The list ends early with the message that brings its size to `max_bytes`.
         """
         cdef fc_grow entry
         cdef bytes name = encode_name(channel)
         cdef uint64_t now = now_ms()
-        cdef uint64_t offset = first
+        cdef uint64_t offset = last if reverse else first
+        cdef size_t size = 0
+        cdef size_t size_max = <size_t>-1 if max_bytes is None else max_bytes
         found = []
         fc_grow_init(&entry, <size_t>-1)
         try:
-            while offset <= last:
+            while first <= offset <= last and size < size_max:
                 entry.len = 0
                 if not fc_channels_entry(&self.c, slice_of(name), epoch, offset, now, &entry):
                     return None
                 found.append(PyBytes_FromStringAndSize(entry.p, entry.len))
-                offset += 1
+                size += entry.len
+                offset = offset - 1 if reverse else offset + 1
         finally:
             fc_grow_reset(&entry, 0)
         return found

@@ -65,7 +65,7 @@ def test_no_message_or_edit_is_lost_silently_in_a_node_kill_and_a_backbone_failo
         clients.do("edit", ROOMS * (EDITORS // len(ROOMS)))
         eventually(lambda: all(editor["synced"] for editor in clients.do("documents")), "the editors are connected")
 
-        # At a higher rate, the one Node.js process falls behind on a busy machine and misses more than `limits.history`.
+        # At a higher rate, the one Node.js process falls behind on a busy machine and misses more than the history keeps.
         with Publisher(nodes, per_second=25) as publisher:
             publisher.wait_for_rounds(1)
             nodes[0].kill()

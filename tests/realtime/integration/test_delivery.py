@@ -31,7 +31,7 @@ def read_histories(server: RealtimeProcess) -> dict[str, list[int]]:
 @SOAK_TIMEOUT
 def test_delivery_is_exactly_once_and_ordered_despite_worker_crashes(tmp_path: Path) -> None:
     settings = OPEN.replace("history_size: 1000", "history_size: 100000").replace("history_ttl: 5m", "history_ttl: 1h")
-    server = RealtimeProcess(tmp_path, settings + "limits: {history: 100000}\n")
+    server = RealtimeProcess(tmp_path, settings)
     sent: dict[str, list[int]] = {channel: [] for channel in CHANNELS}
     killed: list[int] = []
     listeners = [Listener(number) for number in range(Plan.clients)]

@@ -22,7 +22,7 @@ from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = f"""{OPEN}{TOKENS}\
 compress: 64
-limits: {{connections: 20, commands: 50, user_connections: 2, channels: 4, history: 5, message_bytes: 16k}}
+limits: {{connections: 20, commands: 50, user_connections: 2, channels: 4, message_bytes: 16k}}
 memory: {{ring: 64k}}
 origins: https://chat.example
 namespaces:
@@ -213,17 +213,12 @@ class TestLimits:
             assert refused[0] == {"code": 111, "message": "too many requests", "temporary": True}
             assert client.command("unsubscribe", channel="x") == {"id": 302, "unsubscribe": {}}
 
-    def test_subscription_count_and_history_reply_size_are_limited(self, server: RealtimeProcess) -> None:
+    def test_subscription_count_is_limited(self, server: RealtimeProcess) -> None:
         with server.connect() as client:
             for n in range(4):
                 client.subscribe(f"open:{n}")
             assert client.command("subscribe", channel="open:5")["error"]["code"] == 106
             assert client.command("subscribe", channel="open:0")["error"]["code"] == 105
-            for n in range(8):
-                server.api("publish", channel="open:0", data=n)
-            some = client.command("history", channel="open:0", limit=-1)["history"]
-            assert [item["data"] for item in some["publications"]] == [0, 1, 2, 3, 4]
-            assert some["offset"] == 8
 
 
 class TestRecovery:
@@ -236,11 +231,11 @@ class TestRecovery:
             server.api("publish", channel="open:r", data=n)
         epoch = server.api("history", channel="open:r")["epoch"]
         expected = {"recoverable": True, "positioned": True, "epoch": epoch, "was_recovering": True}
-        for offset in (7, 5, 2):
+        for offset in (7, 5, 1):
             reply = self.recover(server, "open:r", offset=offset, epoch=epoch)
             assert [item["data"] for item in reply.pop("publications", [])] == list(range(offset + 1, 8))
             assert reply == {**expected, "offset": offset, "recovered": True}
-        for offset, client_epoch in ((1, epoch), (8, epoch), (7, "another"), (7, "_")):
+        for offset, client_epoch in ((8, epoch), (7, "another"), (7, "_")):
             assert self.recover(server, "open:r", offset=offset, epoch=client_epoch) == {**expected, "offset": 7}
 
     def test_failed_history_recovery_is_an_error_if_the_client_opts_in(self, server: RealtimeProcess) -> None:

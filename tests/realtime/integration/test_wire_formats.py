@@ -247,19 +247,20 @@ def test_long_protobuf_message_is_executed_up_to_its_first_invalid_command(serve
         assert len(replies) > 200 and replies == list(range(2, 2 + len(replies)))
 
 
-@pytest.mark.parametrize("options", [{"tf": RED}, {"delta": "fossil"}])
+@pytest.mark.parametrize(("options", "count", "size"), [({"tf": RED}, 100, 1), ({"delta": "fossil"}, 1, 60_000)])
 def test_connect_recovers_only_a_limited_total_for_its_subscriptions(
-    server: RealtimeProcess, channel: str, options: dict[str, Any]
+    server: RealtimeProcess, channel: str, options: dict[str, Any], count: int, size: int
 ) -> None:
     channels = [f"{channel}-{number}" for number in range(12)]
-    server.api("broadcast", channels=channels, data="x" * 60_000, tags={"colour": "red"})
+    broadcast = {"channels": channels, "data": "x" * size, "tags": {"colour": "red"}}
+    server.call("batch", {"commands": [{"broadcast": broadcast}] * count})
     subs = {name: {"recoverable": True, "recover": True, **options} for name in channels}
     with WireClient(server.port, "websocket/json", subs=subs) as client:
         results = [client.connect_result["subs"][name] for name in channels]
-        assert results[0]["recovered"] and len(results[0]["publications"]) == 1
-        assert not results[-1].get("recovered") and results[-1]["offset"] == 1
+        assert results[0]["recovered"] and len(results[0]["publications"]) == count
+        assert not results[-1].get("recovered") and results[-1]["offset"] == count
         server.api("publish", channel=channels[-1], data=1, tags={"colour": "red"})
-        assert client.push()["pub"]["offset"] == 2
+        assert client.push()["pub"]["offset"] == count + 1
 
 
 def test_sse_accepts_a_long_connect_command(server: RealtimeProcess) -> None:

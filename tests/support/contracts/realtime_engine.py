@@ -209,14 +209,14 @@ class EngineContract:
         assert not recover(100, begin["epoch"]).get("recovered")
         assert not recover(8, "").get("recovered")  # The offset could be from an earlier epoch.
 
-    def test_server_api_returns_more_history_than_clients_may_read(self, machines: Machines) -> None:
+    def test_server_api_and_clients_can_read_the_whole_history(self, machines: Machines) -> None:
         commands = [{"publish": {"channel": "uncapped", "data": data}} for data in range(500)]
         machines[0].call("batch", {"commands": commands})
         for limit, count in ((-1, 500), (500, 500), (400, 400), (1 << 62, 500)):
             history = machines[-1].api("history", channel="uncapped", limit=limit)
             assert texts(history["publications"]) == list(range(count))
         with machines[0].connect() as client:
-            assert len(client.command("history", channel="uncapped", limit=-1)["history"]["publications"]) == 300
+            assert len(client.command("history", channel="uncapped", limit=-1)["history"]["publications"]) == 500
 
     def test_refused_publication_does_not_use_up_its_idempotency_key(self, machines: Machines) -> None:
         with pytest.raises(OSError, match="too long"):

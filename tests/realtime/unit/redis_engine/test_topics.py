@@ -12,6 +12,7 @@ import redis
 from fastcore._internal.channels import ChannelsError
 from fastcore.metrics import Metrics
 from fastcore_services.realtime.config.redis import Redis
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis import link as link_module
 from fastcore_services.realtime.engine.redis import topics as module
@@ -232,7 +233,7 @@ def test_lock_timeout_during_subscribe_is_raised_as_engine_error() -> None:
     broker._topics = MagicMock()
     client.subscribe.side_effect = TimeoutError("the lock is held")
     with pytest.raises(EngineError, match="the lock is held"):
-        broker.subscribe(client, "news", MagicMock(), None, 0)
+        broker.subscribe(client, "news", MagicMock(), None, ReadBudget())
 
 
 def test_subscribe_fails_without_retries_if_the_channel_table_is_full(

@@ -35,6 +35,9 @@ def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
         assert channels.append(["news"], message, history=2, ttl=60) == [(offset, first.epoch)]
     assert channels.position("news").offset == 3
     assert channels.entries("news", first.epoch, 2, 3) == [b"two", b"three"]
+    assert channels.entries("news", first.epoch, 2, 3, reverse=True) == [b"three", b"two"]
+    assert channels.entries("news", first.epoch, 2, 3, max_bytes=3) == [b"two"]
+    assert channels.entries("news", first.epoch, 1, 3, reverse=True, max_bytes=1) == [b"three"]
     assert channels.entries("news", first.epoch, 1, 3) is None
     assert channels.entries("news", first.epoch, 3, 2) == []
     assert channels.entries("news", first.epoch + 1, 3, 3) is None

@@ -308,8 +308,7 @@ class Methods:
 
     def history(self, request: requests.History) -> bytes:
         options = self._options(request.channel, "history_size")
-        limit = options.history_size if request.limit < 0 else min(request.limit, options.history_size)
-        return read_history(self._node, request.channel, options, request.since, limit, request.reverse)
+        return read_history(self._node, request.channel, options, request.since, request.limit, request.reverse)
 
     def history_remove(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "history_size")

@@ -1,7 +1,7 @@
 """The top-level settings model, its validation and its loader."""
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import AfterValidator, Field, SecretStr
 
@@ -175,8 +175,8 @@ class Limits(Section):
     """Maximum commands per second per client, with a burst of twice that. Excess commands fail with error 111. 0 means
     unlimited.
     """
-    history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
-    """Maximum publications that a client receives in one recovery or history reply. The server API has no limit."""
+
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {"history": "a client can now get all that history_size keeps"}
 
 
 class Memory(Section):

@@ -21,8 +21,8 @@ from fastcore_services.realtime.core.messages import (
     SubscribeResult,
     encode,
 )
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.data import subscription_handlers
-from fastcore_services.realtime.data.delivery_options import RecoveryBudget
 from fastcore_services.realtime.webhooks import caller_key
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ def _subscribe_all(
 ) -> dict[str, SubscribeResult]:
     """Create the server-side subscriptions to `channels`, which share one budget for recovery."""
     results = {}
-    budget = RecoveryBudget()
+    budget = ReadBudget()
     for name, grant in channels.items():
         subscribe_request = request.subs.get(name, SubscribeRequest())
         is_from_token = bool(request.token) and name in principal.channels

@@ -1,13 +1,14 @@
 """A subscription's tag filter and delta compression, for both live and recovered publications."""
 
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import codes, delta
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import SubscribeRequest
+from fastcore_services.realtime.core.read_budget import FILTERED_OVERHEAD_BYTES, OVERHEAD_BYTES
 from fastcore_services.realtime.core.tag_filter import TagFilter, compile_filter, publication_tags
 
 if TYPE_CHECKING:
@@ -15,9 +16,6 @@ if TYPE_CHECKING:
 
 # Recovery computes its deltas for a single client. After this time, it sends the remaining payloads in full.
 DELTA_SECONDS = 0.01
-RECOVERY_BUDGET_BYTES = 8 << 20
-PUBLICATION_OVERHEAD_BYTES = 512
-CONVERSION_FACTOR = 16  # How much more a publication costs if it must be filtered or compressed.
 
 
 class DeliveryOptions(NamedTuple):
@@ -25,6 +23,11 @@ class DeliveryOptions(NamedTuple):
 
     tag_filter: TagFilter | None = None
     uses_delta: bool = False
+
+    @property
+    def read_overhead(self) -> int:
+        """The `ReadBudget.overhead` of this subscriber's recovery."""
+        return OVERHEAD_BYTES if self.tag_filter is None else FILTERED_OVERHEAD_BYTES
 
     def apply(self, session: "Session", slot: int) -> None:
         """Apply the options to the live publications of the session's subscription in `slot`."""
@@ -53,22 +56,6 @@ class DeliveryOptions(NamedTuple):
 
 
 PLAIN = DeliveryOptions()
-
-
-class RecoveryBudget:
-    """Limits the memory and the uninterrupted CPU time of a `connect` command, which can recover many channels."""
-
-    def __init__(self) -> None:
-        self._bytes_left = RECOVERY_BUDGET_BYTES
-
-    @property
-    def is_used_up(self) -> bool:
-        return self._bytes_left <= 0
-
-    def charge(self, publications: Sequence[bytes], delivery: DeliveryOptions) -> None:
-        """Account for publications that have been read from the history."""
-        size = sum(map(len, publications)) + len(publications) * PUBLICATION_OVERHEAD_BYTES
-        self._bytes_left -= size if delivery is PLAIN else size * CONVERSION_FACTOR
 
 
 def negotiate(request: SubscribeRequest, options: ChannelOptions) -> DeliveryOptions:

@@ -16,6 +16,7 @@ from fastcore_services.realtime.core.messages import (
     require_stream_type,
 )
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, stored_payload
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.data.pending_commands import BackendCall
 from fastcore_services.realtime.engine.base import Publication
 
@@ -116,24 +117,36 @@ def stats_object(clients: int, users: int) -> bytes:
 
 
 def history(session: "Session", request: HistoryRequest) -> bytes:
-    """Check the client's permission and return at most `limits.history` publications as JSON."""
+    """Check the client's permission and return the requested publications as JSON."""
     options = _options(session, request.channel, "history", requires="history_size")
-    max_limit = session.node.settings.limits.history
-    limit = max_limit if request.limit < 0 else min(request.limit, max_limit)
-    return read_history(session.node, request.channel, options, request.since, limit, request.reverse)
+    return read_history(
+        session.node, request.channel, options, request.since, request.limit, request.reverse, ReadBudget()
+    )
 
 
 def read_history(
-    node: "Node", channel: str, options: "ChannelOptions", since: Since | None, limit: int, reverse: bool
+    node: "Node",
+    channel: str,
+    options: "ChannelOptions",
+    since: Since | None,
+    limit: int,
+    reverse: bool,
+    budget: ReadBudget | None = None,
 ) -> bytes:
-    """Return up to `limit` publications from a channel's history as JSON.
+    """Return up to `limit` publications from a channel's history as JSON. A negative `limit` means all.
 
-    Raises CommandError if the history has been reset since the position `since` was issued.
+    Raises CommandError if the history has been reset since the position `since` was issued, or if the publications
+    exceed `budget`.
     """
+    if not 0 <= limit <= options.history_size:
+        limit = options.history_size
     start = Position(since.offset, since.epoch) if since is not None else None
-    publications, position = node.engine.broker.history(channel, options, start, limit, reverse)
+    publications, position = node.engine.broker.history(channel, options, start, limit, reverse, budget)
     if since is not None and since.epoch not in ("", position.epoch):
         raise CommandError(codes.UNRECOVERABLE_POSITION, "since.epoch is not the current epoch of the channel")
+    if budget is not None and budget.is_used_up and len(publications) < limit:
+        reason = "the publications are too large for one reply; read them in pages with `limit` and `since`"
+        raise CommandError(codes.LIMIT_EXCEEDED.because(reason))
     return b'{"publications":[%s],"offset":%d,"epoch":%s}' % (
         b",".join(publications),
         position.offset,

@@ -25,7 +25,8 @@ from fastcore_services.realtime.core.messages import (
     require_stream_type,
 )
 from fastcore_services.realtime.core.publications import Position, stored_offset
-from fastcore_services.realtime.data.delivery_options import RecoveryBudget, negotiate
+from fastcore_services.realtime.core.read_budget import ReadBudget
+from fastcore_services.realtime.data.delivery_options import negotiate
 from fastcore_services.realtime.data.pending_commands import BackendCall, Completion
 from fastcore_services.realtime.data.subscription import (
     SkippingSubscription,
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
 DEFAULT_OPTIONS = ChannelOptions()
 TOO_MANY_CHANNELS = "the client would have more subscriptions than limits.channels allows"
 REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription if recovery is impossible.
+DELTA_COST = 15  # Deltas are slow to compute, so they leave less of the budget for the other channels of a `connect`.
 
 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
@@ -120,7 +122,7 @@ def add_subscription(
     *,
     is_server_side: bool,
     is_from_token: bool = False,
-    budget: RecoveryBudget | None = None,
+    budget: ReadBudget | None = None,
 ) -> SubscribeResult:
     """Create an authorized subscription, and return the channel's position and any recovered publications.
 
@@ -128,7 +130,7 @@ def add_subscription(
     subscriptions share a `budget` and have used it up, recovery fails.
     """
     node = session.node
-    budget = budget or RecoveryBudget()
+    budget = budget or ReadBudget()
     configured = node.rules.options(channel)
     options = grant.applied_to(configured)
     if options.presence and node.lifecycle is not None:
@@ -141,7 +143,8 @@ def add_subscription(
     if request.recover and recovery_mode == "stream":
         since = Position(request.offset, request.epoch)
     delivery = negotiate(request, options)
-    cursor = _open_cursor(session, channel, options, since)
+    budget.overhead = delivery.read_overhead
+    cursor = _open_cursor(session, channel, options, since, budget)
     # The subscriptions to one channel share these two objects, which saves memory.
     channel = interned(channel)
     slot = interned(cursor.slot)
@@ -166,7 +169,9 @@ def add_subscription(
         if positioned:
             result.offset, result.epoch = cursor.position
         if request.recover and recoverable:
-            _recover_missed(session, subscription, request, cursor, result, budget)
+            _recover_missed(session, subscription, request, cursor, result)
+        if delivery.uses_delta and cursor.missed:
+            budget.charge(cursor.missed, times=DELTA_COST)
         if wants_joins or options.presence or options.join_leave:
             _join(session, subscription, wants_joins)
     except Exception:
@@ -205,10 +210,15 @@ def _allows(session: "Session", feature: Action, channel: str, options: ChannelO
     return not reason
 
 
-def _open_cursor(session: "Session", channel: str, options: ChannelOptions, since: Position | None = None) -> Cursor:
-    node = session.node
+def _open_cursor(
+    session: "Session",
+    channel: str,
+    options: ChannelOptions,
+    since: Position | None = None,
+    budget: ReadBudget | None = None,
+) -> Cursor:
     try:
-        return node.engine.broker.subscribe(session.client, channel, options, since, node.settings.limits.history)
+        return session.node.engine.broker.subscribe(session.client, channel, options, since, budget or ReadBudget())
     except ConnectionError:  # The client has disconnected in the meantime.
         raise DisconnectError(codes.CONNECTION_CLOSED) from None
 
@@ -219,7 +229,6 @@ def _recover_missed(
     request: SubscribeRequest,
     cursor: Cursor,
     result: SubscribeResult,
-    budget: RecoveryBudget,
 ) -> None:
     """Add the publications that the client has missed, if `cursor` has them, to the subscribe reply `result`.
 
@@ -228,7 +237,6 @@ def _recover_missed(
     if cursor.missed is not None:
         delivery = subscription.delivery
         result.recovered = True
-        budget.charge(cursor.missed, delivery)
         missed = list(delivery.select(cursor.missed))
         result.publications = [Raw(entry) for entry in delivery.rewrite(missed, session, subscription.options)]
         # Reply with the offset that the client sent instead of the channel's latest. The client advances its offset
@@ -237,7 +245,7 @@ def _recover_missed(
             result.offset = request.offset
     session.node.metrics.recoveries[str(result.recovered).lower()].inc()
     if not result.recovered and request.flag & REJECT_UNRECOVERED:
-        raise CommandError(codes.UNRECOVERABLE_POSITION, "the missed publications are not all in the history")
+        raise CommandError(codes.UNRECOVERABLE_POSITION, "the missed publications are incomplete or too large")
 
 
 def _recover_latest(
@@ -246,7 +254,7 @@ def _recover_latest(
     request: SubscribeRequest,
     cursor: Cursor,
     result: SubscribeResult,
-    budget: RecoveryBudget,
+    budget: ReadBudget,
 ) -> Cursor:
     """Add the channel's latest publication to the subscribe reply `result`, unless the client already has it.
 
@@ -262,7 +270,7 @@ def _recover_latest(
 
 
 def _latest_publication(
-    session: "Session", subscription: Subscription, budget: RecoveryBudget
+    session: "Session", subscription: Subscription, budget: ReadBudget
 ) -> tuple[list[bytes], Position]:
     """Return the latest publication that passes the subscription's filter, if any, and the channel's position.
 
@@ -271,11 +279,11 @@ def _latest_publication(
     node = session.node
     delivery = subscription.delivery
     # With a filter, the latest match may be any publication in the history.
-    limit = 1 if delivery.tag_filter is None else node.settings.limits.history
+    limit = 1 if delivery.tag_filter is None else subscription.options.history_size
+    budget.overhead = delivery.read_overhead
     newest, position = node.engine.broker.history(
-        subscription.channel, subscription.options, since=None, limit=limit, reverse=True
+        subscription.channel, subscription.options, since=None, limit=limit, reverse=True, budget=budget
     )
-    budget.charge(newest, delivery)
     if isinstance(subscription, SkippingSubscription):
         excluded = subscription.last_excluded_offset(position.epoch)
         newest = [entry for entry in newest if stored_offset(entry) > excluded]
@@ -436,7 +444,7 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     subscription.delivery.apply(session, cursor.slot)
     latest: list[bytes] = []
     if isinstance(subscription, SkippingSubscription):
-        latest, position = _latest_publication(session, subscription, RecoveryBudget())
+        latest, position = _latest_publication(session, subscription, ReadBudget())
         if position.epoch:  # Otherwise Redis has no history for the channel.
             subscription.start_after(position)
             cursor = cursor._replace(position=position)

@@ -13,6 +13,7 @@ import msgspec
 from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.engine.streams import StreamStore
 
 LEASE_SECONDS = 6.0
@@ -123,7 +124,7 @@ class Broker(Protocol):
         """
 
     def subscribe(
-        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
+        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, budget: ReadBudget
     ) -> Cursor:
         """Subscribe `client` to `channel`, and return its starting position and any publications that it has missed.
 
@@ -132,16 +133,23 @@ class Broker(Protocol):
 
         Args:
             since: The client's last position, if it requests recovery.
-            limit: Maximum number of publications to recover.
+            budget: Recovery fails if the missed publications exceed it.
         """
 
     def history(
-        self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
+        self,
+        channel: str,
+        options: ChannelOptions,
+        since: Position | None,
+        limit: int,
+        reverse: bool,
+        budget: ReadBudget | None = None,
     ) -> tuple[list[bytes], Position]:
         """Return up to `limit` publications and the channel's current position.
 
         The publications are those after `since`, or the oldest ones if it is None. With `reverse`, they are those
         before `since`, newest first. The caller must check that `since` belongs to the current epoch.
+        The list ends early if it uses up `budget`.
         """
 
     def remove_history(self, channel: str) -> None:

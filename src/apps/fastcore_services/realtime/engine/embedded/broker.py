@@ -14,6 +14,7 @@ from fastcore.shm import Region
 from fastcore_services.common.runtime.time_slice import in_chunks, paced
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import PUSH_TAIL, Position, epoch_text, push_body, push_head
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.engine.base import Cursor, EngineError, Outcome, Publication
 from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys
 
@@ -129,32 +130,48 @@ class EmbeddedBroker:
     # --- subscribing ---
 
     def subscribe(
-        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
+        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, budget: ReadBudget
     ) -> Cursor:
         try:
             head = client.subscribe(channel)
         except TABLE_ERRORS as error:
             raise EngineError(str(error)) from None
         position = Position(head.offset, epoch_text(head.epoch)) if options.history_size else Position()
-        limit = min(limit, options.history_size)
-        missed = None if since is None else self._missed(channel, head.epoch, position, since, limit)
+        limit = min(budget.max_count, options.history_size)
+        missed = None if since is None else self._missed(channel, head.epoch, position, since, limit, budget)
         return Cursor(head.slot, head.ring, position, missed)
 
-    def _missed(self, channel: str, epoch: int, position: Position, since: Position, limit: int) -> list[bytes] | None:
-        """Return all publications after `since`, or None if any of them is unavailable."""
+    def _missed(
+        self, channel: str, epoch: int, position: Position, since: Position, limit: int, budget: ReadBudget
+    ) -> list[bytes] | None:
+        """Return all publications after `since`, or None if any of them is unavailable or they exceed `budget`."""
         if not since.belongs_to(position.epoch) or not 0 <= position.offset - since.offset <= limit:
             return None
-        return self._channels.entries(channel, epoch, since.offset + 1, position.offset)
+        missed = self._channels.entries(channel, epoch, since.offset + 1, position.offset, max_bytes=budget.max_bytes)
+        if missed is None:
+            return None
+        budget.charge(missed)
+        return missed if len(missed) == position.offset - since.offset else None
 
     # --- history ---
 
     def history(
-        self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
+        self,
+        channel: str,
+        options: ChannelOptions,
+        since: Position | None,
+        limit: int,
+        reverse: bool,
+        budget: ReadBudget | None = None,
     ) -> tuple[list[bytes], Position]:
         head = self._channels.position(channel)
         position = Position(head.offset, epoch_text(head.epoch))
         if not limit or not head.epoch:
             return [], position
+        max_bytes = None
+        if budget is not None:
+            limit = min(limit, budget.max_count)
+            max_bytes = budget.max_bytes
         first_offset = max(1, head.offset - options.history_size + 1)
         if reverse:
             last_offset = head.offset if since is None else min(head.offset, since.offset - 1)
@@ -168,13 +185,15 @@ class EmbeddedBroker:
             last_offset = min(head.offset, first_offset + limit - 1)
         skipped = 0  # The oldest ones may have expired or been evicted in the meantime.
         while True:
-            found = self._channels.entries(channel, head.epoch, first_offset + skipped, max(0, last_offset))
+            found = self._channels.entries(
+                channel, head.epoch, first_offset + skipped, max(0, last_offset), reverse=reverse, max_bytes=max_bytes
+            )
             if found is not None:
                 break
             # Skip exponentially more of them, until the rest of the range is complete or empty.
             skipped = 2 * skipped + 1
-        if reverse:
-            found = found[::-1]
+        if budget is not None:
+            budget.charge(found)
         return found, position
 
     def remove_history(self, channel: str) -> None:

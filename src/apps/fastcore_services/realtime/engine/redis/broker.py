@@ -9,6 +9,7 @@ from fastcore._internal.channels import ChannelsError
 from fastcore._internal.fanout import Client, Fanout
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Position, epoch_text, push_body, push_head
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.engine.base import (
     IDEMPOTENCY_SECONDS,
     Cursor,
@@ -26,6 +27,7 @@ CHANNELS_PER_CALL = 64  # One script serves this many channels, in about a milli
 WINDOW_CHANNELS = 1024
 WINDOW_BYTES = 2 << 20
 PAGE_BYTES = 256 << 10  # History is read from Redis in pages of about this many bytes.
+PAGE_COUNT = 1024  # Redis serves nobody else while it collects a page, even one of tiny publications.
 
 
 class _Call(msgspec.Struct):
@@ -154,7 +156,7 @@ class RedisBroker:
     # --- subscribing ---
 
     def subscribe(
-        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
+        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, budget: ReadBudget
     ) -> Cursor:
         is_numbered = bool(options.history_size)
         topic = self._topics.open(channel, options.history_ttl if is_numbered else 0)
@@ -166,25 +168,28 @@ class RedisBroker:
         if since is None:
             return Cursor(head.slot, head.ring, position, missed=None)
         try:
-            position, missed = self._missed(channel, options, position, since, limit)
+            position, missed = self._missed(channel, options, position, since, budget)
         except EngineError:
             client.unsubscribe(head.slot)
             raise
         return Cursor(head.slot, head.ring, position, missed)
 
     def _missed(
-        self, channel: str, options: ChannelOptions, position: Position, since: Position, limit: int
+        self, channel: str, options: ChannelOptions, position: Position, since: Position, budget: ReadBudget
     ) -> tuple[Position, list[bytes] | None]:
         """Fetch from Redis the publications that a reconnecting client has missed after its history position `since`.
 
         `position` is the latest position that this worker has seen, and may be older than `since`. Returns the
-        channel's current position and the missed publications, or None in their place if some are unavailable.
+        channel's current position and the missed publications, or None in their place if some are unavailable or
+        they exceed `budget`.
         """
         if not since.belongs_to(position.epoch):
             return position, None
         if since.offset == position.offset:
             return position, []
-        missed, current = self._read(channel, options, "XRANGE", since.offset + 1, "+", limit)
+        if position.offset - since.offset > min(options.history_size, budget.max_count):
+            return position, None
+        missed, current = self._read(channel, options, "XRANGE", since.offset + 1, "+", options.history_size, budget)
         # An empty epoch means that Redis no longer has the channel's history, so nothing can be recovered.
         if not current.epoch:
             return position, None
@@ -194,34 +199,54 @@ class RedisBroker:
     # --- history ---
 
     def history(
-        self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
+        self,
+        channel: str,
+        options: ChannelOptions,
+        since: Position | None,
+        limit: int,
+        reverse: bool,
+        budget: ReadBudget | None = None,
     ) -> tuple[list[bytes], Position]:
         # In a Redis stream range, "-" is the oldest entry and "+" the newest. `since` itself is excluded.
         if reverse:
             newest = "+" if since is None else since.offset - 1
-            return self._read(channel, options, "XREVRANGE", newest, "-", limit)
+            return self._read(channel, options, "XREVRANGE", newest, "-", limit, budget)
         oldest = "-" if since is None else since.offset + 1
-        return self._read(channel, options, "XRANGE", oldest, "+", limit)
+        return self._read(channel, options, "XRANGE", oldest, "+", limit, budget)
 
     def _read(
-        self, channel: str, options: ChannelOptions, command: str, first: int | str, last: int | str, limit: int
+        self,
+        channel: str,
+        options: ChannelOptions,
+        command: str,
+        first: int | str,
+        last: int | str,
+        limit: int,
+        budget: ReadBudget | None,
     ) -> tuple[list[bytes], Position]:
         """Read up to `limit` publications from offset `first` to `last` with `command` (XRANGE or XREVRANGE).
 
         The history is fetched in pages, so that a large read does not monopolize the worker's shared Redis connection.
-        Returns the publications, and the channel's position when the first page was read.
+        Returns the publications, and the channel's position when the first page was read. No page is read once
+        `budget` is used up.
         """
 
         def read_page(first: int | str, last: int | str, limit: int) -> tuple[list[bytes], Position, int]:
             # The result is the page, the channel's position, and the offset at which the page ends.
-            script = self._topics.read(channel, options.history_ttl, command, first, last, limit, max_bytes=PAGE_BYTES)
+            count = min(limit, PAGE_COUNT)
+            script = self._topics.read(channel, options.history_ttl, command, first, last, count, max_bytes=PAGE_BYTES)
             offset, epoch, page, reached = self._topics.execute(channel, *script)
+            if budget is not None:
+                budget.charge(page)
             return page, Position(int(offset), epoch.decode()), int(reached)
 
+        if budget is not None:
+            limit = min(limit, budget.max_count)
         link = self._topics.link(channel)
         with link.read_permit():
             found, position, reached = read_page(first, last, limit)
-        if len(found) == limit or sum(map(len, found)) < PAGE_BYTES:  # The page was not cut short by its size.
+        is_full_page = len(found) == PAGE_COUNT or sum(map(len, found)) >= PAGE_BYTES
+        if len(found) == limit or not is_full_page:
             return found, position
         if command == "XRANGE":
             step = 1
@@ -229,7 +254,7 @@ class RedisBroker:
         else:
             step = -1
         with link.read_permit(is_long=True):
-            while len(found) < limit and reached != last:
+            while len(found) < limit and reached != last and not (budget and budget.is_used_up):
                 previous = reached
                 page, current, reached = read_page(previous + step, last, limit - len(found))
                 if not page and step < 0 and current.epoch == position.epoch:
