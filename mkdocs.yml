@@ -150,6 +150,7 @@ nav:
           - realtime/migrate-channels.md
       - Reference:
           - realtime/configuration.md
+          - realtime/python.md
           - realtime/protocol.md
       - Guarantees: realtime/guarantees.md
   - Key-value store:

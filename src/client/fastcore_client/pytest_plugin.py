@@ -1,4 +1,4 @@
-"""The pytest fixtures `task_broker` and `eager_tasks`. See docs/tasks/testing.md.
+"""The pytest fixtures `task_broker`, `eager_tasks` (docs/tasks/testing.md) and `fake_realtime`.
 
 Every pytest run loads this module, so it must import the task queue only inside the fixtures.
 """
@@ -12,6 +12,7 @@ import pytest
 
 if TYPE_CHECKING:
     from fastcore_client import App
+    from fastcore_client.realtime.testing import FakeServer
     from fastcore_client.testing import EagerMode
 
 
@@ -59,6 +60,15 @@ def eager_tasks(request: pytest.FixtureRequest, task_app: "App") -> "Iterator[Ea
     args, kwargs = _marker_arguments(request, "eager_tasks")
     with task_app.eager(*args, **kwargs) as broker:
         yield broker
+
+
+@pytest.fixture
+def fake_realtime() -> "Iterator[FakeServer]":
+    """A stand-in for the real-time server, whose `published` lists the publications. See docs/realtime/python.md."""
+    from fastcore_client.realtime.testing import FakeServer
+
+    with FakeServer() as server:
+        yield server
 
 
 @pytest.fixture(autouse=True)

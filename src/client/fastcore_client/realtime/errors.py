@@ -7,3 +7,7 @@ class RealtimeError(Exception):
 
 class RealtimeUnavailableError(RealtimeError):
     """No real-time server answered in time, or it could not execute the request now. It may have been executed."""
+
+
+class WebhookError(RealtimeError):
+    """A request to a webhook does not come from the real-time server. Respond with status 400."""

@@ -7,7 +7,8 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from fastcore_client._internal import execution, sentry, streaming
+from fastcore_client._internal import django_commits, execution, sentry, streaming
+from fastcore_client._internal.commits import after_commit_op
 from fastcore_client._internal.operation import Operation
 from fastcore_client._shared.requests import to_json
 from fastcore_client.commands import Commands, JobStatus, from_json
@@ -15,8 +16,6 @@ from fastcore_client.context import Context
 from fastcore_client.job import Job
 from fastcore_client.outcome import Outcome
 from fastcore_client.received_job import ReceivedJob
-from fastcore_client._internal import django_commits
-from fastcore_client._internal.commits import after_commit_op
 from fastcore_client.testing._threads import await_off_loop, call_off_loop
 from fastcore_client.testing._time_limits import time_limit
 
