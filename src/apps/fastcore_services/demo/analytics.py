@@ -10,8 +10,9 @@ from typing import Annotated, Any
 import falcon
 from msgspec import Meta, Struct
 
+from fastcore_client.realtime import RealtimeError
 from fastcore_services.common.runtime import background
-from fastcore_services.demo.backend import Backend, BackendError
+from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.bodies import read
 from fastcore_services.demo.windows import Summary, Window, Windows
 
@@ -89,7 +90,7 @@ class Analytics:
                     payload = self._pending[0]
                     self._backend.call("publish", channel=CHANNEL, data=payload, idempotency_key=str(payload["at"]))
                     self._pending.popleft()
-            except BackendError as error:
+            except RealtimeError as error:
                 if is_healthy:
                     log.warning("cannot publish analytics windows, will retry: %s", error)
                 is_healthy = False

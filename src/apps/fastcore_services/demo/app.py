@@ -5,9 +5,10 @@ from typing import Any
 
 import falcon
 
+from fastcore_client.realtime import RealtimeError
 from fastcore_services.common.control import problems
 from fastcore_services.demo import chat, pages
-from fastcore_services.demo.backend import Backend, BackendError
+from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.diagnostics import Bytes, Echo, Slow
 from fastcore_services.demo.settings import Settings
 
@@ -27,7 +28,7 @@ def create_app(settings: Settings) -> "falcon.App[Any, Any]":
         raise falcon.HTTPServiceUnavailable(description=str(error))
 
     backend = Backend(settings)
-    app.add_error_handler(BackendError, handle_backend_error)
+    app.add_error_handler(RealtimeError, handle_backend_error)
     app.add_route("/people", chat.People(backend))
     app.add_route("/rooms", chat.Rooms(backend))
     app.add_route("/rooms/{room}/messages", chat.Messages(backend, settings.kv))

@@ -1,24 +1,16 @@
-"""A client for the real-time backend: calls its HTTP API and signs user tokens.
-
-The `cent` package on PyPI can also call the API. This module uses plain HTTP to show how little code that needs.
-"""
+"""A client for the real-time backend: calls its HTTP API and signs user tokens."""
 
 import json
 import time
-import urllib.error
-import urllib.request
 from typing import Any
 
 import falcon
 
+from fastcore_client.realtime import RealtimeError
+from fastcore_client.realtime.server_api import ServerApi
 from fastcore_services.demo.settings import Settings
 
-TIMEOUT_SECONDS = 5.0
 TOKEN_SECONDS = 30 * 86_400
-
-
-class BackendError(Exception):
-    """The real-time backend is not configured, is unreachable or returned an error."""
 
 
 class Backend:
@@ -26,28 +18,16 @@ class Backend:
 
     def __init__(self, settings: Settings):
         self._settings = settings
+        self._api = ServerApi(settings.api.split(","), settings.api_key) if settings.api else None
 
     def call(self, method: str, **request: Any) -> Any:
         """Send `POST /api/<method>` to the real-time server, and return the `result` field of the response.
 
-        Raises BackendError if the server is not configured, is unreachable or returns an error.
+        Raises RealtimeError if the server is not configured, is unreachable or returns an error.
         """
-        settings = self._settings
-        if not settings.api:
-            raise BackendError("no real-time backend is configured: set FASTCORE_REALTIME_URL or --realtime")
-        http_request = urllib.request.Request(  # noqa: S310
-            f"{settings.api}/api/{method}",
-            json.dumps(request).encode(),
-            {"Content-Type": "application/json", "X-API-Key": settings.api_key},
-        )
-        try:
-            with urllib.request.urlopen(http_request, timeout=TIMEOUT_SECONDS) as response:  # noqa: S310
-                body = json.loads(response.read())
-        except (OSError, ValueError) as error:
-            raise BackendError(f"the request to the real-time backend failed: {error}") from None
-        if "error" in body:
-            raise BackendError(f"the real-time backend returned an error: {body['error']['message']}")
-        return body["result"]
+        if self._api is None:
+            raise RealtimeError("no real-time backend is configured: set FASTCORE_REALTIME_URL or --realtime")
+        return self._api.call(method, json.dumps(request).encode())
 
     def token(self, user: str, name: str) -> str:
         """Return a JWT that authenticates the user to the backend and to this application. Other users see `name`."""
