@@ -28,7 +28,7 @@ def running(directory: Path, settings: str, backend: str) -> Iterator[tuple[Real
     """Run the server and the application. Yield the former and the latter's port."""
     (directory / "backend.py").write_text(backend)
     (port,) = free_ports(1)
-    secret = {"WEBHOOK_SECRET": "replace-this-secret"}
+    secret = {"FASTCORE_REALTIME_WEBHOOKS_SECRET": "replace-this-secret"}
     settings = re.sub(r"(http://\S+)", r"{url: '\1', timeout: 4500ms}", settings.replace(":9100", f":{port}"))
     with contextlib.ExitStack() as stack:
         command = [sys.executable, "-m", "uvicorn", "--port", str(port), "backend:app"]

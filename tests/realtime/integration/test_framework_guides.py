@@ -2,10 +2,7 @@
 
 import contextlib
 import json
-import socket
-import textwrap
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,92 +15,43 @@ from tests.realtime.support.process import Client
 from tests.support import node
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
-from tests.support.postgres_server import PostgresServer
 from tests.support.tutorial import Tutorial
-from tests.support.waiting import SECONDS, eventually
+from tests.support.waiting import SECONDS
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]  # The first test of each guide starts six servers.
+pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]  # The first test of each guide starts the servers.
 
 LOGIN_REQUIRED = {"django": 4501, "fastapi": 101}
-
-# The script posts one message in a transaction that rolls back, and one in a process that dies right after the commit.
-INTERRUPTED = {
-    "django": """
-        import os
-        import django
-
-        os.environ["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
-        django.setup()
-        from django.contrib.auth.models import User
-        from django.db import transaction
-        from chat.models import Room
-        from chat.realtime import publish_on_commit
-        from chat.views import post_message
-
-        room, ann = Room.objects.get(), User.objects.get(username="ann")
-        with transaction.atomic():
-            publish_on_commit("room:1", {"text": "rolled back"})
-            post_message(room, ann, "rolled back")
-            transaction.set_rollback(True)
-        with transaction.atomic():
-            transaction.on_commit(lambda: os._exit(0))
-            publish_on_commit("room:1", {"text": "lost"})
-            post_message(room, ann, "committed")
-    """,
-    "fastapi": """
-        import contextlib
-        import os
-        from sqlalchemy import event
-        from models import Session
-        from web import post_message
-
-        event.listen(Session, "before_commit", lambda session: 1 / 0, once=True)
-        with contextlib.suppress(ZeroDivisionError):
-            post_message(1, "ann", "rolled back")
-        event.listen(Session, "after_commit", lambda session: os._exit(0))
-        post_message(1, "ann", "committed")
-    """,
-}
+WEBHOOK_SECRET = "secret-of-the-webhooks"
 
 
 class Site:
     """The application of a guide, with free ports in place of the documented ones."""
 
-    def __init__(self, framework: str, directory: Path, database: PostgresServer):
+    def __init__(self, framework: str, directory: Path):
         self.framework = framework
         self.directory = directory
-        names = ("app", "gateway", "gateway_control", "realtime", "realtime_control", "tasks", "tasks_control")
+        names = ("app", "gateway", "gateway_control", "realtime", "realtime_control")
         self.ports = dict(zip(names, free_ports(len(names)), strict=True))
         self.origin = self.url("gateway")
         self.socket_url = self.origin.replace("http", "ws") + "/connection/websocket"
         replacements = {
             "9100": str(self.ports["app"]),
             "127.0.0.1:8080": f"127.0.0.1:{self.ports['gateway']}",
-            "127.0.0.1:8000": f"127.0.0.1:{self.ports['realtime']}",
             # The remaining replacements only save time.
-            "SESSION_RECHECK_SECONDS = 60": "SESSION_RECHECK_SECONDS = 4",
-            "time.sleep(1)": "time.sleep(0)",
-            "600_000": "1",
+            "expires_in=60": "expires_in=4",
             "makemigrations -v 0 chat\n$ python manage.py migrate -v 0\n$ python manage.py shell -v 0 -c '": (
                 "shell -v 0 -c 'from django.core.management import call_command as run; "
                 'run("makemigrations", "chat", verbosity=0); run("migrate", verbosity=0); '
             ),
-            "manage.py runserver": "manage.py runserver --noreload",
-            "manage.py fastcore_worker": "manage.py fastcore_worker --no-reload --concurrency 1",
-            "worker jobs:app": "worker jobs:app --concurrency 1",
             "\nLOGIN_REDIRECT_URL": (
                 "\nPASSWORD_HASHERS = ['django.contrib.auth.hashers.MD5PasswordHasher']\nLOGIN_REDIRECT_URL"
             ),
         }
         environment = {
-            "PGHOST": "127.0.0.1",
-            "PGPORT": str(database.port),
-            "PGUSER": "tester",
-            "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{self.ports['tasks']}",
-            "FASTCORE_GATEWAY_WORKERS": "1",
-            "FASTCORE_REALTIME_WORKERS": "1",
+            "FASTCORE_UP_APP_ADDRESS": f"127.0.0.1:{self.ports['app']}",
+            "FASTCORE_REALTIME_WEBHOOKS_SECRET": WEBHOOK_SECRET,  # Each command has its own shell, so `export` is lost.
         }
-        for service in ("gateway", "realtime", "tasks"):
+        for service in ("gateway", "realtime"):
             environment[f"FASTCORE_{service.upper()}_LISTEN"] = f"127.0.0.1:{self.ports[service]}"
             environment[f"FASTCORE_{service.upper()}_CONTROL"] = f"127.0.0.1:{self.ports[service + '_control']}"
         self.tutorial = Tutorial(f"docs/realtime/{framework}.md", directory, replacements, environment)
@@ -114,22 +62,11 @@ class Site:
     def secret(self, name: str) -> str:
         return (self.directory / f"{name}.secret").read_text().strip()
 
-    def is_ready(self, server: str) -> bool:
+    def is_ready(self) -> bool:
+        """Return whether the gateway, which starts last, serves the application."""
         with contextlib.suppress(OSError):
-            if server == "app":
-                socket.create_connection(("127.0.0.1", self.ports[server]), SECONDS).close()
-                return True
-            return requests.get(self.url(f"{server}_control", "/readyz"), timeout=SECONDS).ok
+            return requests.get(self.url("gateway", "/rooms/1/"), timeout=SECONDS).ok
         return False
-
-    @contextlib.contextmanager
-    def paused_jobs(self) -> Iterator[None]:
-        url = self.url("tasks_control", "/queues/default/pause")
-        requests.put(url, timeout=SECONDS).raise_for_status()
-        try:
-            yield
-        finally:
-            requests.delete(url, timeout=SECONDS).raise_for_status()
 
     def connect(self, cookie: str) -> Client:
         return Client(self.socket_url, {}, origin=self.origin, additional_headers={"Cookie": cookie})
@@ -179,13 +116,9 @@ class User:
 
 @pytest.fixture(scope="module", params=["django", "fastapi"])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with contextlib.closing(PostgresServer()) as database:
-        site = Site(request.param, tmp_path_factory.mktemp(request.param), database)
-        servers = ("fastcore ", "uvicorn", "python manage.py runserver", "python manage.py fastcore_worker")
-        with site.tutorial.running(dict.fromkeys(servers, lambda: True)):  # They start concurrently.
-            for server in ("tasks", "realtime", "gateway", "app"):
-                eventually(partial(site.is_ready, server), f"{server} is ready", 6 * SECONDS)
-            yield site
+    site = Site(request.param, tmp_path_factory.mktemp(request.param))
+    with site.tutorial.running({"fastcore up": site.is_ready}):
+        yield site
 
 
 @pytest.fixture(scope="module")
@@ -215,20 +148,20 @@ def test_page_of_another_origin_cannot_use_the_cookie(site: Site) -> None:
     ):
         ws.recv(SECONDS)
     assert ann.post("/rooms/1/messages", "https://evil.example", text="forged").status_code == 403
-    assert ann.post("/reports", "https://evil.example").status_code == 403
 
 
-@pytest.mark.parametrize("webhook", ["connect", "refresh", "subscribe", "publish"])
-def test_webhook_requires_the_secret_and_is_hidden_by_the_gateway(site: Site, webhook: str) -> None:
+@pytest.mark.parametrize("webhook", ["authenticate", "subscribe"])
+def test_webhook_requires_the_secret(site: Site, webhook: str) -> None:
     cookie = User(site, "ann").cookie
 
-    def status(server: str, secret: str) -> int:
-        url = site.url(server, f"/realtime/{webhook}")
+    def status(secret: str) -> int:
+        url = site.url("gateway", f"/realtime/{webhook}")
         headers = {"Cookie": cookie, "X-Webhook-Secret": secret}
-        return requests.post(url, json={"channel": "room:1"}, headers=headers, timeout=SECONDS).status_code
+        return requests.post(
+            url, json={"client": "c", "channel": "room:1"}, headers=headers, timeout=SECONDS
+        ).status_code
 
-    assert [status("app", secret) for secret in (site.secret("webhook"), "", "wröng")] == [200, 400, 400]
-    assert status("gateway", site.secret("webhook")) == 404
+    assert [status(secret) for secret in (WEBHOOK_SECRET, "", "wröng")] == [200, 400, 400]
 
 
 def test_logout_closes_only_the_connections_of_that_login(site: Site) -> None:
@@ -247,71 +180,23 @@ def test_only_members_can_use_a_room(site: Site) -> None:
     eve = User(site, "eve")
     with eve.connect() as client:
         assert error_code(client, "subscribe", channel="room:1") == 403
-        assert error_code(client, "publish", channel="room:1", data={"type": "typing"}) in (103, 403)
         assert error_code(client, "history", channel="room:1", limit=10) == 103
     assert eve.request("GET", "/rooms/1/messages").status_code == 404
     assert eve.post("/rooms/1/messages", text="hello").status_code == 404
     with User(site, "ann").connect() as client:
-        for channel in ("room:2", "room:01", "room:x", "room:" + "9" * 30, "$room:1", "report:0", "lobby"):
+        for channel in ("room:2", "room:01", "room:x", "room:" + "9" * 30, "$room:1", "lobby"):
             assert error_code(client, "subscribe", channel=channel) in (103, 403), channel
 
 
-def test_clients_can_publish_only_typing_events_under_their_own_name(site: Site) -> None:
-    with User(site, "ann").connect() as ann, User(site, "bob").connect() as bob:
-        ann.subscribe("room:1")
-        bob.subscribe("room:1")
-        for data in ({"type": "message", "id": 1, "text": "forged"}, {"type": "typing", "author": "bob"}, [1], "x"):
-            assert error_code(ann, "publish", channel="room:1", data=data) == 400
-        unparsable = "9" * 5000  # Python's json module refuses to convert so many digits.
-        ann.socket.send(f'{{"id": 99, "publish": {{"channel": "room:1", "data": {unparsable}}}}}')
-        assert json.loads(ann.socket.recv(SECONDS))["error"]["code"] == {"django": 400, "fastapi": 100}[site.framework]
-        assert "error" not in ann.command("publish", channel="room:1", data={"type": "typing"})
-        publication = next(bob.publications("room:1"))
-        assert publication["data"] == {"type": "typing", "author": "ann"}
-        assert "offset" not in publication
-
-
-def test_message_is_published_after_a_crash_but_not_after_a_rollback(site: Site) -> None:
-    (site.directory / "interrupted.py").write_text(textwrap.dedent(INTERRUPTED[site.framework]))
+def test_only_valid_messages_of_the_view_are_published(site: Site) -> None:
     bob = User(site, "bob")
     with bob.connect() as client:
         client.subscribe("room:1")
-        site.tutorial.check("python interrupted.py")
-        assert next(client.publications("room:1"))["data"]["text"] == "committed"
+        assert error_code(client, "publish", channel="room:1", data={"text": "forged"}) == 103
         for invalid in ("", "x" * 1001, "\0"):
             assert bob.post("/rooms/1/messages", text=invalid).status_code in (400, 422)
-        posted = bob.post("/rooms/1/messages", text="next").json()
+        posted = bob.post("/rooms/1/messages", text="valid").json()
         assert next(client.publications("room:1"))["data"] == posted
-
-
-@pytest.mark.parametrize("site", ["fastapi"], indirect=True)
-def test_invalid_json_value_is_refused_without_a_server_error(site: Site) -> None:
-    bob = User(site, "bob")
-    for value in ('"\\ud83d"', "NaN"):
-        for path, body in (
-            ("/rooms/1/messages", f'{{"text": {value}}}'),
-            ("/login", f'{{"name": {value}, "password": "x"}}'),
-            ("/login", f'{{"name": "bob", "password": {value}}}'),
-        ):
-            headers = {"Origin": site.origin, "Cookie": bob.cookie, "Content-Type": "application/json"}
-            assert requests.post(site.origin + path, body, headers=headers, timeout=SECONDS).status_code == 422, body
-
-
-def test_only_the_owner_sees_progress_and_a_late_subscriber_gets_the_result(site: Site) -> None:
-    eve = User(site, "eve")
-    done = {"percent": 100, "result": "Messages written: 0"}
-    with eve.connect() as early:
-        with site.paused_jobs():
-            channel = f"report:{eve.post('/reports').json()['id']}"
-            assert early.subscribe(channel)["data"] == {"percent": 0, "result": ""}
-        steps = [next(early.publications(channel))["data"] for _ in range(4)]
-        assert steps == [{"percent": percent, "result": ""} for percent in (25, 50, 75)] + [done]
-        assert error_code(early, "publish", channel=channel, data=done) == 103
-    with User(site, "bob").connect() as other:
-        assert error_code(other, "subscribe", channel=channel) == 403
-    with eve.connect() as late:
-        reply = late.subscribe(channel, recover=True)
-        assert reply["data"] == reply["publications"][0]["data"] == done
 
 
 def test_page_works_in_a_browser(site: Site, browser: Browser) -> None:
@@ -323,22 +208,11 @@ def test_page_works_in_a_browser(site: Site, browser: Browser) -> None:
         browser.wait_for("Online")
 
         observer.subscribe("room:1")
-        browser.page.fill("[name=text]", "h")
-        assert next(observer.publications("room:1"))["data"] == {"type": "typing", "author": "ann"}
         browser.page.fill("[name=text]", "<b>hello</b>")
         browser.click("Send")
         browser.wait_for("ann: <b>hello</b>")
-
-        with site.paused_jobs():
-            browser.click("Build a report")
-            eventually(lambda: browser.run("location.hash"), "the report's ID")
-        browser.wait_for("Messages written")
-        channel = "report:" + browser.run("location.hash.slice(1)")
-        key = {"X-API-Key": site.secret("api")}
-        url = site.url("realtime", "/api/history_remove")
-        assert "result" in requests.post(url, json={"channel": channel}, headers=key, timeout=SECONDS).json()
+        assert next(observer.publications("room:1"))["data"]["author"] == "ann"
         browser.reload()
-        browser.wait_for("Messages written")
         browser.wait_for("ann: <b>hello</b>")
 
         with browser.context.new_page() as other_tab:
