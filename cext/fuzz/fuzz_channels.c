@@ -132,12 +132,10 @@ static void apply_operation(fuzz_state *w, uint8_t op, uint8_t a, uint8_t b)
         w->subscribed[k] = false;
         break;
     case 5:
-        require(fc_channels_reset_history(&w->c, name_of(&k), 1) == 0 &&
+        require(fc_channels_remove_history(&w->c, name_of(&k), 1) == 0 &&
                 fc_channels_lookup(&w->c, name_of(&k), 1, &actual) == 0);
-        require(actual.offset == 0 &&
-                (expected->epoch ? actual.epoch && actual.epoch != expected->epoch : !actual.epoch));
-        expected->epoch = actual.epoch;
-        expected->offset = w->version[k] = w->history_start[k] = 0;
+        require(actual.offset == expected->offset && actual.epoch == expected->epoch);
+        require(!fc_channels_entry(&w->c, name_of(&k), actual.epoch, actual.offset, 1, NULL));
         break;
     case 6:
         require(fc_channels_set_position(&w->c, name_of(&k), b, 1 + a, 1) == 0);

@@ -91,6 +91,45 @@ void channels_store(const fc_channels *c, const channels_slot *s, const fc_publi
         fc_cache_delete(c->history, BYTES_OF(page), now);
 }
 
+/* Delete the publication at `key`, and the earlier ones of its page. Returns whether any of them may have existed. */
+static bool delete_page(const fc_channels *c, entry_key key, uint64_t now)
+{
+    entry_key page = page_of(key);
+    bool has_found = false;
+    do
+        has_found |= fc_cache_delete(c->history, BYTES_OF(key), now) != 0;
+    while (key.offset-- % PAGE_OFFSETS);
+    has_found |= fc_cache_delete(c->history, BYTES_OF(page), now) != 0;
+    return has_found;
+}
+
+int fc_channels_remove_history(fc_channels *c, fc_slice name, uint64_t now_ms)
+{
+    if (!c->history)
+        return 0;
+    entry_key key = {0};
+    uint64_t now = now_ms * FC_NS_PER_MS;
+    if (!channels_lock(c, name, key.id))
+        return FC_CHANNELS_EBUSY;
+    channels_slot *s = channels_find(c, key.id);
+    bool has_found = false;
+    if (s) {
+        key.epoch = s->epoch;
+        key.offset = s->last_offset;
+        has_found = delete_page(c, key, now);
+        s->used_ms = now_ms;
+        s->history_until_ms = 0;
+    }
+    channels_unlock(c);
+    /* Readers never cross the gap that now exists, so the rest only frees memory. It needs no lock, because publishers
+     * write only to the latest page. */
+    while (has_found && key.offset >= PAGE_OFFSETS) {
+        key.offset -= key.offset % PAGE_OFFSETS + 1;
+        has_found = delete_page(c, key, now);
+    }
+    return 0;
+}
+
 static bool read_payload(const fc_channels *c, fc_cache_item *item, uint64_t offset, fc_grow *out)
 {
     if (!fc_grow_reserve(out, item->value_len + CHANNELS_DIGITS_MAX + item->meta_len))

@@ -209,17 +209,3 @@ void fc_channels_unsubscribe(fc_channels *c, uint32_t number)
 {
     __atomic_and_fetch(&c->slots[number].readers, ~(1ull << c->reader), __ATOMIC_RELEASE);
 }
-
-int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
-{
-    uint64_t id[2];
-    if (!channels_lock(c, name, id))
-        return FC_CHANNELS_EBUSY;
-    channels_slot *s = channels_find(c, id);
-    if (s) {
-        s->used_ms = now_ms;
-        begin_epoch(c, s);
-    }
-    channels_unlock(c);
-    return 0;
-}

@@ -73,7 +73,7 @@ static const fc_channels_record *next_record(const fc_channels *c, uint64_t *at)
     return NULL;
 }
 
-static void test_history_retains_latest_publications_until_reset(void)
+static void test_history_retains_latest_publications_until_they_are_removed(void)
 {
     fixture fx;
     open_fixture(&fx, &small_table);
@@ -90,17 +90,18 @@ static void test_history_retains_latest_publications_until_reset(void)
     for (uint32_t i = 0; i < 5; i++)
         CHECK(has_entry(&fx.c, S("news"), epoch, i + 1, payloads[i]) == (i >= 5 - HISTORY));
     CHECK(!has_entry(&fx.c, S("news"), epoch, 6, S("")) && !has_entry(&fx.c, S("other"), epoch, 5, S("")));
-    CHECK(fc_channels_reset_history(&fx.c, S("news"), NOW) == 0);
-    CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.offset == 0 && position.epoch != epoch);
-    CHECK(!has_entry(&fx.c, S("news"), position.epoch, 5, S("")));
-    CHECK(publish(&fx.c, S("news"), S("next"), HISTORY).offset == 1);
+    CHECK(fc_channels_remove_history(&fx.c, S("news"), NOW) == 0);
+    CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.offset == 5 && position.epoch == epoch);
+    for (uint32_t i = 0; i < 5; i++)
+        CHECK(!has_entry(&fx.c, S("news"), epoch, i + 1, payloads[i]));
+    CHECK(publish(&fx.c, S("news"), S("next"), HISTORY).offset == 6);
 
     fc_publication p = text(S("{\"data\":7,\"offset\":"), HISTORY); /* The offset is inserted into this payload. */
     p.after = S("}}");
     p.tail = 1;
     CHECK(fc_channels_publish(&fx.c, S("news"), &p, NOW, &position) == 1);
-    CHECK(has_entry(&fx.c, S("news"), position.epoch, 2, S("{\"data\":7,\"offset\":2}")));
-    CHECK(!has_entry(&fx.c, S("news"), position.epoch + 1, 2, S("")));
+    CHECK(has_entry(&fx.c, S("news"), position.epoch, 7, S("{\"data\":7,\"offset\":7}")));
+    CHECK(!has_entry(&fx.c, S("news"), position.epoch + 1, 7, S("")));
     close_fixture(&fx);
 }
 
@@ -399,7 +400,10 @@ static void act_publish(void *arg)
     fc_channels_publish(arg, (fc_slice){stepped, strlen(stepped)}, &p, NOW, &position);
 }
 
-static void act_reset_history(void *arg) { fc_channels_reset_history(arg, (fc_slice){stepped, strlen(stepped)}, NOW); }
+static void act_remove_history(void *arg)
+{
+    fc_channels_remove_history(arg, (fc_slice){stepped, strlen(stepped)}, NOW);
+}
 
 static void act_subscribe(void *arg)
 {
@@ -432,14 +436,14 @@ static void check_ring(const fc_channels *c, uint32_t slot, uint32_t epoch, uint
 }
 
 /* Check that the interrupted operation took effect completely or not at all. */
-static void check_after_crash(fc_channels *c, uint32_t epoch)
+static void check_after_crash(fc_channels *c, uint32_t epoch, bool keeps_history)
 {
     fc_slice name = {stepped, strlen(stepped)};
     fc_channels_position position, after;
     CHECK(fc_channels_lookup(c, name, NOW, &position) == 0 && position.epoch != 0);
     bool is_new = position.epoch != epoch, is_published = position.offset == 6;
     CHECK(position.offset == (is_new ? first_offset(position.epoch) : is_published ? 6 : 5));
-    if (!is_new)
+    if (!is_new && keeps_history)
         CHECK(has_entry(c, name, epoch, position.offset, is_published ? S("victim") : S("before")));
     fc_publication p = text(S("after"), HISTORY);
     p.version = 6;
@@ -490,7 +494,7 @@ static void step_through(void (*act)(void *), const char *channel, const char *n
             free_lock(copy.c.head, child);
             fc_cache_release(&copy.history, (uint32_t)child);
             copy.c.reader = fx.c.reader;
-            check_after_crash(&copy.c, position.epoch);
+            check_after_crash(&copy.c, position.epoch, act != act_remove_history);
             copy.c.reader = -1;
         }
         CHECK(held > 50);
@@ -617,7 +621,7 @@ static void test_records_stay_intact_while_publishers_are_killed(uint64_t ring)
 
 int main(void)
 {
-    test_history_retains_latest_publications_until_reset();
+    test_history_retains_latest_publications_until_they_are_removed();
     test_publication_is_dropped_unless_its_version_is_newer_than_the_last_one();
     test_offset_and_epoch_supplied_by_the_publisher_reach_subscribers();
     test_changes_of_channel_offset_and_epoch_reach_readers_in_order();
@@ -630,7 +634,7 @@ int main(void)
     test_no_wakeup_is_lost_when_publish_races_with_the_reader_reenabling_notifications();
     step_through(act_publish, "news", "publish to subscribers");
     step_through(act_publish, "files", "publish to history only");
-    step_through(act_reset_history, "news", "reset history");
+    step_through(act_remove_history, "news", "remove history");
     step_through(act_set_position, "news", "set position");
     step_through(act_subscribe, "news", "subscribe to a new channel");
     test_records_stay_intact_while_publishers_are_killed(64 << 10);

@@ -61,7 +61,7 @@ cdef extern from "fc/shm/channels.h" nogil:
     int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
                             fc_channels_position *position)
     uint32_t fc_channels_share(fc_channels *c, const fc_publication *p, uint64_t now_ms)
-    int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
+    int fc_channels_remove_history(fc_channels *c, fc_slice name, uint64_t now_ms)
     int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
     int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint64_t offset, uint64_t now_ms,
                           fc_grow *out)

@@ -295,13 +295,10 @@ cdef class Channels:
             last -= 1
         return last + 1
 
-    def reset_history(self, channel):
-        """Discard the channel's stored messages and restart its message numbering from 0.
-
-        The channel gets a new `Position.epoch`, which tells clients that their old message numbers are invalid.
-        """
+    def remove_history(self, channel):
+        """Delete the channel's stored messages. Its Position does not change."""
         cdef bytes name = encode_name(channel)
-        check(fc_channels_reset_history(&self.c, slice_of(name), now_ms()), channel)
+        check(fc_channels_remove_history(&self.c, slice_of(name), now_ms()), channel)
 
     def set_position(self, channel, uint64_t offset, uint32_t epoch):
         """Make the channel's message numbering match that of an external broker such as Redis.

@@ -137,7 +137,7 @@ class TestQueries:
         assert [(item.offset, item.data) for item in some.publications] == [(2, 2), (3, 3)]
         api.history_remove(cent.HistoryRemoveRequest(channel="history"))
         after = api.history(cent.HistoryRequest(channel="history", limit=5))
-        assert (after.offset, after.publications) == (0, []) and after.epoch != top.epoch
+        assert (after.offset, after.epoch, after.publications) == (top.offset, top.epoch, [])
         assert_error(108, api.history, cent.HistoryRequest(channel="quiet:x"))
 
     def test_connected_clients_are_reported_by_the_presence_channels_and_info_endpoints(

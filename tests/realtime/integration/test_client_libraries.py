@@ -348,15 +348,18 @@ def test_publications_arrive_once_and_in_order_across_reconnects(
     assert subscription.data(30) == [[n] for n in range(30)]
 
 
-def test_recovery_reports_failure_after_history_is_removed(
-    server: RealtimeProcess, connect: Connect, name: str
+def test_recovery_reports_failure_if_a_missed_publication_has_been_removed(
+    server: RealtimeProcess, deployment: Deployment, variant: Variant, name: str
 ) -> None:
-    subscription = connect().subscribe(name, recoverable=True)
+    relay = deployment.relay(variant)
+    subscription = deployment.client(variant, relay.port).subscribe(name, recoverable=True)
     server.api("publish", channel=name, data="old")
     assert subscription.data(1) == ["old"]
+    relay.cut()
+    subscription.wait("subscribing")
+    server.api("publish", channel=name, data="missed")
     server.api("history_remove", channel=name)
-    server.api("publish", channel=name, data="new")
-    assert subscription.wait("subscribing")["code"] == 2500
+    relay.restore()
     again = subscription.wait("subscribed")
     assert (again["wasRecovering"], again["recovered"]) == (True, False)
     server.api("publish", channel=name, data="newer")

@@ -245,18 +245,6 @@ class TestRecovery:
             assert client.command("subscribe", channel="open:e", **lost)["error"]["code"] == 112
             client.subscribe("open:e")  # The failed attempt left no subscription.
 
-    def test_offset_gap_unsubscribes_only_subscribers_that_track_their_position(self, server: RealtimeProcess) -> None:
-        """A positioned subscriber must not receive the publications that follow the gap."""
-        with server.connect() as positioned, server.connect() as unpositioned:
-            assert positioned.subscribe("strict:gap", positioned=True)["positioned"]
-            assert "positioned" not in unpositioned.subscribe("strict:gap")
-            server.api("publish", channel="strict:gap", data=1)
-            server.api("history_remove", channel="strict:gap")
-            server.api("publish", channel="strict:gap", data=2)
-            assert positioned.push()["pub"]["data"] == 1
-            assert positioned.push()["unsubscribe"]["code"] == 2500
-            assert [unpositioned.push()["pub"]["data"] for _ in range(2)] == [1, 2]
-
     def test_history_honours_limit_since_and_reverse(self, server: RealtimeProcess) -> None:
         for n in range(1, 5):
             server.api("publish", channel="open:h", data=n)

@@ -36,19 +36,24 @@ Pushes = dict[str, list[Any]]
 
 
 @pytest.fixture(scope="module", params=["embedded", pytest.param("redis", marks=pytest.mark.full)])
-def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    with contextlib.ExitStack() as stack:
-        settings = SETTINGS
-        if request.param == "redis":
-            redis = stack.enter_context(contextlib.closing(RedisServer(tmp_path_factory.mktemp("redis"))))
-            settings += f"redis: '{redis.url}'\n"
-        running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, workers=1, environment=ENVIRONMENT)
-        stack.callback(running.stop)
+def redis(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer | None]:
+    if request.param == "embedded":
+        yield None
+        return
+    with contextlib.closing(RedisServer(tmp_path_factory.mktemp("redis"))) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def pushes(server: RealtimeProcess) -> Pushes:
+def server(redis: RedisServer | None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+    settings = f"{SETTINGS}redis: '{redis.url}'\n" if redis else SETTINGS
+    running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, workers=1, environment=ENVIRONMENT)
+    yield running
+    running.stop()
+
+
+@pytest.fixture(scope="module")
+def pushes(server: RealtimeProcess, redis: RedisServer | None) -> Pushes:
     """Overrun a client, and return the payloads and unsubscribe codes that it then receives, by channel."""
     for _ in range(2):
         server.api("broadcast", channels=[*REQUESTS, "assigned"], data="old", tags={"kind": "old"})
@@ -58,6 +63,8 @@ def pushes(server: RealtimeProcess) -> Pushes:
             client.subscribe(channel, **request)
         stalled.overrun(server, "~flood")
         server.api("history_remove", channel="reset")
+        if redis:  # The channel also begins a new epoch, whose offsets are below those of the subscription.
+            assert redis.client().delete("fastcore{:reset}:meta")
         updated = ["filtered", "updated", "reset", "cache:a", "recovered:a", "positioned:a"]
         server.api("broadcast", channels=updated, data="new", tags={"kind": "new"})
         stalled.overrun(server, "~flood")

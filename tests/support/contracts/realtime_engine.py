@@ -224,21 +224,36 @@ class EngineContract:
         assert machines[-1].api("publish", channel="retried", data="short", idempotency_key="a")["offset"] == 1
         assert texts(machines[0].api("history", channel="retried", limit=-1)["publications"]) == ["short"]
 
-    def test_history_remove_starts_a_new_epoch(self, machines: Machines) -> None:
+    def test_subscribers_do_not_notice_that_the_history_is_removed(self, machines: Machines) -> None:
         first = machines[0]
         last = machines[-1]
-        with first.connect() as client:
-            begin = client.subscribe("gone", recoverable=True)
-            assert last.api("publish", channel="gone", data=1) == {"offset": 1, "epoch": begin["epoch"]}
-            next(client.publications("gone"))
+        assigned = {"gone": {"override": {"force_recovery": {"value": True}}}}
+        with first.connect() as client, first.connect(token=signed(sub="gus", subs=assigned)) as server_side:
+            epoch = client.subscribe("gone", recoverable=True)["epoch"]
+            last.api("publish", channel="gone", data=1)
             last.api("history_remove", channel="gone")
-            after_removal = last.api("publish", channel="gone", data=2)
-            assert after_removal["offset"] == 1 and after_removal["epoch"] != begin["epoch"]
-            assert client.push()["unsubscribe"]["code"] == 2500  # "Insufficient state" makes the client resubscribe.
-            again = client.subscribe("gone", recoverable=True, recover=True, offset=1, epoch=begin["epoch"])
-            assert not again.get("recovered") and again["epoch"] == after_removal["epoch"]
-            last.api("publish", channel="gone", data=3)
-            assert next(client.publications("gone")) == {"data": 3, "offset": 2}
+            assert last.api("publish", channel="gone", data=2) == {"offset": 2, "epoch": epoch}
+            for subscriber in (client, server_side):
+                assert [subscriber.push().get("pub") for _ in range(2)] == [{"data": n, "offset": n} for n in (1, 2)]
+
+    @pytest.mark.parametrize("count", [1, 32, 100])
+    def test_removed_publications_can_be_neither_read_nor_recovered(self, machines: Machines, count: int) -> None:
+        channel = f"removed-{next(names)}"
+        publish = {"publish": {"channel": channel, "data": "old"}}
+        broadcast = {"broadcast": {"channels": [channel, f"{channel}-too"], "data": "old"}}
+        machines[0].call("batch", {"commands": ([broadcast, publish] * count)[:count]})
+        epoch = machines[0].api("history", channel=channel)["epoch"]
+        machines[-1].api("history_remove", channel=channel)
+        history = machines[0].api("history", channel=channel, limit=-1)
+        assert history == {"publications": [], "offset": count, "epoch": epoch}
+        machines[-1].api("broadcast", channels=[channel, f"{channel}-too"], data="new")
+        assert texts(machines[0].api("history", channel=channel, limit=-1)["publications"]) == ["new"]
+        assert machines[0].api("history", channel=f"{channel}-too", limit=1)["publications"][0]["data"] == "old"
+        for offset, expected in ((count - 1, []), (count, ["new"])):
+            with machines[0].connect() as client:
+                reply = client.subscribe(channel, recoverable=True, recover=True, offset=offset, epoch=epoch)
+            assert texts(reply.get("publications", [])) == expected
+            assert reply.get("recovered", False) == bool(expected)
 
     def test_channel_without_history_drops_duplicate_publications_and_assigns_no_offsets(
         self, machines: Machines

@@ -18,7 +18,7 @@ def publish() -> None:
     CHANNELS.entries("news", position.epoch, 1, 1)
     CHANNELS.entries("news", position.epoch, 1, 9)
     CHANNELS.set_position("news", 7, 1)
-    CHANNELS.reset_history("news")
+    CHANNELS.remove_history("news")
 
 
 @operation("invalid arguments")

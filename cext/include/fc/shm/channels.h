@@ -133,8 +133,9 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
                         fc_channels_position *position);
 /* Store the payload of `p` once for the histories of many channels. Returns the value for p->shared. */
 uint32_t fc_channels_share(fc_channels *c, const fc_publication *p, uint64_t now_ms);
-/* Discard the channel's history by starting a new epoch at offset 0. Returns 0 or FC_CHANNELS_EBUSY. */
-int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms);
+/* Delete the channel's stored publications. Its epoch, offset and version continue. A shared payload stays for the
+ * other channels. Returns 0 or FC_CHANNELS_EBUSY. */
+int fc_channels_remove_history(fc_channels *c, fc_slice name, uint64_t now_ms);
 /* Set the latest offset and the epoch of a channel whose messages an external broker numbers. Subscribers at a
  * different position are told that they missed messages (ops->gap in fc/net/fanout.h). Returns 0 or a negative error
  * code. */

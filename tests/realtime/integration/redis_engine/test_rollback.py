@@ -150,6 +150,20 @@ def test_history_recovery_fails_after_redis_evicts_the_channel(
     assert not recover(server, channel, position).get("recovered")
 
 
+def test_new_epoch_ends_only_the_subscriptions_that_track_their_position(
+    server: RealtimeProcess, redis: RedisServer
+) -> None:
+    with server.connect() as positioned, server.connect() as unpositioned:
+        assert positioned.subscribe("gap", positioned=True)["positioned"]
+        assert "positioned" not in unpositioned.subscribe("gap")
+        server.api("publish", channel="gap", data=1)
+        assert redis.client().delete("fastcore{:gap}:meta")
+        server.api("publish", channel="gap", data=2)
+        assert positioned.push()["pub"]["data"] == 1
+        assert positioned.push()["unsubscribe"]["code"] == 2500
+        assert [unpositioned.push()["pub"]["data"] for _ in range(2)] == [1, 2]
+
+
 def test_lost_redis_connection_does_not_change_the_channel_epoch(server: RealtimeProcess, redis: RedisServer) -> None:
     position = publish_with_retry(server, "reconnected", 1)
     assert redis.client().client_kill_filter(user="realtime")

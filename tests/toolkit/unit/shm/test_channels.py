@@ -41,10 +41,20 @@ def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
     assert channels.entries("news", first.epoch, 1, 3) is None
     assert channels.entries("news", first.epoch, 3, 2) == []
     assert channels.entries("news", first.epoch + 1, 3, 3) is None
-    channels.reset_history("news")
-    after_reset = channels.position("news")
-    assert (after_reset.offset, after_reset.epoch != first.epoch) == (0, True)
-    channels.reset_history("unknown")
+    channels.remove_history("news")
+    assert channels.position("news")[:2] == (3, first.epoch)
+    assert channels.entries("news", first.epoch, 3, 3) is None
+    channels.remove_history("unknown")
+
+
+@pytest.mark.parametrize("count", [31, 32, 33, 200])
+def test_removing_a_history_frees_all_its_entries(count: int) -> None:
+    channels = make_channels()
+    for number in range(count):
+        shared = channels.share(b"x", b"", 0, 60, "") if number % 3 else 0
+        position = append(channels, "a", b"x", history=count, ttl=60, shared=shared)
+    channels.remove_history("a")
+    assert not any(channels.entries("a", position.epoch, at, at) for at in range(1, count + 1))
 
 
 def test_publish_embeds_the_assigned_stream_offset_in_the_stored_message() -> None:
@@ -74,7 +84,7 @@ def test_publication_with_outdated_version_is_skipped() -> None:
     st.lists(
         st.tuples(
             st.sampled_from("abc"),
-            st.sampled_from(["publish", "share", "reset_history", "set_position"]),
+            st.sampled_from(["publish", "share", "remove_history", "set_position"]),
             st.binary(max_size=300),
         ),
         max_size=60,
@@ -90,10 +100,10 @@ def test_channel_history_matches_list_model(steps: list[tuple[str, str, bytes]])
             position = append(channels, name, data, history=5, ttl=60, shared=shared)
             model[name].append(data)
             assert not epochs[name] or position.epoch == epochs[name]
-        elif operation == "reset_history":
-            channels.reset_history(name)
-            model[name] = []
-            assert not epochs[name] or channels.position(name).epoch != epochs[name]
+        elif operation == "remove_history":
+            channels.remove_history(name)
+            model[name] = [None] * len(model[name])
+            assert channels.position(name).epoch == epochs[name]
         else:
             channels.set_position(name, len(data), number)
             model[name] = [None] * len(data)

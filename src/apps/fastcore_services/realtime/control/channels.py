@@ -38,7 +38,7 @@ class ChannelDetails(Channel, kw_only=True):
     """The channel's options that differ from the defaults."""
     offset: int
     epoch: str
-    """The ID of the channel's history, which changes when the history is reset. Empty if history is disabled."""
+    """The ID of the channel's history, which changes when its offsets start again. Empty if history is disabled."""
     publications: Annotated[
         list[Any], msgspec.Meta(description=f"The latest {PUBLICATIONS_MAX} publications, newest first")
     ]

@@ -16,7 +16,7 @@ USE_DELTA = b',"use_delta":true'
 class Position(NamedTuple):
     """A position in a channel's history.
 
-    `offset` is a publication's sequence number. `epoch` identifies the history and changes whenever it is reset, so
+    `offset` is a publication's sequence number. `epoch` identifies the history and changes whenever it is lost, so
     offsets from different epochs cannot be compared.
     """
 

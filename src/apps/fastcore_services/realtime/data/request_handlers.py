@@ -135,7 +135,7 @@ def read_history(
 ) -> bytes:
     """Return up to `limit` publications from a channel's history as JSON. A negative `limit` means all.
 
-    Raises CommandError if the history has been reset since the position `since` was issued, or if the publications
+    Raises CommandError if the epoch has changed since the position `since` was issued, or if the publications
     exceed `budget`.
     """
     if not 0 <= limit <= options.history_size:

@@ -153,7 +153,7 @@ class Broker(Protocol):
         """
 
     def remove_history(self, channel: str) -> None:
-        """Delete the channel's history and change its epoch, which invalidates the offsets that clients have."""
+        """Delete the channel's stored publications. Its epoch and offset continue, so subscribers notice nothing."""
 
 
 ScheduleChange = tuple[bytes, int, int | None]

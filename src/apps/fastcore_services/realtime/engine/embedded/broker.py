@@ -197,4 +197,4 @@ class EmbeddedBroker:
         return found, position
 
     def remove_history(self, channel: str) -> None:
-        self._channels.reset_history(channel)
+        self._channels.remove_history(channel)

@@ -258,7 +258,9 @@ class RedisBroker:
                 previous = reached
                 page, current, reached = read_page(previous + step, last, limit - len(found))
                 if not page and step < 0 and current.epoch == position.epoch:
-                    break  # The oldest publication has been read.
+                    newest, _, _ = read_page(position.offset, position.offset, 1)
+                    if newest:  # The history still exists, so its oldest publication has been read.
+                        break
                 # Offsets are consecutive, so a page without a gap ends `len(page)` steps after the previous one.
                 if not page or current.epoch != position.epoch or reached != previous + step * len(page):
                     raise EngineError("the channel's history was removed while it was being read")
@@ -266,5 +268,4 @@ class RedisBroker:
         return found, position
 
     def remove_history(self, channel: str) -> None:
-        self._topics.execute(channel, "DEL", self._topics.key(channel, ":meta"), self._topics.key(channel, ":history"))
-        self._topics.execute(channel, *self._topics.read(channel, 0, "XRANGE", "-", "+", 0, start_epoch=True))
+        self._topics.execute(channel, "DEL", self._topics.key(channel, ":history"))
