@@ -12,6 +12,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.issuers import Issuer
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, jwk, pem, private, rsa_key, token
 from tests.support.waiting import SECONDS, eventually
@@ -123,6 +124,27 @@ def test_clock_skew_within_leeway_is_tolerated(server: RealtimeProcess) -> None:
         assert client.connect_result["ttl"] == 1
         refreshed = client.command("refresh", token=token("HS256", **claims(**early)).decode())["refresh"]
         assert 60 - SECONDS / 2 <= refreshed["ttl"] <= 60
+
+
+@pytest.mark.parametrize("expiry", [9_999_999_999, 1_800_000_000_000], ids=["distant", "milliseconds"])
+def test_ttl_is_at_most_a_year(tmp_path: Path, expiry: int) -> None:
+    """centrifuge-java reads a `ttl` of 2^31 or more as negative, and would refresh its token without a pause."""
+    server = RealtimeProcess(tmp_path, TOKENS, workers=1, environment=ENVIRONMENT)
+    connection_token = signed(sub="ann", exp=expiry)
+    subscription = {"channel": "$a", "token": signed(sub="ann", channel="$a", exp=expiry)}
+    try:
+        with server.connect(token=connection_token) as client:
+            server.api("refresh", user="ann", expire_at=expiry)
+            results = [
+                client.connect_result,
+                client.push()["refresh"],
+                client.command("refresh", token=connection_token)["refresh"],
+                client.command("subscribe", **subscription)["subscribe"],
+                client.command("sub_refresh", **subscription)["sub_refresh"],
+            ]
+    finally:
+        server.stop()
+    assert [result["ttl"] for result in results] == [365 * 24 * 3600] * 5
 
 
 def test_refresh_with_another_users_token_closes_connection(server: RealtimeProcess) -> None:

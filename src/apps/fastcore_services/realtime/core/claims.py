@@ -21,7 +21,8 @@ OVERRIDES = ("presence", "join_leave", "force_recovery", "force_positioning", "f
 UNSUPPORTED = frozenset({"server_tags_filter", "caps", "allow", "labels", "cache_recover"})
 Fields = Mapping[str, Any]
 
-TTL_MAX = (1 << 32) - 1  # The largest value of the Protobuf field `ttl`.
+# A year, as in Centrifugo. centrifuge-java reads a `ttl` of 2^31 or more as negative, and then refreshes in a loop.
+TTL_MAX = 365 * 24 * 3600
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -116,7 +117,7 @@ def check_not_expired(fields: Fields, now: float) -> None:
 
 
 def seconds_left(expires: int) -> int:
-    """Return the seconds until the Unix time `expires`, at least 1. Return 0 if `expires` is 0, which means never."""
+    """Return the seconds until the Unix time `expires`, from 1 to TTL_MAX, or 0 if it is 0, which means never."""
     return min(max(1, expires - int(time.time())), TTL_MAX) if expires else 0
 
 
