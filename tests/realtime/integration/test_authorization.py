@@ -223,12 +223,20 @@ class TestWebhooks:
         with editor(server) as ws:
             assert editor_outcome(ws) == 4503
 
-    @pytest.mark.parametrize(("result", "code"), [({}, 3501), ({"user": None}, 3501), ({"user": ""}, 3501)], ids=str)
+    @pytest.mark.parametrize(("result", "code"), [({}, 3501), ({"user": None}, 3501), ({"id": "ann"}, 3501)], ids=str)
     def test_connect_webhook_result_without_user_is_rejected(
         self, server: RealtimeProcess, webhooks: WebhookBackend, result: Any, code: int
     ) -> None:
         webhooks.responses["/connect"] = {"result": result}
         assert connect_outcome(server) == code
+
+    def test_connect_webhook_admits_a_guest_with_an_empty_user(
+        self, server: RealtimeProcess, webhooks: WebhookBackend
+    ) -> None:
+        webhooks.responses["/connect"] = {"result": {"user": ""}}
+        with server.connect() as guest:
+            assert "subs" not in guest.connect_result  # It has no personal channel.
+            assert outcome(guest, "subscribe", channel="hidden:x") == 103
 
     @pytest.mark.parametrize("expire_at", [1, 0.5, -1])
     def test_webhook_result_with_past_expire_at_is_rejected(

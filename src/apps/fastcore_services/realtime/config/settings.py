@@ -230,7 +230,7 @@ class Realtime(ProcessSettings):
     subscription_tokens: Tokens | None = None
     """Keys and rules for verifying subscription tokens. Defaults to `tokens`."""
     anonymous: bool = False
-    """Let clients connect without a token, as anonymous users."""
+    """Let clients connect without a token, as anonymous users. The connect webhook can admit guests without this."""
     origins: Annotated[tuple[Annotated[str, AfterValidator(check_pattern)], ...], Listed] = ()
     """Origins from which browsers may connect besides the server's own host, as in https://chat.example. `*` stands for
     any text, as in `https://*.example.com` or `http://localhost:*`, and by itself allows all origins.

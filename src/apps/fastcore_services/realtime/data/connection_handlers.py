@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from fastcore import __version__
 from fastcore._internal.jwt import CredentialError
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.claims import Grant, Identity, identity, seconds_left, webhook_identity
+from fastcore_services.realtime.core.claims import Fields, Grant, Identity, identity, seconds_left, webhook_identity
 from fastcore_services.realtime.core.codes import CommandError, DisconnectError
 from fastcore_services.realtime.core.messages import (
     UNSET,
@@ -100,16 +100,25 @@ def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
     node = session.node
     if request.token:
         return _verify_token(session, request.token)
-    principal = Identity()
-    if node.settings.webhooks.connect is not None:
-        fields = {"name": request.name, "version": request.version, "channels": list(request.subs)}
-        if node.webhooks.setup.is_congested:
-            session.client.resume()  # Keep reading the socket, to notice if the client leaves while it waits.
-        principal = node.webhooks.call("connect", session, webhook_identity, request, session.received_at, **fields)
-    if not principal.user and not node.settings.anonymous:
-        cause = "the client sent no token" if node.settings.webhooks.connect is None else "the webhook named no user"
+    if node.settings.webhooks.connect is None:
+        _require_anonymous_access(session, "the client sent no token")
+        return Identity()
+
+    def parse(result: Fields) -> Identity:
+        # An empty `user` admits a guest on purpose, whereas a missing one may be a mistake in the backend.
+        if result.get("user") is None:
+            _require_anonymous_access(session, "the webhook's result has no `user`")
+        return webhook_identity(result)
+
+    fields = {"name": request.name, "version": request.version, "channels": list(request.subs)}
+    if node.webhooks.setup.is_congested:
+        session.client.resume()  # Keep reading the socket, to notice if the client leaves while it waits.
+    return node.webhooks.call("connect", session, parse, request, session.received_at, **fields)
+
+
+def _require_anonymous_access(session: "Session", cause: str) -> None:
+    if not session.node.settings.anonymous:
         raise DisconnectError(codes.BAD_COMMAND, f"{cause}, and the anonymous setting is false")
-    return principal
 
 
 def _verify_token(session: "Session", token: str) -> Identity:
