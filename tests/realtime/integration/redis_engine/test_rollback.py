@@ -11,8 +11,10 @@ import pytest
 
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
+from tests.realtime.support import backbones
 from tests.realtime.support.process import OPEN, RealtimeProcess
-from tests.support.contracts.realtime_engine import publish_with_retry, texts
+from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
+from tests.support.contracts.realtime_engine import closed_with, publish_with_retry, texts
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
@@ -92,6 +94,24 @@ def test_history_recovery_fails_after_redis_loses_recent_writes(
         result = recover(server, channel, position)
         assert not result.get("recovered") and result["epoch"] != position["epoch"]
     assert texts(recover(server, busy, first)["publications"]) == ["second"]
+
+
+@pytest.mark.full
+def test_planned_switchover_interrupts_only_the_subscribers_that_track_their_position(tmp_path: Path) -> None:
+    """The new primary cannot know that the old one has acknowledged nothing more, so the epoch must end."""
+    with backbones.start("sentinel", tmp_path) as backbone, contextlib.ExitStack() as stack:
+        server = RealtimeProcess(tmp_path, TOKENS + OPEN + backbone.yaml, workers=1, environment=ENVIRONMENT)
+        stack.callback(server.stop)
+        assigned = {"news": {"override": {"force_recovery": {"value": True}}}}
+        server_side = stack.enter_context(server.connect(token=signed(sub="ann", subs=assigned)))
+        plain, recovering = (stack.enter_context(server.connect()) for _ in range(2))
+        plain.subscribe("news")
+        recovering.subscribe("news", recoverable=True)
+        backbone.switch_over()
+        assert closed_with(server_side) == 3010
+        assert recovering.push()["unsubscribe"]["code"] == 2500
+        publish_with_retry(server, "news", "after")
+        assert plain.push()["pub"]["data"] == "after"
 
 
 @pytest.mark.full
