@@ -39,6 +39,10 @@ SERVICES := gateway tasks realtime kv toolkit common cli deploy
 $(if $(filter-out $(SERVICES),$(SERVICE))$(word 2,$(SERVICE)),$(error SERVICE must be one of: $(SERVICES)))
 TEST_ROOTS = tests/$(or $(SERVICE),*)
 CHAOS_TESTS = $(wildcard $(TEST_ROOTS)/chaos)
+PEER_TESTS = $(wildcard $(TEST_ROOTS)/peers)
+# The programs with which each SERVICE is compared.
+PEERS_realtime := build/centrifugo-6.9.1/centrifugo
+PEERS = $(foreach service,$(or $(SERVICE),$(SERVICES)),$(PEERS_$(service)))
 # The directories of cext that belong to each SERVICE.
 C_DIRS_gateway := proxy http h2
 C_DIRS_realtime := fanout
@@ -56,7 +60,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-refusals test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-peers test-refusals test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -105,6 +109,14 @@ test-full: lint $(VENV)/.installed-test-full check-c $(if $(SERVICE),,docs) ## e
 chaos: dev ## run the fault tests, and print the operations that were acknowledged, lost and duplicated
 	@tools/system-packages test
 	$(if $(CHAOS_TESTS),$(PY) -m pytest --verbosity=1 $(CHAOS_TESTS),@echo 'tests/$(SERVICE) has no fault tests')
+
+test-peers: dev $(PEERS) ## send the same input to our services and to their peers, and compare the results (needs Go)
+	@tools/system-packages test
+	$(if $(PEER_TESTS),$(PYTEST_PARALLEL) $(PEER_TESTS),@echo 'tests/$(SERVICE) has no comparisons with a peer')
+
+build/centrifugo-%/centrifugo:
+	@command -v go >/dev/null || { echo 'Building Centrifugo requires Go on PATH; see https://go.dev/doc/install' >&2; exit 1; }
+	GOBIN=$(CURDIR)/$(@D) go install github.com/centrifugal/centrifugo/v6@v$*
 
 test-refusals: dev ## disable one access check at a time in a copy of the code, and fail if no test notices (CHECKS=kv: selects some)
 	@tools/system-packages test

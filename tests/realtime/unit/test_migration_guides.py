@@ -4,6 +4,7 @@ import json
 import re
 
 from fastcore_services.realtime.config.settings import Realtime
+from tests.realtime.support.centrifugo_differences import DIFFERENCES
 from tests.support.processes import ROOT
 
 DOCS = ROOT / "docs/realtime"
@@ -31,6 +32,12 @@ def test_centrifugo_tables_name_only_existing_settings() -> None:
     assert len(paths) > 50
     roots = ("Realtime", "ChannelOptions", "Webhook")
     assert [path for path in paths if not any(exists(root, path) for root in roots)] == []
+
+
+def test_centrifugo_guide_lists_each_difference_that_the_comparison_accepts() -> None:
+    guide = " ".join((DOCS / "migrate-centrifugo.md").read_text().split())
+    phrases = {difference.phrase for differences in DIFFERENCES.values() for difference in differences}
+    assert [phrase for phrase in phrases if phrase not in guide] == []
 
 
 def test_centrifugo_example_is_valid_json() -> None:
