@@ -9,16 +9,20 @@ import threading
 import time
 import weakref
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from fastcore_client._internal.forks import after_fork
 from fastcore_client.realtime.errors import RealtimeError
 from fastcore_client.realtime.outbox import Batch, Outbox
-from fastcore_client.realtime.server_api import ServerApi
+
+if TYPE_CHECKING:
+    from fastcore_client.realtime.server_api import ServerApi
 
 log = logging.getLogger("fastcore.realtime.client")
 
+BYTES_MAX = 4 << 20  # The default limit of one stream, which applies until the server has replied with its own.
 BATCH_SECONDS = 0.04  # The events of this much time share a request. The first event after a pause does not wait.
 REQUEST_BYTES = 1 << 20  # A request ends with the batch that makes it larger.
 HEARTBEAT_SECONDS = 5.0
@@ -36,10 +40,9 @@ FAULTS = ("SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT")
 class Sender:
     """Sends batches to one server, one request at a time. A failed request is repeated, which adds nothing twice."""
 
-    def __init__(self, api: ServerApi):
+    def __init__(self, api: "ServerApi"):
         self.api = api
-        self.bytes_max = 4 << 20
-        """The server's limit for one stream. Until it has replied, this is its default."""
+        self.bytes_max = BYTES_MAX
         self.is_retired = False
         """Whether this sender belongs to the parent process, or to an earlier configuration."""
         # Unlike a lock, this queue is safe if a time limit raises an exception in the middle of `wake`.
@@ -164,7 +167,7 @@ _sender: Sender | None = None
 _mutex = threading.Lock()
 
 
-def sender_for(api: ServerApi) -> Sender:
+def sender_for(api: "ServerApi") -> Sender:
     """Return this process's sender, and start it if necessary."""
     global _sender
     with _mutex:

@@ -5,17 +5,14 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Self
 
-import msgspec
-
 from fastcore_client._shared.stream_grants import check_name
 from fastcore_client.realtime import settings
+from fastcore_client.realtime.encoding import to_json
 from fastcore_client.realtime.outbox import Outbox, Outcome
 from fastcore_client.realtime.sender import Sender, sender_for
 
 RESERVED_EVENTS = ("end", "reset", "gone")
 EVENT_NAME_MAX = 100
-
-_encode = msgspec.json.Encoder().encode
 
 
 def encode_event(data: Any, event: str | None = None) -> bytes:
@@ -25,10 +22,9 @@ def encode_event(data: Any, event: str | None = None) -> bytes:
             f"an event's name must be printable, have at most {EVENT_NAME_MAX} characters, and not be one of "
             f"{', '.join(RESERVED_EVENTS)}; it is {event!r}"
         )
-    # msgspec refuses subclasses of str, such as Django's SafeString.
-    text = str.__str__(data) if isinstance(data, str) else _encode(data).decode()
+    text = data if isinstance(data, str) else to_json(data).decode()
     try:
-        return _encode({"event": event, "data": text} if event else text)
+        return to_json({"event": event, "data": text} if event else text)
     except UnicodeEncodeError:  # A model's token can be half of a surrogate pair.
         return encode_event(text.encode(errors="replace").decode(), event)
 

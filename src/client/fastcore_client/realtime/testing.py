@@ -1,12 +1,13 @@
 """A test double of the real-time server."""
 
 import os
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self
 
 import msgspec
 
 from fastcore_client._internal import django_commits
-from fastcore_client.realtime import settings
+from fastcore_client.realtime import sender, settings
 from fastcore_client.realtime.server_api import ServerApi
 from fastcore_client.realtime.webhooks import SECRET_HEADER
 
@@ -17,6 +18,21 @@ class Publication(NamedTuple):
     channel: str
     data: Any
     event: str | None = None
+
+
+@dataclass
+class WrittenStream:
+    """What a reader of one stream would have received since its last reset."""
+
+    events: list[tuple[str, str]] = field(default_factory=list)
+    """The name and the data of each event. The default name is "message"."""
+    outcome: str | None = None
+    """None until the stream has ended."""
+
+    @property
+    def text(self) -> str:
+        """The data of the events without a name."""
+        return "".join(data for name, data in self.events if name == "message")
 
 
 class FakeServer(ServerApi):
@@ -34,6 +50,7 @@ class FakeServer(ServerApi):
         self.results: dict[str, dict[str, Any] | Exception] = {}
         """What a method returns or raises. The default is an empty result."""
         self._used_keys: set[tuple[str, str]] = set()
+        self._streams: dict[str, WrittenStream] = {}
 
     def __enter__(self) -> Self:
         settings.fakes.append(self)
@@ -44,8 +61,15 @@ class FakeServer(ServerApi):
         django_commits.stop_observing(self)
         settings.fakes.remove(self)
 
+    def stream(self, name: object) -> WrittenStream:
+        """Return what has been written so far to the stream with this job ID or name."""
+        sender.flush()
+        return self._streams.get(str(name), WrittenStream())
+
     def call(self, method: str, request: bytes) -> dict[str, Any]:
         fields = msgspec.json.decode(request)
+        if method == "stream_write":  # A thread sends these at any time, so they are not among the `calls`.
+            return {"receipts": [self._write(batch) for batch in fields["batches"]], "max_bytes": sender.BYTES_MAX}
         self.calls.append((method, fields))
         result = self.results.get(method, {})
         if isinstance(result, Exception):
@@ -56,6 +80,19 @@ class FakeServer(ServerApi):
             for channel in fields["channels"]:
                 self._publish(channel, fields)
         return result
+
+    def _write(self, batch: dict[str, Any]) -> dict[str, int]:
+        start: int = batch.get("start", 0)
+        stream = self._streams.get(batch["name"])
+        if stream is None or (not start and ("attempt" in batch or stream.outcome)):
+            stream = WrittenStream()
+            self._streams[batch["name"]] = stream
+        for event in batch["events"]:
+            stream.events.append(
+                ("message", event) if isinstance(event, str) else (event["event"], event.get("data", ""))
+            )
+        stream.outcome = batch.get("outcome")
+        return {"next": start + len(batch["events"])}
 
     def _publish(self, channel: str, fields: dict[str, Any]) -> None:
         key = fields.get("idempotency_key", "")

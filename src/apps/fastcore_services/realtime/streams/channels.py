@@ -8,6 +8,7 @@ import msgspec
 from fastcore_services.common.runtime.time_slice import paced
 from fastcore_services.realtime.core import server_sent_events as sse
 from fastcore_services.realtime.core.publications import Position
+from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.core.stream_log import GONE_EVENT
 from fastcore_services.realtime.data.node import Connection, Node
 from fastcore_services.realtime.engine.base import EngineError
@@ -76,7 +77,7 @@ class ChannelReaders:
         client = reader.client
         recovered_since = since if options.history_size else None
         try:
-            cursor = self._node.engine.broker.subscribe(client, channel, options, recovered_since, options.history_size)
+            cursor = self._node.engine.broker.subscribe(client, channel, options, recovered_since, ReadBudget())
         except (EngineError, ConnectionError):
             client.close()
             return
