@@ -353,7 +353,7 @@ def test_channel_listener_receives_messages_published_by_another_process(fanout:
 
 
 def test_invalid_arguments_and_use_after_close_raise(fanout: Fanout) -> None:
-    for times in ({"ping": -1}, {"pong": 0}, {"write": float("nan")}):
+    for times in ({"ping": -1}, {"pong": -1}, {"write": float("nan")}):
         with pytest.raises(ValueError, match="seconds"):
             ConnectionOptions(**times)
     with pytest.raises(ValueError, match="queue limit must be"):

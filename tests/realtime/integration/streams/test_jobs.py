@@ -1,5 +1,6 @@
 """A job's stream follows the job, from a real worker to a reader."""
 
+import contextlib
 import json
 import os
 import signal
@@ -11,12 +12,18 @@ import pytest
 from fastcore_client.client import Client
 from tests.realtime.support.event_reader import COMPLETE, Event
 from tests.realtime.support.stream_system import StreamSystem, tokens
+from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
 
 
-@pytest.fixture(scope="module")
-def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StreamSystem]:
-    with StreamSystem(tmp_path_factory.mktemp("system"), broker_settings="limits: {crashes: 2}") as system:
+@pytest.fixture(scope="module", params=["embedded", pytest.param("postgres", marks=pytest.mark.full)])
+def system(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[StreamSystem]:
+    with contextlib.ExitStack() as stack:
+        settings = "limits: {crashes: 2}\n"
+        if request.param == "postgres":
+            postgres = stack.enter_context(contextlib.closing(PostgresServer()))
+            settings += f"store: postgresql://tester@127.0.0.1:{postgres.port}/postgres"
+        system = stack.enter_context(StreamSystem(tmp_path_factory.mktemp("system"), broker_settings=settings))
         system.start_worker()
         yield system
 

@@ -32,7 +32,7 @@ def site(system: StreamSystem) -> int:
 
 @pytest.fixture(scope="module")
 def gateway(system: StreamSystem, site: int) -> Gateway:
-    return system.start_gateway(site, "cache: {ttl: 1m}, compress: true")
+    return system.start_gateway(site, "cache: {default_ttl: 1m}, compress: true")
 
 
 @pytest.fixture(scope="module")

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import threading
+import time
 from pathlib import Path
 
 from fastcore_client import App, Fixed, current
@@ -24,18 +25,15 @@ def is_first(what: str) -> bool:
     return not has_done
 
 
-def write_tokens(first: int, end: int) -> None:
-    for number in range(first, end):
-        current().stream.write(f"{number} ")
-
-
 @app.task(track=True)
-def answer(count: int, gates: list[int]) -> int:
+def answer(count: int, gates: list[int], seconds_per_token: float = 0) -> int:
     """Write `count` tokens, and wait before each one whose number is in `gates`."""
-    for first, end in zip([0, *gates], [*gates, count], strict=True):
-        write_tokens(first, end)
-        if end in gates:
-            pass_gate(str(end))
+    for number in range(count):
+        if number in gates:
+            pass_gate(str(number))
+        current().stream.write(f"{number} ")
+        if seconds_per_token:
+            time.sleep(seconds_per_token)  # This stands for the model's work.
     return count
 
 

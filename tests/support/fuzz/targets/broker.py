@@ -185,7 +185,9 @@ class Broker(Target):
         failed = command("REPORT", failed=[error | {"retry_in": 0, "crash": True, "shared": False, "final": False}])
         for report in (done, failed, command("REPORT", released=[{"jid": "a", "delay": 1}])):
             yield (
-                steps("w", push, fetch) + steps("c", "TRACK WAIT a") + steps("w", report, 'TRACK MANY ["a"]'),
+                steps("w", push, fetch)
+                + steps("c", "TRACK WAIT a")
+                + steps("w", report, 'TRACK MANY ["a"]', 'TRACK STATES ["a"]'),
                 b"state",
             )
         progress = command("TRACK SET", jid="a", percent=5, desc="d", reserve_until=FUTURE)

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from pycrdt import Array, Doc, Map, Text, create_update_message
 
+from fastcore_client._shared import stream_grants
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
 from tests.support.fuzz.encodings import JSON, UPGRADE, encode_http1, encode_websocket, request, response, sign_tokens
@@ -29,7 +30,8 @@ audit_log: "off"
 tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}
 origins: ["https://*.a.test"]
 compress: 64
-memory: {{ring: 1MB, history: 8MB}}
+memory: {{ring: 1MB, history: 8MB, streams: 2MB}}
+streams: {{max_bytes: 128KB, keep: 2s}}
 collab: {{directory: documents, anonymous: write, clients: write, compact_after: 10, limits: {{document: 64KB}}}}
 channels: {{{ALLOWED}, presence: true, join_leave: true, history_size: 5, history_ttl: 1m, allow_recovery: true,
   allowed_delta_types: [fossil], allow_tags_filter: true, allow_user_limited_channels: true}}
@@ -51,6 +53,12 @@ def command(name: str, /, **fields: Any) -> str:
 
 def api(name: str, /, **fields: Any) -> bytes:
     return steps("c", request(f"/api/{name}", f"X-API-Key: {SECRET}", body=compact(fields)))
+
+
+def read_events(kind: stream_grants.Kind, name: str, *fields: str) -> str:
+    """Return the request of a reader of server-sent events, as a proxy sends it."""
+    grant = stream_grants.Grant(kind, name, expires_at=9999999999)
+    return request(stream_grants.sign(grant, SECRET.encode()), *fields)
 
 
 def protobuf(number: int, content: str = "") -> str:
@@ -180,6 +188,7 @@ class Realtime(Target):
         yield subscribed + steps("p", *(BINARY + each for each in binary)), b"\xffpb"
         yield from self._http_seeds(subscribe[1:], tagged)
         yield from self._api_seeds(subscribed)
+        yield from self._event_seeds(tagged)
         update = b"\x82" + create_update_message(yjs_update())
         awareness = BINARY + '\1\x0b\1\1\1\7{"a":1}'
         yield (
@@ -226,6 +235,23 @@ class Realtime(Target):
         )
         handshake = request("/connection/websocket?cf_ws_frame_ping_pong=true", *UPGRADE, DEFLATE, origin)
         yield steps("c", handshake, "\x89\x81abcde"), b"\x8a\1\4"
+
+    def _event_seeds(self, publication: bytes) -> Iterator[Seed]:
+        events = ["one\r\ntwo", {"event": "named", "data": "$FILL"}, "streamed"]
+        appended = api("stream_write", batches=[{"name": "s", "writer": "w", "events": events, "outcome": "success"}])
+        again = api("stream_write", batches=[{"name": "s", "events": events, "outcome": "failed"}])
+        yield steps("C", read_events("named", "s")) + appended + again + steps("C"), b"streamed"
+        owned = api("stream_write", batches=[{"name": "j", "job": "j", "attempt": 2, "events": events}])
+        resumed = read_events("job", "j", "Last-Event-ID: 0123abcd-9", "Origin: https://b.a.test")
+        yield owned + steps("C", resumed) + owned + steps("C"), b"event: reset"
+        yield steps("c", read_events("job", "j", "Last-Event-ID: end")), b" 204 "
+        yield steps("C", read_events("channel", "a")) + publication + steps("C"), b"data: tagged"
+        yield steps("c", read_events("channel", "a", "Last-Event-ID: 0123abcd-1")) + publication, b"event: gone"
+        flood = (
+            steps("W", command("connect"))
+            + steps("W", command("publish", channel="a", data="$FILL" * 3), action=REPEAT) * 4
+        )
+        yield steps("c", read_events("channel", "a"), action=STALL) + flood + steps("c"), b"data: xxxx"
 
     def _api_seeds(self, subscribed: bytes) -> Iterator[Seed]:
         for call in (
