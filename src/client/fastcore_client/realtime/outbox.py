@@ -13,6 +13,7 @@ Outcome = Literal["success", "failed", "cancelled"]
 GONE_EVENT = b'{"event":"gone"}'
 """Tells readers that events are missing here."""
 BATCH_EVENTS_MAX = 2000
+BATCH_BYTES_MAX = 256 << 10  # Only a single event may be larger.
 SEPARATOR = b"\n"  # Encoded events contain no line breaks.
 
 
@@ -77,8 +78,10 @@ class Outbox:
     def next_batch(self) -> Batch:
         outcome = self.outcome  # It is read first, because no event is added after it has been set.
         events = self._unsent[:BATCH_EVENTS_MAX]
+        while len(events) > 1 and sum(map(len, events)) > BATCH_BYTES_MAX:
+            del events[len(events) // 2 :]
         self._batch_length = len(events)
-        if len(events) == BATCH_EVENTS_MAX:
+        if len(events) < len(self._unsent):
             outcome = None
         array = msgspec.Raw(b"[%b]" % b",".join(events))
         return Batch(self.name, array, self.job, self.attempt, self._writer, self._acknowledged_count, outcome)

@@ -24,7 +24,7 @@ log = logging.getLogger("fastcore.realtime.client")
 
 BYTES_MAX = 4 << 20  # The default limit of one stream, which applies until the server has replied with its own.
 BATCH_SECONDS = 0.04  # The events of this much time share a request. The first event after a pause does not wait.
-REQUEST_BYTES = 1 << 20  # A request ends with the batch that makes it larger.
+REQUEST_BYTES = 512 << 10  # A request ends with the batch that makes it larger. nginx accepts 1 MB by default.
 HEARTBEAT_SECONDS = 5.0
 """An owner with nothing to send sends an empty batch. That keeps its stream, and shows whether the server has it."""
 RETRY_SECONDS = (0.1, 1.0)  # The first and the longest pause after a failure.
@@ -33,6 +33,7 @@ FLUSH_FAILURES = 2  # A flush outlasts the failure of one node, but does not wai
 # While the server is away, the streams that nobody writes to any more are given up beyond this age or total size.
 BACKLOG_SECONDS = 300.0
 BACKLOG_BYTES = 64 << 20
+BATCH_OVERHEAD = 100
 OUTBOX_OVERHEAD = 1000
 FAULTS = ("SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT")
 
@@ -147,7 +148,7 @@ class Sender:
             outbox.is_queued = False  # An event that misses this batch thus wakes the sender again.
             batch = outbox.next_batch()
             batches[outbox] = batch
-            size += len(batch.events) + len(batch.name)
+            size += len(batch.events) + len(batch.name) + len(batch.job) + BATCH_OVERHEAD
             if size > REQUEST_BYTES:
                 break
         return batches

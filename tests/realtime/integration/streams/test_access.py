@@ -55,6 +55,8 @@ def test_named_stream_is_not_the_job_of_the_same_name(server: RealtimeProcess) -
     server.api("stream_write", batches=[{"name": "private", "events": ["public"], "outcome": "success"}])
     with EventReader(server.port, signed_path("named", "private")) as reader:
         assert (reader.read_to_end(), reader.text) == (COMPLETE, "public")
+    with EventReader(server.port, signed_path("job", "private")) as reader:
+        assert (reader.read_to_end(), reader.text) == (COMPLETE, "secret")
 
 
 @pytest.mark.parametrize("channel", ["\x00stream job:private", "job:private"])

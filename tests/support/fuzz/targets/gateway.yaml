@@ -63,6 +63,7 @@ routes:
   - {path: /retry, upstream: retry, retry_any_method: true}
   - {path: /fragile, upstream: fragile, ignore_client_abort: true}
   - {path: /down, upstream: down}
+  - {path: /events, internal: true, upstream: down}
   - {path: /mirror, upstream: http1, mirror: {upstream: side}}
   - {path: /split, split: {by: "cookie:session", shares: [{upstream: http1}, {upstream: retry}]}}
   - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s, session_cookies: s*}}

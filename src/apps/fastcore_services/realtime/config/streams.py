@@ -26,7 +26,7 @@ BrokerUrls = Annotated[SecretStr, AfterValidator(_check_brokers)]
 class Streams(Section):
     keep: Annotated[Duration, Field(ge=1000, le=30 * 24 * 3_600_000)] = 3_600_000
     """How long a stream can be read after its end, or after its writer has gone."""
-    max_bytes: Annotated[Size, Field(ge=1024, le=64 << 20)] = 4 << 20
+    max_bytes: Annotated[Size, Field(ge=1024, le=32 << 20)] = 4 << 20
     """Maximum size of one stream. An event takes its text and 8 bytes. Further events are dropped, and readers get a
     `gone` event."""
 
