@@ -9,14 +9,14 @@ import gevent
 from fastcore_services.common.runtime.time_slice import paced
 from fastcore_services.realtime.core import server_sent_events as sse
 from fastcore_services.realtime.core.publications import Position
-from fastcore_services.realtime.core.server_sent_events import TERMINATOR, Outcome
-from fastcore_services.realtime.core.stream_log import GONE_EVENT, PAGE_BYTES, State, decode_record
+from fastcore_services.realtime.core.server_sent_events import Outcome
+from fastcore_services.realtime.core.stream_log import GONE_EVENT, State, decode_record
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.streams import StreamStore
 from fastcore_services.realtime.streams.reader import CONGESTION_SECONDS, Reader
+from fastcore_services.realtime.streams.stored_events import read_events
 from fastcore_services.realtime.streams.updates import Update, decode_update
 
-READ_PAGES = 32
 RETRY_SECONDS = 0.5
 INLINE_READERS_MAX = 256  # More readers of one stream are served by a greenlet, which can yield to other clients.
 RESET_EVENT = sse.format_event("", "reset")
@@ -160,7 +160,7 @@ class Follower:
     def _send_stored(self, position: Position | None, readers: list[StreamReader]) -> None:
         """Send the next stored events to readers that are at `position`."""
         update_count = self._update_count
-        state, events = self._read(position)
+        state, events = read_events(self._store, self.key, position, self.state_in)
         text = b""
         if state is not None:
             if position is None:
@@ -181,29 +181,3 @@ class Follower:
                     reader.end(state.outcome, state.is_complete)
             # An update that has arrived since the read has passed this reader by.
             reader.is_behind = not has_all or update_count != self._update_count
-
-    def _read(self, position: Position | None) -> tuple[State | None, bytes | None]:
-        """Return the stream's state, and some whole events after `position`, or None if that is not in the stream."""
-        offset = 0 if position is None else position.offset
-        # The bytes before the offset show whether an event ends there.
-        first_page = max(0, offset - len(TERMINATOR)) // PAGE_BYTES
-        begin = offset - first_page * PAGE_BYTES
-        count = READ_PAGES
-        while True:
-            record, stored = self._store.read(self.key, first_page, count)
-            state = self.state_in(record)
-            if state is None:
-                return None, None
-            if (position is not None and position.epoch != state.epoch) or offset > state.length:
-                return state, None
-            reaches_tail = first_page * PAGE_BYTES + len(stored) + len(state.tail) == state.length
-            if reaches_tail:
-                stored += state.tail
-            elif len(stored) < count * PAGE_BYTES:
-                raise EngineError(f"a page of the stream {self.key!r} is missing")
-            if offset and not stored.endswith(TERMINATOR, 0, begin):
-                return state, None
-            events, terminator, _ = stored[begin:].rpartition(TERMINATOR)
-            if terminator or reaches_tail:
-                return state, events + terminator
-            count *= 4  # The next event is longer than these pages.
