@@ -125,6 +125,14 @@ bool routing_reject_unmatched(fc_exchange *ex)
     return false;
 }
 
+/* The client must not learn an application's internal paths, so only the well-known one of streams is named. */
+static const char *describe_missing_route(fc_slice path)
+{
+    if (fc_slice_equal(path, SLICE("/_fastcore/stream")))
+        return "streams need the route {exact: /_fastcore/stream, internal: true, upstream: realtime} in the gateway";
+    return "the upstream's X-Accel-Redirect must name a route with internal: true";
+}
+
 bool routing_find_route(fc_exchange *ex)
 {
     if (ex->route)
@@ -134,8 +142,7 @@ bool routing_find_route(fc_exchange *ex)
     fc_router_result result = fc_router_find(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
     bool internal = result == FC_ROUTER_FOUND && ex->table->routes[match->index].internal;
     if (!internal && ex->redirects.kind == REDIRECT_UPSTREAM)
-        return exchange_send_error(ex, PROBLEM_BAD_REDIRECT,
-                                   "the upstream's X-Accel-Redirect must name a route with internal: true", NULL);
+        return exchange_send_error(ex, PROBLEM_BAD_REDIRECT, describe_missing_route(q.path), NULL);
     if (internal && !ex->redirects.count)
         result = FC_ROUTER_NONE;
     if (result != FC_ROUTER_FOUND) {

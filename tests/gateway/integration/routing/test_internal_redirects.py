@@ -159,6 +159,7 @@ def test_client_cannot_reach_an_internal_route(gateway: Gateway, path: str) -> N
     ("uri", "status", "detail"),
     [
         ("/50x.html", 502, "must name a route with internal: true"),
+        ("/_fastcore/stream?grant", 502, "need the route {exact: /_fastcore/stream, internal: true,"),
         ("/private/x/../a.bin", 502, "without dot segments"),
         ("/private/x/%2e%2e/a.bin", 502, "without dot segments"),
         ("@named", 502, "must be a path"),
