@@ -168,8 +168,9 @@ def test_unknown_or_invalid_query_parameter_returns_400(server: RealtimeProcess)
 
 
 def test_every_get_endpoint_in_openapi_document_responds(server: RealtimeProcess, ann: list[Client]) -> None:
+    server.api("stream_write", batches=[{"name": "job", "job": "job", "attempt": 1}])
     ann[0].subscribe("described")
     document = server.get("/openapi.json")
     for path, methods in document["paths"].items():
         if "get" in methods:
-            server.get(path.format(client=ann[0].connect_result["client"], channel="described"))
+            server.get(path.format(client=ann[0].connect_result["client"], channel="described", jid="job"))

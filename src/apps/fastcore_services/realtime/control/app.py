@@ -1,4 +1,4 @@
-"""The control plane's Falcon app: the endpoints common to all services, plus those for connections and channels."""
+"""The control plane's Falcon app: the endpoints common to all services, plus connections, channels and streams."""
 
 from contextlib import suppress
 from typing import Any
@@ -17,6 +17,7 @@ from fastcore_services.realtime.control.channels import ChannelViews
 from fastcore_services.realtime.control.clients import ClientViews
 from fastcore_services.realtime.control.queries import Workers
 from fastcore_services.realtime.control.service_state import ServiceState
+from fastcore_services.realtime.control.streams import StreamViews
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.metrics import CHART_COLUMNS
 
@@ -36,6 +37,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         [
             *ClientViews(workers).endpoints,
             *ChannelViews(workers).endpoints,
+            *StreamViews(workers).endpoints,
             statistics(CHART_COLUMNS, STATISTICS, lambda: service.history),
             *pages.endpoints("realtime"),
         ],

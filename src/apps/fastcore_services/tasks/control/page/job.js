@@ -6,6 +6,7 @@ import { facts, head } from "./elements.js";
 import { OUTCOMES } from "./finished.js";
 import { duration, json, moment, quantity } from "./format.js";
 import { STATES, actions } from "./jobs.js";
+import { followStream } from "./stream.js";
 import { table } from "./table.js";
 
 const STATE_BADGES = {
@@ -19,6 +20,7 @@ const STATE_BADGES = {
   success: ["done", "good"],
   cancelled: ["cancelled", "warn"],
 };
+const CELERY_RETRY_SUFFIX = /~[0-9a-f]{12}$/; // The stream of a Celery task is named after the ID before it.
 const NO_RESULT = "No result is stored. Results are kept only for jobs with the track option, and for workflow steps.";
 
 export async function job({ about }) {
@@ -26,6 +28,7 @@ export async function job({ about }) {
   const [label, kind] = OUTCOMES[job.outcome] || STATE_BADGES[job.state] || [job.state, ""];
   const isStored = job.jobtype !== undefined && !job.outcome && job.state in STATES;
   const { kwargs, ...custom } = job.custom || {};
+  const stream = followStream(about.replace(CELERY_RETRY_SUFFIX, ""), job.state === "leased");
   return () => [
     head(
       job.jobtype || (job.workflow ? (job.workflow === job.jid ? "Workflow" : "Workflow step") : "Job"),
@@ -51,6 +54,7 @@ export async function job({ about }) {
         h("span", { class: "soft" }, job.desc || ""),
       ),
     job.failure && job.outcome !== "success" && failure(job.failure),
+    stream(),
     job.checkpoints && card("Finished steps", steps(job.checkpoints)),
     job.args !== undefined && card("Arguments", code(json(job.args))),
     job.truncated?.args && card("Arguments (truncated)", code(job.truncated.args + "…")),
@@ -76,11 +80,14 @@ const folded = (title, text) => h("details", { class: "card" }, h("summary", {},
 const steps = (checkpoints) =>
   table(
     ["Step", "Finished", "Result"],
-    checkpoints.map(({ name, at, result }) => ({
-      key: name,
-      cells: [h("b", {}, name), moment(at), result === undefined ? "–" : h("code", {}, json(result).slice(0, 200))],
-    })),
+    checkpoints.map(({ name, at, result }) => ({ key: name, cells: [h("b", {}, name), moment(at), stepResult(result)] })),
   );
+
+function stepResult(stored) {
+  // A step that has written to the stream stores its events with its result.
+  const result = stored?.$fastcore === "streamed" ? stored.value?.[0] : stored;
+  return result === undefined ? "–" : h("code", {}, json(result).slice(0, 200));
+}
 
 const hasEntries = (object) => object && Object.keys(object).length > 0;
 
