@@ -14,7 +14,7 @@ from fastcore_services.demo.app import create_app
 from fastcore_services.demo.settings import Settings
 
 
-@pytest.mark.parametrize("page", ["chat", "editor", "analytics"])
+@pytest.mark.parametrize("page", ["chat", "editor", "analytics", "answer"])
 def test_csp_allows_only_pinned_scripts_and_a_fresh_nonce(page: str) -> None:
     client = falcon.testing.TestClient(create_app(Settings(connect="https://live.example")))
     responses = [client.simulate_get(f"/{page}") for _ in range(2)]

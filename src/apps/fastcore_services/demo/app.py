@@ -1,4 +1,4 @@
-"""The demo's Falcon application: test endpoints for the gateway, and three examples of the real-time backend."""
+"""The demo's Falcon application: test endpoints for the gateway, and four examples of the real-time backend."""
 
 import importlib.util
 from typing import Any
@@ -7,7 +7,7 @@ import falcon
 
 from fastcore_client.realtime import RealtimeError
 from fastcore_services.common.control import problems
-from fastcore_services.demo import chat, pages
+from fastcore_services.demo import answers, chat, pages
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.diagnostics import Bytes, Echo, Slow
 from fastcore_services.demo.settings import Settings
@@ -33,6 +33,8 @@ def create_app(settings: Settings) -> "falcon.App[Any, Any]":
     app.add_route("/rooms", chat.Rooms(backend))
     app.add_route("/rooms/{room}/messages", chat.Messages(backend, settings.kv))
     app.add_route("/views", Views(backend, settings))
+    app.add_route("/answers", answers.Answers())
+    app.add_route("/answers/{job_id}/events", answers.Answers(), suffix="events")
     return app
 
 

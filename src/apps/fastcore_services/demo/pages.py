@@ -31,6 +31,7 @@ DEMOS = {
     "chat": Demo("Chat", "Chat rooms with presence and recovery of missed messages. Send /top for a ranking."),
     "editor": Demo("Editor", "A collaborative text editor with live cursors.", True),
     "analytics": Demo("Analytics", "Live traffic statistics for a simulated shop."),
+    "answer": Demo("Answer", "A job streams its answer word by word, through reloads and retries."),
 }
 
 

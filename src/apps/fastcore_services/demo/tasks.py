@@ -1,6 +1,7 @@
 """Example tasks. `fastcore up` runs a worker for them."""
 
 import os
+import re
 import time
 
 from fastcore_client import App, Retry, chord, current
@@ -11,6 +12,15 @@ from fastcore_services.demo.settings import from_environment
 app = App()  # Uses the broker at FASTCORE_TASKS_URL, or the local one.
 
 REGIONS = "north", "east", "south", "west"
+TOKEN_SECONDS = 0.08
+FIRST_PARAGRAPH = (
+    "Attempt {attempt} wrote this paragraph. There is no language model here, but its tokens would travel the same "
+    "way: from a task worker to the real-time server, and through the gateway to this page.\n\n"
+)
+SECOND_PARAGRAPH = (
+    "Attempt {attempt} wrote this one. Each paragraph is a step of the job. If an attempt fails, the page is reset, "
+    "and the text of the finished steps returns at once, although they do not run again."
+)
 
 
 @app.task(name="send_mail", retry=5, timeout=30, track=True)
@@ -31,6 +41,29 @@ def announce_ranking(room: str) -> str:
     payload = {"id": job_id, "user": "worker", "name": "Task worker", "text": text, "at": int(time.time() * 1000)}
     Backend(settings).call("publish", channel=f"chat:{room}", data=payload, idempotency_key=job_id)
     return text
+
+
+@app.task(retry=3, timeout=60, track=True)
+def answer(question: str, fails: bool) -> None:
+    """Demonstrate a stream with two steps. If `fails` is set, the first attempt fails in the middle of the second."""
+    job = current()
+    job.stream.write({"question": question, "attempt": job.attempt}, event="start")
+    job.step("first paragraph", _write_paragraph, FIRST_PARAGRAPH, 0, fails=False)
+    job.step("second paragraph", _write_paragraph, SECOND_PARAGRAPH, 50, fails=fails and job.attempt == 1)
+
+
+def _write_paragraph(template: str, start_percent: int, *, fails: bool) -> str:
+    job = current()
+    tokens = re.findall(r"\S+\s*", template.format(attempt=job.attempt))
+    for index, token in enumerate(tokens):
+        percent = start_percent + 50 * index // len(tokens)
+        if fails and index == len(tokens) // 2:
+            job.stream.write("[The attempt fails here.]")
+            raise Retry(in_=2) from ConnectionError("the model is overloaded")
+        job.progress(percent, "Writing")
+        job.stream.write(token)
+        time.sleep(TOKEN_SECONDS)
+    return f"{len(tokens)} tokens"
 
 
 @app.task(track=True)

@@ -85,7 +85,10 @@ class Banner:
             lines += ["Open in two windows:"]
             lines += [f"  {gateway_url}/chat       chat rooms; send /top to use all four services"]
             lines += [f"  {gateway_url}/editor     collaborative editor"]
-            lines += [f"  {gateway_url}/analytics  live analytics", ""]
+            lines += [f"  {gateway_url}/analytics  live analytics"]
+            if services.tasks:
+                lines += [f"  {gateway_url}/answer     a job streams its answer to the page"]
+            lines += [""]
         if queue_url and console_url:
             page = f"{console_url}/instances/tasks/#/job/mail-1{self._token_parameter('?')}"
             lines += [f"Watch that job fail and be retried at {page}", ""]
