@@ -25,6 +25,7 @@ spec:
             - {name: KV_PASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: KV_PASSWORD}}}
             - {name: REALTIME_API_KEY, valueFrom: {secretKeyRef: {name: fastcore, key: REALTIME_API_KEY}}}
             - {name: REALTIME_TOKEN_SECRET, valueFrom: {secretKeyRef: {name: fastcore, key: REALTIME_TOKEN_SECRET}}}
+            - {name: TASKS_PASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: TASKS_PASSWORD}}}
           ports:
             - {name: http, containerPort: 8000}
             - {name: control, containerPort: 8001}

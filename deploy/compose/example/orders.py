@@ -1,6 +1,7 @@
 """An example application that uses all four services. Replace it with your own.
 
 An order is stored in the key-value store, a job ships it, and the real-time server announces that to subscribers.
+Another job streams an invoice while it writes it.
 There is no login, so any client that reaches the gateway can place and read orders.
 """
 
@@ -14,7 +15,7 @@ import falcon
 import jwt
 import redis
 
-from fastcore_client import App, Exponential, UnavailableError
+from fastcore_client import App, Exponential, UnavailableError, current
 
 DAY = 86_400
 log = logging.getLogger(__name__)
@@ -28,6 +29,12 @@ def ship(number: int) -> None:
     publish("orders", number, key=f"shipped-{number}")
     store.set(f"order:{number}", "shipped", xx=True, keepttl=True)
     log.info("shipped order %d", number)
+
+
+@jobs.task(track=True)
+def write_invoice(number: int) -> None:
+    for line in (f"Invoice {number}", "One fine product", "Thank you"):
+        current().stream.write(line)
 
 
 def publish(channel: str, data: object, key: str) -> None:
@@ -58,6 +65,18 @@ class Order:
         resp.status = falcon.HTTP_204
 
 
+class Invoice:
+    def on_put(self, req: falcon.Request, resp: falcon.Response, number: int) -> None:
+        write_invoice.options(id=f"invoice-{number}").enqueue(number)
+        resp.status = falcon.HTTP_202
+
+    def on_get(self, req: falcon.Request, resp: falcon.Response, number: int) -> None:
+        """Stream the job's lines as server-sent events. A real application checks the user's access first."""
+        from fastcore_client.realtime.falcon import stream_response  # The rest also runs on an older client.
+
+        stream_response(resp, f"invoice-{number}")
+
+
 class Product:
     def on_get(self, req: falcon.Request, resp: falcon.Response, number: int) -> None:
         """Describe a product. The gateway caches the response."""
@@ -84,6 +103,7 @@ def unavailable(req: falcon.Request, resp: falcon.Response, error: Exception, pa
 
 application = falcon.App()
 application.add_route("/orders/{number:int}", Order())
+application.add_route("/invoices/{number:int}", Invoice())
 application.add_route("/products/{number:int}", Product())
 application.add_route("/token", Token())
 application.add_route("/healthz", Health())

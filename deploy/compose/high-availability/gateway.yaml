@@ -33,6 +33,8 @@ routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
+  # A view that returns stream_response() hands its connection over to this route.
+  - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
   - {name: app, path: /, upstream: app, rate_limits: [per_client], cache: true}
 
 console:

@@ -7,7 +7,7 @@ trusted_proxies: [172.29.0.11, 172.29.0.12]  # the gateways
 api_key: ${REALTIME_API_KEY}
 tokens: {keys: [{alg: HS256, key: "${REALTIME_TOKEN_SECRET}"}]}
 
-# The servers share channels and their history through the key-value store.
+# The servers share channels, their history and streams through the key-value store.
 redis:
   url: ["redis://:${KV_PASSWORD}@kv-1:6380", "redis://:${KV_PASSWORD}@kv-2:6380", "redis://:${KV_PASSWORD}@kv-3:6380"]
   sentinel: {master: mymaster, password: "${KV_PASSWORD}"}

@@ -31,7 +31,7 @@ x-application: &application
   depends_on: [kv, tasks, realtime]  # Compose also stops the application before these.
   environment:
     FASTCORE_KV_URL: redis://:${KV_PASSWORD:?}@kv:6380
-    FASTCORE_TASKS_URL: tcp://:${TASKS_PASSWORD:?}@tasks:7419
+    FASTCORE_TASKS_URL: &tasks-url tcp://:${TASKS_PASSWORD:?}@tasks:7419
     FASTCORE_REALTIME_URL: http://realtime:8000
     FASTCORE_REALTIME_API_KEY: ${REALTIME_API_KEY:?}
     FASTCORE_REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
@@ -80,6 +80,7 @@ services:
       <<: *token
       REALTIME_API_KEY: ${REALTIME_API_KEY:?}
       REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
+      FASTCORE_REALTIME_TASKS: *tasks-url  # The server asks how a job has ended, to end the job's stream.
       READY_URL: http://127.0.0.1:8001/readyz
     healthcheck: *ready
 

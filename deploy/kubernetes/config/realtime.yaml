@@ -6,8 +6,10 @@ workers: 2  # Without a CPU limit, the default would be one for each CPU of the 
 # Webhooks and logs get the gateway's address in place of the client's, unless `trusted_proxies` lists the pod network.
 api_key: ${REALTIME_API_KEY}
 tokens: {keys: [{alg: HS256, key: "${REALTIME_TOKEN_SECRET}"}]}
+# The server asks the task queue how a job has ended, to end the job's stream.
+tasks: tcp://:${TASKS_PASSWORD}@tasks:7419
 
-# The servers share channels and their history through the key-value store.
+# The servers share channels, their history and streams through the key-value store.
 redis:
   url:
     - redis://:${KV_PASSWORD}@kv-1.kv-nodes:6380

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.cli.main import parser
+from fastcore_services.realtime.config import load_settings
 from tests.deploy.support.commands import check_command
 from tests.support.installation import run_checked
 from tests.support.processes import ROOT
@@ -79,3 +80,15 @@ def test_second_installation_keeps_settings_and_secrets_which_other_users_cannot
     assert before == {file: file.read_text() for file in before}
     assert len({text for file, text in before.items() if file.name == "control.secret"}) == 1  # for the console
     assert not [file for file in before if file.stat().st_mode & 0o027]
+
+
+def test_real_time_server_and_worker_get_the_secrets_that_streams_need(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    etc = root / "etc/fastcore"
+    worker = dict(re.findall(r"^(\w+)=(.*)", (etc / "worker/worker.env").read_text(), re.MULTILINE))
+    monkeypatch.chdir(etc / "realtime")
+    settings = load_settings("realtime.yaml").settings
+    assert settings.tasks.get_secret_value() == worker["FASTCORE_TASKS_URL"]
+    assert settings.api_key.get_secret_value() == worker["FASTCORE_REALTIME_API_KEY"]
+    assert worker["FASTCORE_REALTIME_URL"] == "http://127.0.0.1:8000"

@@ -29,7 +29,7 @@ import pytest
 import redis
 
 from tests.deploy.support.compose import turnover
-from tests.deploy.support.compose.orders import OrderResult, Orders
+from tests.deploy.support.compose.orders import PORT, OrderResult, Orders
 from tests.deploy.support.compose.project import install_compose
 from tests.deploy.support.compose.runner import Deployment
 from tests.support import node
@@ -230,6 +230,21 @@ class Scenario:
                 self.get(f"{console}{each['path']}status", "METRICS_TOKEN")
             refusal.value.close()
 
+    def check_streams(self) -> None:
+        """Verify that a job's stream reaches a client, and that one also ends if its job is cancelled before it runs."""
+        request = urllib.request.Request(f"http://{self.front}:{PORT}/invoices/1", method="PUT")
+        HTTP.open(request, timeout=20).close()
+        cancel = "import orders; orders.write_invoice.options(id='invoice-2').enqueue_in(600, 2).cancel()"
+        cancelled = self.deployment.execute("app" if "app" in self.services else "app-1", "python", "-c", cancel)
+        assert cancelled.returncode == 0, cancelled.stderr
+        eventually(lambda: re.search(r'(?s)Invoice 1.*Thank you.*"success","complete":true', self._read_invoice(1)))
+        eventually(lambda: '"outcome":"cancelled"' in self._read_invoice(2))
+
+    def _read_invoice(self, number: int) -> str:
+        """Return the whole response. It has no events while the gateway has not found a restarted real-time server."""
+        url = f"http://{self.front}:{PORT}/invoices/{number}"
+        return subprocess.run(["curl", "-s", "--noproxy", "*", "-m", "20", url], capture_output=True, text=True).stdout
+
     def finish(self) -> Result:
         steps = self.turnover.finish() if self.turnover else {}
         self.orders.finish()
@@ -327,6 +342,7 @@ def main(name: str, directory: str, seed: str, seconds: str, earlier_build: str 
     else:
         run_high_availability(scenario, float(seconds))
     scenario.check_console()
+    scenario.check_streams()
     print(msgspec.json.encode(scenario.finish()).decode())
 
 
