@@ -131,6 +131,7 @@ nav:
       - realtime/index.md
       - Tutorial: realtime/tutorial.md
       - How-to guides:
+          - realtime/streams.md
           - realtime/authentication.md
           - realtime/channels.md
           - realtime/transports.md

@@ -125,6 +125,7 @@ with App().eager():
 assert [method for method, _ in server.calls] == ["publish", "broadcast", "disconnect", "publish"]
 with FakeServer() as fresh:
     test_news_is_published(fresh)
+    test_greeting_is_streamed(fresh)
 """
 
 
