@@ -52,7 +52,7 @@ def write_demo_routes(tasks: Address | None) -> Path:
 
 @pytest.mark.parametrize("with_demo", [False, True])
 def test_services_have_the_same_limits_as_on_their_own(with_demo: bool) -> None:
-    wiring = {"listen", "control", "data", "password", "api_key", "tokens", "trusted_proxies", "data_api"}
+    wiring = {"listen", "control", "data", "password", "api_key", "tokens", "trusted_proxies", "data_api", "tasks"}
     features = {"workers", "collab", "namespaces"}
     chosen = services(with_demo)
     for service in chosen.all:
