@@ -88,6 +88,12 @@ BENCHMARKS = {
         "perf.load.realtime.personal", "Real-time server, personal channels", "--seconds 0.1 --pairs 1 --clients 200",
         "The baseline is one request that the gateway proxies, which is much less work than a connect.",
     ),
+    "realtime-streams": Benchmark(
+        "perf.load.realtime.streams.benchmark", "Streams from jobs to browsers",
+        "--seconds 0.2 --pairs 1 --jobs 20 --readers 100 --streams 2000",
+        "Both sides keep a stream in memory, and resume it from an ID. fastcore also runs a task queue and a gateway, "
+        "which the peer lacks. It collects the tokens of 40 ms, while the peer sends each at once.",
+    ),
     "kv": Benchmark(
         "perf.load.kv.standalone", "Key-value server", "--requests 4000 --pairs 1",
         "In the synced rows, all servers sync to disk before they reply (appendfsync always). In the others, none "

@@ -1,0 +1,1 @@
+"""The benchmark of streams from jobs to browsers. `benchmark` is its program."""
