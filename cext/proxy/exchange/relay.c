@@ -414,6 +414,8 @@ static void on_read(fc_lease *lease)
     }
     if (ex->input.buf && ex->input.buf->used == ex->input.pos)
         exchange_drop_input(ex);
+    if (ex->report.open_ended) /* An idle stream holds no buffer for chunk sizes. Queued ones keep their reference. */
+        fc_buf_clear(&ex->framing);
 }
 
 static void on_drain(fc_lease *lease)

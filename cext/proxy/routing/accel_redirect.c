@@ -91,7 +91,7 @@ bool routing_ask_to_reconnect(fc_exchange *ex, const exchange_error *error)
 /* The upstream's headers replace those of the content, except for cookies. An error gets only the cookies. */
 bool routing_add_accel_headers(fc_exchange *ex, response *r)
 {
-    const accel_context *c = exchange_context_of(ex, &accel_type);
+    accel_context *c = exchange_context_of(ex, &accel_type);
     if (!c)
         return true;
     message *m = &r->message;
@@ -107,5 +107,7 @@ bool routing_add_accel_headers(fc_exchange *ex, response *r)
             }
         message_add(m, name, value);
     }
+    if (c->is_event_stream && r->source == FROM_UPSTREAM) /* A stream may last for hours, so free the buffer now. */
+        exchange_detach(ex, &c->context);
     return true;
 }
