@@ -229,7 +229,7 @@ def test_commands_wait_for_an_earlier_subscribe_only_if_they_depend_on_it(
         send(
             client,
             *(("subscribe", slow), ("subscribe", slow), ("publish", {**slow, "data": 1}), ("unsubscribe", slow)),
-            *(("rpc", {}), ("subscribe", {"channel": "independent"})),
+            *(("rpc", {}), ("presence", {"channel": "independent"})),
         )
         assert client._line()["id"] == 105
         gate.set()
@@ -240,6 +240,40 @@ def test_commands_wait_for_an_earlier_subscribe_only_if_they_depend_on_it(
             replies += [(line["id"], line.get("error", {}).get("code"))] if "id" in line else []
         assert replies == [(100, None), (101, 105), (102, None), (103, None), (104, None)]
         assert server.api("channels", pattern="hooked:ordered")["channels"] == {}
+
+
+def test_calls_of_a_client_reach_the_application_one_at_a_time_and_in_order(
+    server: RealtimeProcess, backend: WebhookBackend
+) -> None:
+    steps: list[int] = []
+
+    def handle(request: Any) -> Any:
+        number = request["data"] if "data" in request else int(base64.b64decode(request["b64data"]))
+        steps.append(number)
+        threading.Event().wait(0.02)  # A concurrent call would begin in this time.
+        steps.append(number)
+        return {"result": {}}
+
+    backend.responses |= dict.fromkeys(("/rpc", "/publish", "/subscribe"), handle)
+    kinds = ["rpc", "rpc", "rpc", "publish", "rpc", "subscribe", "publish", "subscribe", "rpc"]
+    namespaces = {"rpc": "", "publish": "checked", "subscribe": "hooked"}
+    with server.connect() as client:
+        send(client, *((kind, {"channel": f"{namespaces[kind]}:{n}", "data": n}) for n, kind in enumerate(kinds)))
+        assert [client._line()["id"] for _ in kinds] == list(range(100, 100 + len(kinds)))
+    assert steps == sorted(2 * list(range(len(kinds))))
+
+
+def test_rpcs_that_wait_for_an_earlier_one_survive_the_clients_close(
+    server: RealtimeProcess, backend: WebhookBackend, gate: threading.Event
+) -> None:
+    backend.responses["/rpc"] = lambda request: (gate.wait(SECONDS), {"result": {}})[1]
+    with server.connect() as client:
+        send(client, *(("rpc", {"data": n}) for n in range(20)))
+        client.socket.socket.sendall(b"\x88\x80\0\0\0\0")  # A Close frame. `close` would wait for the response.
+        eventually(lambda: calls(backend, "/rpc"), "the webhook has been called")
+        gate.set()
+        eventually(lambda: len(calls(backend, "/rpc")) == 20, "all calls have been made")
+    assert [request["data"] for request in calls(backend, "/rpc")] == list(range(20))
 
 
 def test_publications_of_a_client_stay_in_order_across_channels_and_beyond_the_window(
@@ -271,21 +305,22 @@ def test_publications_that_wait_for_the_webhook_survive_the_clients_close(
         assert [reader.push()["pub"]["data"] for _ in range(3)] == [0, 1, 2]
 
 
-def test_stalled_rpcs_delay_neither_other_commands_nor_other_users(
+def test_stalled_rpcs_delay_neither_reads_nor_other_users(
     server: RealtimeProcess, backend: WebhookBackend, gate: threading.Event
 ) -> None:
     backend.responses["/rpc"] = lambda request: (request["user"] == "ann" and gate.wait(SECONDS), {"result": {}})[1]
-    with server.connect() as greedy, server.connect() as second:
-        for client in (greedy, second):
-            send(client, *[("rpc", {})] * 20)
+    with contextlib.ExitStack() as stack:
+        greedy = [stack.enter_context(server.connect()) for _ in range(12)]
+        for client in greedy:
+            send(client, ("rpc", {}))
         eventually(lambda: len(calls(backend, "/rpc")) == 9, "the user has three quarters of the permits")
-        greedy.subscribe("hooked:meanwhile")
+        assert "presence" in greedy[0].command("presence", channel="meanwhile")
         backend.responses["/connect"] = {"result": {"user": "bob"}}
         with server.connect() as other:
             assert "rpc" in other.command("rpc")
         assert len(calls(backend, "/rpc")) == 10
         gate.set()
-        assert all("rpc" in client._line() for client in (greedy, second) for _ in range(20))
+        assert all("rpc" in client._line() for client in greedy)
 
 
 def test_publication_to_a_private_channel_that_the_webhook_accepts_survives_a_disconnect(

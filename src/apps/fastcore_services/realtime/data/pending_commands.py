@@ -1,4 +1,4 @@
-"""Runs a client's calls to the application concurrently, and keeps the commands that depend on each other in order."""
+"""Runs a client's calls to the application in order, and lets the commands that do not depend on them overtake."""
 
 from collections import Counter, deque
 from collections.abc import Callable
@@ -14,7 +14,8 @@ from fastcore_services.realtime.core.messages import Command
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
-CONCURRENT_MAX = 8  # Concurrent `subscribe` commands per client, and likewise `rpc` commands.
+CONCURRENT_MAX = 8  # Concurrent `subscribe` commands per client.
+ACTIONS = ("publish", "rpc")  # The commands with which a client changes the application's state.
 # Only this many unfinished commands are considered for execution. The socket is not read while a client has more.
 WINDOW = 128
 COMMAND_BYTES = 512  # Estimated size of the objects of a parsed command.
@@ -44,9 +45,9 @@ class PendingCommand:
 class PendingCommands:
     """The unfinished commands of a session, in order of arrival. A session has this object only while there are any.
 
-    A command waits for the earlier ones on its channel, and a publication for all earlier publications. An RPC waits
-    for all earlier commands except RPCs, because it may start work that publishes to a new subscription. A `refresh`
-    waits for earlier subscriptions, and all later commands wait for it, because webhooks receive its `meta`.
+    A command waits for the earlier ones on its channel. The commands that can call the application run one at a time,
+    except that consecutive subscriptions run together. An RPC also waits for all other commands on channels. A
+    `refresh` waits for earlier subscriptions, and all later commands wait for it, because webhooks receive its `meta`.
     """
 
     __slots__ = ("_commands", "_session", "starting")
@@ -58,10 +59,10 @@ class PendingCommands:
 
     @property
     def blocks_reading(self) -> bool:
-        """Whether the socket must not be read. Reading a Close frame would discard the publications that wait."""
+        """Whether the socket must not be read. Reading a Close frame would discard the actions that wait."""
         if len(self._commands) >= WINDOW:
             return True
-        return any(pending.kind == "publish" and not pending.is_started for pending in self._commands)
+        return any(pending.kind in ACTIONS and not pending.is_started for pending in self._commands)
 
     def add(self, kind: str, command: Command) -> PendingCommand:
         """Append a command to the unfinished ones, and charge its memory to the client."""
@@ -134,13 +135,16 @@ class PendingCommands:
         """Return whether `pending` depends on an earlier unfinished command. The class's docstring has the rules."""
         if pending.channel in earlier_channels or "refresh" in earlier_kinds:
             return True
+        follows_action = any(kind in earlier_kinds for kind in ACTIONS)
         match pending.kind:
             case "refresh":
                 return "subscribe" in earlier_kinds
             case "publish":
-                return "publish" in earlier_kinds
+                return follows_action or "subscribe" in earlier_kinds
             case "rpc":
-                return bool(earlier_channels) or earlier_kinds["rpc"] >= CONCURRENT_MAX
+                return follows_action or bool(earlier_channels)
+            case "subscribe" if follows_action:
+                return True
             case "subscribe":
                 # Near the channel limit, the outcome depends on that of the earlier commands.
                 free_channels = self._session.node.settings.limits.channels - len(self._session.subscriptions)
