@@ -1,4 +1,4 @@
-"""A call that changes clients succeeds only once every worker has applied it, and never waits for long."""
+"""A call that concerns all workers succeeds only once each of them has replied, and never waits for long."""
 
 import contextlib
 import os
@@ -83,6 +83,24 @@ def test_calls_fail_while_a_worker_is_frozen_and_take_effect_when_it_continues(d
             assert kinds[1::2] == ["publish"] * 20
         assert "unsubscribe" in client.push()
     assert caller.api("disconnect", user="nobody") == {}
+
+
+def test_queries_fail_or_say_that_they_are_partial_while_a_worker_is_frozen(deployment: Deployment) -> None:
+    caller = deployment.caller
+    eventually(deployment.other.ready, "all workers serve")
+    assert not caller.get("/status")["partial"]
+    with frozen_worker(deployment), ThreadPoolExecutor(8) as pool:
+        replies = [pool.submit(caller.call, method, {}) for method in ("channels", "info")]
+        pages = [pool.submit(caller.get, path) for path in ("/channels", "/connections", "/connections/unknown")]
+        status = caller.get("/status")
+        assert status["partial"] and len(status["workers"]) == 1
+        assert [reply.result(SECONDS)["error"]["code"] for reply in replies] == [100, 100]
+        for page in pages:
+            with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
+                page.result(SECONDS)
+            refusal.value.close()
+    caller.wait_log("not all workers have replied")
+    eventually(lambda: len(caller.call("info", {}).get("result", {}).get("nodes", ())) == 2, "both workers reply")
 
 
 @pytest.mark.full

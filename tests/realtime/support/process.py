@@ -64,7 +64,8 @@ class RealtimeProcess(ServiceProcess):
     def own_nodes(self) -> list[Any]:
         """Return the `info` entries of this server's workers, excluding other servers that share its Redis."""
         workers = {str(pid) for pid in self.workers()}
-        return [node for node in self.api("info")["nodes"] if node["name"].rpartition("-")[2] in workers]
+        nodes = self.call("info", {}).get("result", {}).get("nodes", ())  # The call fails while a worker is silent.
+        return [node for node in nodes if node["name"].rpartition("-")[2] in workers]
 
     @property
     def url(self) -> str:

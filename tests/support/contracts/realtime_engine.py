@@ -321,9 +321,7 @@ class EngineContract:
         clients = [machine.connect(token=signed(sub="eve")) for machine in machines for _ in range(2)]
         for client in clients:
             client.subscribe("asked")
-        # A query returns only the replies that arrive in time, so one attempt may miss a worker.
-        counts = {"channels": {"asked": {"num_clients": len(clients)}}}
-        eventually(lambda: first.api("channels", pattern="ask*") == counts, "the clients of all workers")
+        assert first.api("channels", pattern="ask*") == {"channels": {"asked": {"num_clients": len(clients)}}}
         last.api("subscribe", user="eve", channel="given")
         for client in clients:
             assert client.push()["channel"] == "given"

@@ -78,6 +78,32 @@ def test_frozen_node_delays_one_call_and_then_applies_revocations_before_it_deli
         eventually(lambda: len(caller.api("info")["nodes"]) == 2, "both workers reply")
 
 
+def test_query_fails_while_a_node_is_cut_off_until_that_is_forgotten(
+    start: Start, redis: RedisServer, relay: Relay
+) -> None:
+    caller = start(redis.url)
+    other = start(f"redis://127.0.0.1:{relay.port}")
+    with other.connect(token=signed(sub="ann", channels=[CHANNEL])):
+        relay.cut()
+        assert caller.call("channels", {})["error"]["code"] == 100
+        eventually(lambda: caller.call("channels", {}) == {"result": {"channels": {}}}, "the node is forgotten")
+
+
+def test_first_node_to_reach_an_emptied_redis_does_not_answer_for_itself_alone(
+    start: Start, redis: RedisServer, relay: Relay
+) -> None:
+    caller = start(redis.url)
+    other = start(f"redis://127.0.0.1:{relay.port}")
+    with other.connect(token=signed(sub="ann", channels=[CHANNEL])), ThreadPoolExecutor() as pool:
+        relay.cut()
+        redis.stop()
+        redis.start()
+        eventually(lambda: caller.log_text().count("connected to Redis") > 1, "the first node has reconnected")
+        reply = pool.submit(caller.call, "channels", {})
+        relay.restore()
+        assert reply.result(SECONDS) != {"result": {"channels": {}}}
+
+
 def test_node_that_stops_gives_up_its_lease(tmp_path: Path, redis: RedisServer) -> None:
     node = RealtimeProcess(tmp_path, f"redis: {redis.url}\n", workers=1)
     leases = redis.client().zcard(LEASES)

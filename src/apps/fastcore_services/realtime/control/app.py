@@ -18,6 +18,7 @@ from fastcore_services.realtime.control.clients import ClientViews
 from fastcore_services.realtime.control.queries import Workers
 from fastcore_services.realtime.control.service_state import ServiceState
 from fastcore_services.realtime.control.streams import StreamViews
+from fastcore_services.realtime.data.messenger import IncompleteError
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.metrics import CHART_COLUMNS
 
@@ -100,14 +101,20 @@ class Plane:
     def status(self) -> dict[str, Any]:
         node = self._service.node
         if node is None:
-            return {"workers": []}
+            return {"workers": [], "partial": True}
         workers = []
+        is_partial = True
         # Queries travel through the backbone. The status must be available without it, to show what is wrong.
         health = node.engine.health()
         if health.is_ready:
             with suppress(EngineError):
-                workers = self._workers.query("info")
-        return {"backbone": health.state, "workers": sorted(workers, key=lambda worker: str(worker["name"]))}
+                try:
+                    workers = self._workers.query("info")
+                    is_partial = False
+                except IncompleteError as error:
+                    workers = error.replies
+        workers.sort(key=lambda worker: str(worker["name"]))
+        return {"backbone": health.state, "workers": workers, "partial": is_partial}
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._workers.node.metrics.flush(self._service.fanout)

@@ -6,6 +6,7 @@ import falcon
 
 from fastcore_services.common.control.inputs import paging
 from fastcore_services.realtime.control.service_state import ServiceState
+from fastcore_services.realtime.data.messenger import IncompleteError
 from fastcore_services.realtime.data.node import Node
 
 PAGING = paging(1000)
@@ -30,6 +31,12 @@ class Workers:
     def query(self, kind: str, **details: Any) -> list[Any]:
         """Send the query named `kind`, with the parameters `details`, to all workers, and return their replies.
 
-        Replies that are None are omitted. Raises EngineError if the pub/sub backend that carries the query fails.
+        Replies that are None are omitted. Raises EngineError if the pub/sub backend that carries the query fails, or
+        IncompleteError if a worker does not reply.
         """
-        return [reply for reply in self.node.messenger.query(kind, **details) if reply is not None]
+        try:
+            replies = self.node.messenger.query(kind, **details)
+        except IncompleteError as error:
+            self.node.refusals.record("admin query", 503, str(error), address="", level=error.level)
+            raise
+        return [reply for reply in replies if reply is not None]

@@ -13,7 +13,7 @@ import msgspec
 
 from fastcore_services.realtime.engine.base import LEASE_SECONDS, Control, EngineError, Recipients
 
-QUERY_SECONDS = 2.0  # Maximum time to wait for the replies to a query.
+QUERY_SECONDS = 3.0  # Maximum time to wait for the replies to a query.
 CONFIRM_SECONDS = LEASE_SECONDS + 1  # Maximum time to wait until all workers have applied a command.
 ROLL_CALL_SECONDS = 0.25  # After this long without all replies, the sender checks which workers still exist.
 REVOCATIONS = ("disconnect", "dismiss", "unsubscribe", "collab_disconnect")  # The commands that only take access away.
@@ -32,6 +32,16 @@ class UnconfirmedError(EngineError):
     """A command was sent, but some worker has not confirmed it in time. That worker may still apply it."""
 
     level = logging.WARNING
+
+
+class IncompleteError(EngineError):
+    """Some worker has not replied to a query in time. `replies` are those of the others."""
+
+    level = logging.WARNING
+
+    def __init__(self, kind: str, replies: list[Any]):
+        super().__init__(f"not all workers have replied to the query {kind!r} in time ({len(replies)} have replied)")
+        self.replies = replies
 
 
 class _Request:
@@ -77,10 +87,19 @@ class Messenger:
     # --- sending ---
 
     def query(self, kind: str, seconds: float = QUERY_SECONDS, /, **details: Any) -> list[Any]:
-        """Return the replies of all workers that arrive within `seconds`. Raises EngineError."""
-        with self._send_query(kind, details, Recipients(number=self._control.worker_count())) as request:
-            request.is_complete.wait(seconds)
-            return list(request.replies.values())
+        """Return the replies of all workers. One that is dead is no longer awaited after LEASE_SECONDS.
+
+        Raises:
+            IncompleteError: A worker has not replied within `seconds`.
+            EngineError: The query could not be sent.
+        """
+        self._control.await_workers()
+        with self._send_query(kind, details) as request:
+            is_complete = self._await_replies(request, time.monotonic() + seconds)
+            replies = list(request.replies.values())
+        if not is_complete:
+            raise IncompleteError(kind, replies)
+        return replies
 
     def execute(self, commands: Sequence[Command], seconds: float = CONFIRM_SECONDS) -> list[Any]:
         """Send commands, and return the replies once all workers that may deliver publications have applied them.
@@ -103,30 +122,32 @@ class Messenger:
             replies: list[Any] = []
             for request in requests:
                 request.expect(recipients)
-                self._await_replies(request, deadline)
+                if not self._await_replies(request, deadline):
+                    raise UnconfirmedError(
+                        "the request has not been confirmed by all workers in time, and some of them may not have "
+                        f"applied it ({len(request.replies)} have confirmed it)"
+                    )
                 replies += request.replies.values()
             if any(reply is False for reply in replies):
                 raise EngineError("a worker has failed to apply the request to a client; its log has the reason")
             return replies
 
-    def _await_replies(self, request: _Request, deadline: float) -> None:
-        """Wait until every worker that still exists has replied. Raises UnconfirmedError at `deadline`."""
+    def _await_replies(self, request: _Request, deadline: float) -> bool:
+        """Wait until every worker that still exists has replied, and return whether that was before `deadline`."""
         while not request.is_complete.wait(min(ROLL_CALL_SECONDS, deadline - time.monotonic())):
             if time.monotonic() >= deadline:
-                raise UnconfirmedError(
-                    "the request has not been confirmed by all workers in time, and some of them may not have "
-                    f"applied it ({len(request.replies)} have confirmed it)"
-                )
+                return False
             # A worker that has exited will never reply, so check whether only such workers are missing.
             if self._has_all_live_replies(request):
-                return
+                break
+        return True
 
     def _has_all_live_replies(self, request: _Request) -> bool:
         """Return whether the missing replies are those of workers that can no longer deliver, or were still starting.
 
         The numbers alone cannot tell: a worker may have replied and exited, while another one is frozen.
         """
-        with self._send_query("roll_call", {}, self._control.delivering_workers()) as roll_call:
+        with self._send_query("roll_call", {}) as roll_call:
             if not roll_call.is_complete.wait(ROLL_CALL_SECONDS):
                 return False
         # Each worker replies with its uptime. One that is younger than the request had no clients when that was sent.
@@ -138,10 +159,10 @@ class Messenger:
         return True
 
     @contextmanager
-    def _send_query(self, kind: str, details: Mapping[str, Any], recipients: Recipients) -> Iterator[_Request]:
+    def _send_query(self, kind: str, details: Mapping[str, Any]) -> Iterator[_Request]:
         with self._new_request() as request:
-            request.expect(recipients)
             self._control.broadcast(self._encode(request, kind, details))
+            request.expect(self._control.delivering_workers())
             yield request
 
     @contextmanager

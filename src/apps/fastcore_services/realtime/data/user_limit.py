@@ -10,6 +10,7 @@ import gevent
 from fastcore.limiter import RateLimiter
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import CommandError, DisconnectError
+from fastcore_services.realtime.data.messenger import IncompleteError
 from fastcore_services.realtime.engine.base import EngineError
 
 if TYPE_CHECKING:
@@ -85,11 +86,15 @@ class UserLimit:
         assert self._queries is not None
         if not self._queries.hit(session.user):
             raise CommandError(codes.TOO_MANY_REQUESTS, "the user keeps connecting beyond limits.user_connections")
-        counts = self._node.messenger.query("count_connected", QUERY_SECONDS, clients=clients, new_client=session.id)
+        messenger = self._node.messenger
+        try:
+            counts = messenger.query("count_connected", QUERY_SECONDS, clients=clients, new_client=session.id)
+        except IncompleteError as error:
+            counts = [*error.replies, None]
         if sum(count or 0 for count in counts) >= self._limit:
             return True
         # A worker replies with None if it cannot tell.
-        if not counts or None in counts:
+        if None in counts:
             raise CommandError(
                 codes.INTERNAL,
                 "limits.user_connections cannot be checked: a client is busy, or a worker is down",

@@ -264,8 +264,8 @@ class Control(Protocol):
     def reply(self, address: str, message: bytes) -> None:
         """Send a control message to the worker at `address`, or to all if that is empty. This never blocks."""
 
-    def worker_count(self) -> int:
-        """Return the number of workers that receive control messages."""
+    def await_workers(self) -> None:
+        """Wait until this worker receives control messages, and the others have had time to return from an outage."""
 
     def delivering_workers(self) -> Recipients:
         """Return the workers that may be delivering publications, and this one.

@@ -20,13 +20,14 @@ const CHARTS = [
 
 export async function overview({ query }) {
   const span = spanOf(query);
-  const [{ workers, backbone, degraded = [] }, series] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
+  const [{ workers, partial, backbone, degraded = [] }, series] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
   return () => [
     head("Overview", badge(backbone, `Backbone ${backbone}`), spans("#/overview", span)),
     ...degraded.map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
     h("div", { class: "head" }, h("h2", {}, "Activity on this node")),
     charts(series, span, CHARTS),
     h("div", { class: "head" }, h("h2", {}, "Workers of all nodes")),
+    ...(partial ? [h("p", { class: "bad" }, "This list is incomplete, because not all workers have replied.")] : []),
     table(
       ["Worker", "Backbone", "Connections", "Users", "Channels", "Subscriptions", "Slow connections", "Memory", "CPU time", "Uptime"],
       workers.map((worker) => ({

@@ -3,15 +3,16 @@
 import { number } from "./format.js";
 import { MESSAGES } from "./overview.js";
 
-export async function summary(get, { workers }) {
+export async function summary(get, { workers, partial }) {
   const series = await get(["statistics"]);
-  const sum = (name) => number(workers.reduce((all, worker) => all + worker[name], 0));
+  const total = (count) => (partial ? `≥ ${number(count)}` : number(count));
+  const sum = (name) => total(workers.reduce((all, worker) => all + worker[name], 0));
   return {
     numbers: [
       [sum("num_clients"), ["connection", "connections"]],
       [sum("num_subs"), ["subscription", "subscriptions"]],
       [sum("lagging"), "slow"],
-      [number(workers.length), ["worker", "workers"]],
+      [total(workers.length), ["worker", "workers"]],
     ],
     series,
     chart: MESSAGES,

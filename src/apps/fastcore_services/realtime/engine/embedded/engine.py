@@ -28,11 +28,11 @@ class EmbeddedControl:
     def reply(self, address: str, message: bytes) -> None:
         self.broadcast(message)
 
-    def worker_count(self) -> int:
-        return self._channels.reader_count
+    def await_workers(self) -> None:
+        pass
 
     def delivering_workers(self) -> Recipients:
-        return Recipients(number=self.worker_count())
+        return Recipients(number=self._channels.reader_count)
 
 
 class EmbeddedEngine:

@@ -45,7 +45,6 @@ class Cluster:
     publish = "SPUBLISH"
     subscribe = "SSUBSCRIBE"
     unsubscribe = "SUNSUBSCRIBE"
-    count = ("PUBSUB", "SHARDNUMSUB")
 
     def __init__(self, settings: Redis, create_link: LinkFactory, on_change: Callable[[], object]):
         seeds = Deployment(settings).seeds

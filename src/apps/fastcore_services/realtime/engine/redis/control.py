@@ -13,6 +13,7 @@ would miss them. They may still be in the ring buffer, or on their way from anot
 """
 
 import logging
+import math
 import secrets
 import time
 from collections import OrderedDict, deque
@@ -30,6 +31,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, EngineError, Recipients
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.leases import Leases
+from fastcore_services.realtime.engine.redis.link import BACKOFF_MAX_SECONDS
 from fastcore_services.realtime.engine.redis.topics import Topics
 
 log = logging.getLogger("fastcore.realtime")
@@ -39,6 +41,7 @@ LOG_MAX = 10_000  # Maximum number of commands in the log.
 LOG_SECONDS = 3600  # How long the log is kept after its last command.
 PAGE_COMMANDS = 16  # Small, because a page must fit into Redis's client output buffer.
 POLL_SECONDS = 1.0
+RETURN_SECONDS = BACKOFF_MAX_SECONDS + 1  # After an outage, all workers reconnect within this time of each other.
 BARRIER = b"barrier"  # A worker sends this to itself through the ring buffer, to learn when it has read all before it.
 
 StreamId = tuple[int, ...]
@@ -72,6 +75,8 @@ class RedisControl:
         self._key = topics.key(CONTROL_CHANNEL, ":commands")
         self._started = time.monotonic()
         self._changed_at = self._started
+        self._returned_at = -math.inf
+        """The monotonic time at which this worker last reconnected after it had lost all servers."""
         self._caught_up_at = self._started
         """The monotonic time at which the latest complete reading of the log began."""
         self._cursor: StreamId = (0, 0)
@@ -101,15 +106,17 @@ class RedisControl:
         self._topics.may_subscribe = lambda: False
         gevent.killall(self._greenlets)
 
-    def worker_count(self) -> int:
-        self._await_subscriptions()
-        _, count = self._topics.execute(CONTROL_CHANNEL, *self._topics.servers.count, self._topics.key(CONTROL_CHANNEL))
-        return int(count)
+    def await_workers(self) -> None:
+        self.await_subscriptions()
+        # An outage can expire or lose all leases. The first worker to return would then believe itself alone.
+        seconds_left = self._returned_at + RETURN_SECONDS - time.monotonic()
+        if seconds_left > 0:
+            gevent.sleep(seconds_left)
 
     def delivering_workers(self) -> Recipients:
         return Recipients(ids=self.leases.holders())
 
-    def _await_subscriptions(self) -> None:
+    def await_subscriptions(self) -> None:
         """Wait until this worker would receive its own request and the replies. Raises EngineError."""
         for channel in (CONTROL_CHANNEL, self.address):
             self._topics.open(channel, is_pinned=True)
@@ -125,7 +132,7 @@ class RedisControl:
     def broadcast_command(self, command: bytes, revokes: bool) -> None:
         """Log and publish a command. One that `revokes` access is remembered, to repeat it if a failover loses it."""
         self._topics.check_length(len(command))
-        self._await_subscriptions()
+        self.await_subscriptions()
         now = time.monotonic()
         # The number of commands executed so far later shows whether newer ones have pushed this one out of the log.
         executions = self._executions
@@ -143,7 +150,10 @@ class RedisControl:
         return bytes(self._topics.execute(CONTROL_CHANNEL, *scripts.APPEND_COMMAND.call([self._key], *arguments)))
 
     def _record_change(self) -> None:
-        self._changed_at = time.monotonic()
+        now = time.monotonic()
+        if self._topics.isolated_at > self._changed_at:
+            self._returned_at = now
+        self._changed_at = now
 
     def _repeat_lost_revocations(self) -> None:
         """Append this worker's revocations again if a change of servers has lost them. Raises EngineError."""

@@ -73,7 +73,7 @@ class RedisEngine:
 
     def _self_test(self) -> None:
         """Subscribe and publish as clients would. Raises EngineError."""
-        self.control.worker_count()
+        self.control.await_subscriptions()
         [[outcome]] = self.broker.publish([Publication([SELF_TEST_CHANNEL], Entry(b"0"), self._tested_options)])
         if isinstance(outcome, Exception):
             raise outcome

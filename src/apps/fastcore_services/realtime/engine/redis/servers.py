@@ -26,8 +26,6 @@ class Servers(Protocol):
     publish: str
     subscribe: str
     unsubscribe: str
-    count: tuple[str, str]
-    """The command that returns a Pub/Sub channel's number of subscribers."""
 
     def link_for(self, key: bytes) -> Link:
         """Return the connection to the server that owns the channel `key` and all its related keys."""
@@ -58,7 +56,6 @@ class SinglePrimary:
     publish = "PUBLISH"
     subscribe = "SUBSCRIBE"
     unsubscribe = "UNSUBSCRIBE"
-    count = ("PUBSUB", "NUMSUB")
 
     def __init__(self, settings: Redis, create_link: LinkFactory):
         self._link: Link  # It is created below, because it needs the deployment.
