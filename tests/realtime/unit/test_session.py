@@ -87,8 +87,12 @@ class Engine:
         self.present.pop((channel, client), None)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
-        assert (channel in self.announced) == (b'"leave"' in message), "joins and leaves must alternate"
-        self.announced ^= {channel}
+        if b'"leave"' in message:
+            assert channel in self.announced or self.has_failed, "only a failed subscription leaves without a join"
+            self.announced.discard(channel)
+        else:
+            assert channel not in self.announced, "joins and leaves must alternate"
+            self.announced.add(channel)
 
     def flush(self, channel: str) -> None:
         self._yield_or_fail(may_fail=False)
@@ -103,8 +107,7 @@ class Engine:
         self.broadcast_command = lambda command, revokes: on_control(command)
         self.reply = lambda address, message: on_control(message)
 
-    def worker_count(self) -> int:
-        return 1
+    def await_workers(self) -> None: ...
 
     def delivering_workers(self) -> Recipients:
         return Recipients(number=1)
@@ -461,3 +464,15 @@ def test_objects_of_an_idle_client_with_one_subscription_fit_its_memory_budget()
         reachable.append({id(part): part for part in parts if part not in (harness.node, harness.client)})
     own = [part for key, part in reachable[0].items() if key not in reachable[1] and not isinstance(part, int)]
     assert sum(map(sys.getsizeof, [*own, fanout.Client.__new__(fanout.Client)])) <= 848
+
+
+def test_overrun_ends_a_subscription_with_join_and_leave_events_that_would_otherwise_skip() -> None:
+    harness = Harness(may_block=False)
+    harness.subscribe("a")
+    harness.settle()
+    (subscription,) = harness.session.subscriptions
+    subscription.is_positioned = False
+    subscription.options = subscription.options.model_copy(update={"slow": "latest"})
+    harness.session.overrun()
+    harness.node.stop()
+    assert harness.client.received[-1]["push"]["unsubscribe"]["code"] == codes.INSUFFICIENT_STATE.code

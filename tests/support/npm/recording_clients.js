@@ -12,6 +12,7 @@ const Y = require("yjs");
 const LIBRARIES = { json: "centrifuge", protobuf: "centrifuge/build/protobuf" };
 const [address, token] = process.argv.slice(2);
 const subscribers = [];
+const members = new Map();
 const editors = [];
 process.setMaxListeners(0); // Each provider listens for the exit of the process.
 
@@ -43,6 +44,25 @@ function addSubscriber(client, channel, kind) {
   subscribers.push({ subscription, log });
 }
 
+// A member keeps the list of a room's clients: it loads presence whenever it has subscribed, and applies the events.
+function addMember(name, channel) {
+  const client = createClient("websocket/json");
+  const subscription = client.newSubscription(channel, { joinLeave: true, maxResubscribeDelay: 2000 });
+  const member = { client, channel, id: "", list: new Set() };
+  const load = () =>
+    subscription.presence().then(
+      ({ clients }) => (member.list = new Set(Object.keys(clients))),
+      () => setTimeout(load, 500),
+    );
+  client.on("connected", (context) => (member.id = context.client));
+  subscription.on("subscribed", load);
+  subscription.on("join", ({ info }) => member.list.add(info.client));
+  subscription.on("leave", ({ info }) => member.list.delete(info.client));
+  subscription.subscribe();
+  client.connect();
+  members.set(name, member);
+}
+
 // An editor types tokens that are unique and never deleted, so the final text shows whether an edit was lost.
 function addEditor(room) {
   const doc = new Y.Doc();
@@ -71,6 +91,13 @@ const calls = {
     subscribers.filter(({ log }) => log.runs.at(-1).at(-1) !== numbers[log.channel] && log.failed_at < times[log.channel]).length,
   before: (number) => subscribers.filter(({ log }) => !(log.runs.at(-1).at(-1) >= number)).length,
   logs: () => subscribers.map(({ log }) => log),
+  join: (channels) => Object.entries(channels).forEach(([name, channel]) => addMember(name, channel)),
+  leave: (names) =>
+    names.forEach((name) => {
+      members.get(name).client.disconnect();
+      members.delete(name);
+    }),
+  members: () => [...members.values()].map(({ channel, id, list }) => ({ channel, id, list: [...list] })),
   edit: (rooms) => rooms.forEach(addEditor),
   stopTyping: () => editors.forEach(({ timer }) => clearInterval(timer)),
   documents: () => editors.map(({ room, provider, text, typed }) => ({ room, synced: provider.synced, text: text.toString(), typed })),

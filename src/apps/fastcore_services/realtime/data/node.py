@@ -117,7 +117,8 @@ class Node:
 
     def start(self) -> None:
         self.fanout.on_gap = self.missed
-        self.engine.start(self.messenger.receive, partial(subscription_handlers.announce_orphan, self))
+        self.engine.presence.on_restore = partial(subscription_handlers.announce_repair, self, "join")
+        self.engine.start(self.messenger.receive, partial(subscription_handlers.announce_repair, self, "leave"))
         self.messenger.start()
         with suppress(EngineError):  # A full channel table must not keep a worker from starting. Streams try again.
             self.emulation.listen()

@@ -265,7 +265,8 @@ class Session:
                 if encoded_reply:
                     replies.append(self.wire.write(encoded_reply))
                     reply_bytes += len(encoded_reply)
-                if reply_bytes > UNREAD_BYTES:
+                # A join or leave event must not overtake the list of clients to which it applies.
+                if reply_bytes > UNREAD_BYTES or command.presence is not None:
                     self._flush_replies(replies)
                     reply_bytes = 0
                 time_slice.charge(command_started_at)
@@ -466,11 +467,11 @@ class Session:
     def missed(self, slot: int) -> None:
         """Handle the loss of publications before they reached this client. `slot` is the channel's numeric ID.
 
-        If the client's subscription has gap detection (`is_positioned`), delivery stops and the client must
-        resubscribe.
+        If the client's subscription has gap detection (`is_positioned`), or the channel carries its join and leave
+        events, delivery stops and the client must resubscribe.
         """
         for subscription in self.subscriptions:
-            if subscription.slot == slot and subscription.is_positioned:
+            if subscription.ends_after_gap(slot):
                 self.client.unsubscribe(slot)
         # Queue this call even if the client is not subscribed to the channel yet. A `subscribe` command may be in
         # progress, and that subscription may have missed the publications too.
@@ -478,7 +479,7 @@ class Session:
 
     def _resubscribe_after_gap(self, slot: int) -> None:
         for subscription in self.subscriptions:
-            if subscription.slot == slot and subscription.is_positioned:
+            if subscription.ends_after_gap(slot):
                 self._force_resubscribe(subscription)
 
     def _force_resubscribe(self, subscription: Subscription) -> None:
@@ -487,7 +488,7 @@ class Session:
         For a server-side subscription, the client has to reconnect instead.
         """
         if subscription.is_server_side:
-            self.disconnect(codes.MISSED, f"the client missed a publication in {subscription.channel!r}")
+            self.disconnect(codes.MISSED, f"the client missed a message in {subscription.channel!r}")
         else:
             subscription_handlers.end(self, subscription, codes.INSUFFICIENT_STATE)
 

@@ -48,8 +48,12 @@ class Subscription(msgspec.Struct, eq=False, gc=False):
 
     @property
     def forbids_gaps(self) -> bool:
-        """Whether the client must receive every publication, or else be told to resubscribe."""
-        return self.is_positioned and self.options.force_recovery_mode == "stream"
+        """Whether the client must receive every publication or presence event, or else be told to resubscribe."""
+        return self.joins is not None or (self.is_positioned and self.options.force_recovery_mode == "stream")
+
+    def ends_after_gap(self, slot: int) -> bool:
+        """Return whether the client must resubscribe if messages are missing from the channel at `slot`."""
+        return slot == self.joins or (slot == self.slot and self.is_positioned)
 
 
 class SkippingSubscription(Subscription):

@@ -5,6 +5,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from fastcore._internal.jwt import CredentialError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import claims, codes
@@ -45,6 +47,10 @@ DEFAULT_OPTIONS = ChannelOptions()
 TOO_MANY_CHANNELS = "the client would have more subscriptions than limits.channels allows"
 REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription if recovery is impossible.
 DELTA_COST = 15  # Deltas are slow to compute, so they leave less of the budget for the other channels of a `connect`.
+
+
+class _Identity(msgspec.Struct):
+    client: str
 
 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
@@ -294,7 +300,7 @@ def _latest_publication(
 def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> None:
     """Add the client to the channel's presence, and announce it. With `wants_joins`, it receives such events itself.
 
-    Nothing fails once the join event has been sent, so a subscription that is rolled back needs no leave event.
+    Nothing fails once the join event has been sent, so the caller's rollback needs no leave event.
     """
     presence = session.node.engine.presence
     channel = subscription.channel
@@ -303,7 +309,12 @@ def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> 
         subscription.joins = cursor.slot
     if presence_set := subscription.presence_set:
         info = session.client_info(subscription)
-        presence.add(presence_set, session.id, info, account=session.account)
+        try:
+            presence.add(presence_set, session.id, info, account=session.account)
+        except EngineError:
+            # The entry may have been stored nevertheless, and others may have read it, so they need a leave event.
+            _release(session, subscription)
+            raise
         if subscription.options.join_leave:
             _announce(presence, channel, session.id, "join", info)
             presence.flush(joins_channel(channel))
@@ -341,13 +352,13 @@ def _release(session: "Session", subscription: Subscription, *, has_joined: bool
             _announce(presence, subscription.channel, session.id, "leave", session.client_info(subscription))
 
 
-def announce_orphan(node: "Node", presence_set: str, info: bytes) -> None:
-    """Publish the leave event for a client whose worker has died."""
+def announce_repair(node: "Node", event: str, presence_set: str, info: bytes) -> None:
+    """Publish the "join" or "leave" `event` for a change of presence that the engine has made by itself."""
     channel = presence_set.removeprefix(joins_channel(""))
     with suppress(CommandError):  # The channel is internal, or a configuration change has made its name invalid.
         if node.rules.options(channel).join_leave:
-            # No event about this client follows, so any unique key can stand for its ID.
-            _announce(node.engine.presence, channel, repr(info), "leave", info)
+            client = msgspec.json.decode(info, type=_Identity).client
+            _announce(node.engine.presence, channel, client, event, info)
 
 
 def unsubscribe_all(session: "Session") -> None:

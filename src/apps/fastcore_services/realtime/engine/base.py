@@ -81,7 +81,7 @@ class BackboneHealth(NamedTuple):
 
 
 OrphanHandler = Callable[[str, bytes], object]
-"""Called with the channel and encoded ClientInfo of each presence entry that a dead worker has left."""
+"""Called with the channel and encoded ClientInfo of each presence entry that is removed without a client."""
 
 
 class EngineError(Exception):
@@ -195,6 +195,8 @@ class Presence(Protocol):
     """Called with each channel that this worker may have made occupied or empty, and the `account` that was passed to
     `add` or `remove`, or else "". It must not block.
     """
+    on_restore: Callable[[str, bytes], object]
+    """Called with the channel and encoded ClientInfo of each entry that the store had lost, once it is back."""
 
     def add(self, channel: str, client: str, info: bytes, *, wait: bool = True, account: str = "") -> None:
         """Add the client to the channel's presence set, or replace its `info`, which is an encoded ClientInfo.
@@ -307,7 +309,8 @@ class Engine(Protocol):
 
         Args:
             on_control: Called with each message from `Control.broadcast`.
-            on_orphan: Called for each presence entry that is removed because its worker has died.
+            on_orphan: Called for each presence entry that is removed because its worker has died, or because the
+                store had lost its removal.
         """
 
     def stop(self) -> None:

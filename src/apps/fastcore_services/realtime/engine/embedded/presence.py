@@ -4,6 +4,8 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from cachetools import FIFOCache
+
 from fastcore.skiplist import SkipListFullError
 from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
@@ -13,6 +15,7 @@ from fastcore_services.realtime.engine.presence_table import PresenceTable
 log = logging.getLogger("fastcore.realtime")
 
 LIFETIME_MS = 60_000  # Dead workers' entries are reported when they are removed, so this is only a safety net.
+UNSENT_MAX = 20_000
 LEAVING = "\x00leaving "  # The channel prefix of the removed entries that `_counts` may still include.
 
 
@@ -24,7 +27,9 @@ class EmbeddedPresence:
         self._counts = counts
         self._send = send
         self.on_change: Callable[[str, str], object] = lambda channel, account: None
+        self.on_restore: Callable[[str, bytes], object] = lambda channel, info: None  # Shared memory loses nothing.
         self._leaving: list[tuple[str, str]] = []
+        self._unsent_events: FIFOCache[tuple[str, str], bytes] = FIFOCache(UNSENT_MAX)
 
     def start(self, on_orphan: OrphanHandler) -> None:
         self._on_orphan = on_orphan
@@ -51,6 +56,10 @@ class EmbeddedPresence:
         # Once the counts have caught up, the entries that `remove` kept for them are no longer needed.
         while self._leaving and not self._counts.is_behind:
             self._table.remove(*self._leaving.pop())
+        for (channel, client), message in list(self._unsent_events.items()):
+            self.announce(channel, client, message)
+            if (channel, client) in self._unsent_events:  # The others would each wait for the same lock.
+                break
 
     # Order matters below: add a client to `_table` before `_counts`, and remove it from `_counts` before
     # `_table`. Every counted client then has a presence entry, so if this worker crashes, its replacement knows
@@ -82,9 +91,12 @@ class EmbeddedPresence:
             self.on_change(channel, account)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
+        self._unsent_events.pop((channel, client), None)
         try:
             self._send(channel, message)
-        except (EngineError, ValueError) as error:
+        except EngineError:
+            self._unsent_events[channel, client] = message  # `remove_orphans` tries again.
+        except ValueError as error:
             log.error("client %s: dropped a join or leave event: %s", client, error)
 
     def flush(self, channel: str) -> None:

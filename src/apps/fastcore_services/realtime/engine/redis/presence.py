@@ -6,6 +6,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, groupby, islice
 from operator import itemgetter
 from typing import Any
@@ -36,12 +37,15 @@ class RedisPresence:
     `table` has this worker's entries, and Redis follows it. A connection executes commands in order, so a slow reply
     needs no action. After an error or a reconnect, all entries and the recent removals are sent again. If the worker
     dies, another one uses the table to delete its entries from Redis.
+
+    Clients may have read a wrong state before such a repair, so each entry that it changes gets a join or leave event.
     """
 
     def __init__(self, topics: Topics, table: PresenceTable):
         self._topics = topics
         self._table = table
         self.on_change: Callable[[str, str], object] = lambda channel, account: None
+        self.on_restore: Callable[[str, bytes], object] = lambda channel, info: None
         self._is_stopped = False
         """Whether the table is closed. A slow Redis server can delay the operations of sessions beyond that."""
         self._is_repair_due = gevent.event.Event()
@@ -76,9 +80,10 @@ class RedisPresence:
         self.on_change(channel, account)
         command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
         if wait:
-            self._report_orphans(channel, self._topics.execute(channel, *command))
+            expired, _ = self._topics.execute(channel, *command)
+            self._report_orphans(channel, expired)
         else:
-            self._send(channel, command, lambda expired: self._report_orphans(channel, expired))
+            self._send(channel, command, partial(self._report_renewal, channel))
 
     def remove(self, channel: str, client: str, *, account: str = "") -> None:
         if not self._is_stopped and self._table.info(channel, client) is not None:
@@ -167,9 +172,28 @@ class RedisPresence:
     def _keys(self, channel: str) -> list[bytes]:
         return [self._topics.key(channel, kind) for kind in (":present", ":until", ":users")]
 
-    def _report_orphans(self, channel: str, expired: list[bytes] | None) -> None:
-        for info in expired or ():
+    def _report_orphans(self, channel: str, expired: list[bytes]) -> None:
+        for info in expired:
             self._on_orphan(channel, info)
+
+    # The next two methods consult the table, because a client may have left or returned since the command was sent.
+
+    def _report_renewal(self, channel: str, reply: list[list[bytes]] | None) -> None:
+        """Report the entries that ADD_PRESENCE has removed or restored, unless it has failed."""
+        if reply is None or self._is_stopped:
+            return
+        expired, restored = reply
+        self._report_orphans(channel, expired)
+        for client in restored:
+            if info := self._table.info(channel, client.decode()):
+                self.on_restore(channel, info)
+
+    def _report_repeated_removal(self, channel: str, reply: list[bytes] | None) -> None:
+        """Report the entry that REMOVE_PRESENCE has removed, if there was one."""
+        if reply:
+            client, info = reply
+            if self._table.info(channel, client.decode()) is None:
+                self._on_orphan(channel, info)
 
     # --- renewal and repair ---
 
@@ -186,14 +210,16 @@ class RedisPresence:
             while self._removals and next(iter(self._removals.values())) < time.monotonic() - TTL_SECONDS:
                 self._removals.popitem(last=False)
             removed = self._topics.execute_all(self._repeated_removals() if needs_repair else ())
+            for channel, reply in removed:
+                self._report_repeated_removal(channel, reply)
             for (channel, client), message in list(self._unsent_events.items()):
                 if self._topics.link(channel).is_up:  # Otherwise the reconnect starts another repair.
                     self.announce(channel, client, message)
             renewed = self._topics.execute_all(self._renewals())
             has_failed = any(reply is None for _, reply in removed + renewed)
             failures = failures + 1 if has_failed else 0
-            for channel, expired in renewed:
-                self._report_orphans(channel, expired)
+            for channel, reply in renewed:
+                self._report_renewal(channel, reply)
             if needs_repair:  # Redis may have lost these channels' events, or shown others a wrong state.
                 for channel, _ in removed + renewed:
                     self.on_change(channel, "")

@@ -288,21 +288,31 @@ end
 """
 
 # Adds or renews a channel's presence entries, and removes expired ones. ARGV is the TTL in milliseconds, followed by
-# pairs of client ID and ClientInfo. Returns the ClientInfo of the removed entries.
+# pairs of client ID and ClientInfo. Returns the ClientInfo of the removed entries, and the IDs that were missing.
 ADD_PRESENCE = _script(
     _PRESENCE
     + """
+local added = {}
 for i = 2, #ARGV, 2 do
-  if redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1]) == 1 then count_user(ARGV[i + 1], 1) end
+  if redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1]) == 1 then
+    count_user(ARGV[i + 1], 1)
+    added[#added + 1] = ARGV[i]
+  end
   redis.call('ZADD', KEYS[2], now + ARGV[1], ARGV[i])
 end
 for _, key in ipairs(KEYS) do redis.call('PEXPIRE', key, ARGV[1]) end
-return remove_expired()
+return {remove_expired(), added}
 """
 )
 
-# Removes the client with the ID ARGV[1] from a channel's presence. Returns 1 if it was present.
-REMOVE_PRESENCE = _script(_PRESENCE + "return remove(ARGV[1]) and 1 or 0")
+# Removes the client with the ID ARGV[1] from a channel's presence. Returns its ID and ClientInfo if it was present.
+REMOVE_PRESENCE = _script(
+    _PRESENCE
+    + """
+local info = remove(ARGV[1])
+return info and {ARGV[1], info} or {}
+"""
+)
 
 # Removes a channel's expired presence entries. Returns the numbers of remaining clients and users, and the ClientInfo
 # of the removed entries.

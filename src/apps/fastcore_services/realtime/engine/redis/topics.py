@@ -82,6 +82,8 @@ class Topic:
     """Whether Redis has confirmed the subscription."""
     is_open: gevent.event.Event = field(default_factory=gevent.event.Event)
     """Set once the Redis subscription is active and its messages can be delivered to clients."""
+    has_gap: bool = False
+    """Whether the subscription has been interrupted, and its clients have not been told yet."""
     is_idle: bool = False
     waiters: int = 0
     """Number of `Topics.open` calls that are waiting for this subscription to become active."""
@@ -370,6 +372,8 @@ class Topics:
         except RING_ERRORS as error:
             # Drop the message. Subscribers that track offsets notice the loss when the next publication arrives.
             log.error("channel %s: dropped a message of %d bytes: %s", topic.channel, len(message), error)
+            if isinstance(error, TimeoutError) and not topic.history_ttl and not topic.is_pinned:
+                self._mark_lost(topic, error)  # The others are told when the subscription is restored.
 
     def on_connect(self, link: Link) -> None:
         self.servers.refresh_topology()
@@ -405,6 +409,7 @@ class Topics:
             self._is_retry_due.set()
 
     def _mark_lost(self, topic: Topic, reason: object = "the connection was lost") -> None:
+        topic.has_gap = topic.has_gap or topic.is_open.is_set()
         topic.is_open.clear()
         topic.is_confirmed = False
         topic.last_error = reason
@@ -477,8 +482,24 @@ class Topics:
             self._mark_lost(topic, reply)
             return
         topic.is_confirmed = True
-        if not topic.history_ttl:
+        if topic.history_ttl:
+            return
+        try:
+            self._report_gap(topic)
+        except TimeoutError as error:
+            self._mark_lost(topic, error)
+        else:
             self._mark_open(topic)
+
+    def _report_gap(self, topic: Topic) -> None:
+        """Tell the clients of a channel without offsets that they may have missed messages. Raises TimeoutError."""
+        if not topic.has_gap or topic.is_pinned:
+            return
+        head = self._ring.position(topic.name)
+        topic.has_gap = False
+        # The epoch is 0 if the channel table has no entry for the channel.
+        if head.epoch and self._fanout.on_gap is not None:
+            self._fanout.on_gap(head.slot)
 
     def _on_position(self, topic: Topic, link: Link, since: int, reply: Any) -> None:
         """Handle the channel's position in Redis: deliver the publications after offset `since`, and open the topic."""
