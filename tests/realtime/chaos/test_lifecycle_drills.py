@@ -71,6 +71,16 @@ class Deployment:
         """Return the types of the events about a channel or user."""
         return [event["type"] for event in self.events if subject in (event.get("channel"), event.get("user"))]
 
+    def resets(self) -> set[int]:
+        """Return the times of the `reset` events. A repeated event has the same time."""
+        return {event["time_ms"] for event in self.events if event["type"] == "reset"}
+
+    def occupied(self) -> set[str]:
+        """Return the channels that the application must believe to have clients."""
+        reset_at = max(self.resets(), default=0)
+        latest = {event["channel"]: event for event in self.events if "channel" in event}
+        return {name for name, event in latest.items() if event["type"] == "occupied" and event["time_ms"] >= reset_at}
+
     def await_last(self, subject: str, kind: str, seconds: float = SECONDS) -> None:
         eventually(lambda: self.of(subject)[-1:] == [kind], f"{kind} for {subject}", seconds)
 
@@ -136,23 +146,36 @@ def test_deploy_reports_only_the_clients_that_do_not_return(deployment: Deployme
     deployment.await_last("left", "vacated")
     deployment.settle(new)
     assert [deployment.of(each) for each in ("kept", "ann", "left", "bob")] == [["occupied"], [], VISIT, ["disconnect"]]
+    assert len(deployment.resets()) == 1
 
 
-@pytest.mark.parametrize("engine", ["embedded"])
-def test_server_without_redis_sends_its_pending_events_before_it_stops(deployment: Deployment) -> None:
+@pytest.mark.parametrize(
+    ("engine", "stop"), [("embedded", "kill"), ("embedded", "stop"), ("redis", "stop"), ("kv", "stop")]
+)
+def test_start_is_reported_as_a_reset_only_if_presence_was_lost(deployment: Deployment, engine: str, stop: str) -> None:
     server = deployment.start()
-    clients = [deployment.join(server, f"user-{number}", f"room-{number}") for number in range(4)]
-    for number in range(4):
-        deployment.await_last(f"room-{number}", "occupied")
-    deployment.status = 500
-    server.process.send_signal(signal.SIGTERM)
-    for client in clients:
-        client.close()
-    eventually(lambda: deployment.rejections, "a failed call")
-    deployment.status = 200
-    assert server.process.wait(SECONDS) == 0
-    for number in range(4):
-        assert (deployment.of(f"room-{number}"), deployment.of(f"user-{number}")) == (VISIT, ["disconnect"])
+    client = deployment.join(server, "ann", "old")
+    deployment.await_last("old", "occupied")
+    client.close()
+    getattr(server, stop)()
+    deployment.join(deployment.start(), "bob", "new")
+    deployment.await_last("new", "occupied")
+    assert len(deployment.resets()) == (2 if engine == "embedded" else 1)
+    if engine != "embedded":
+        deployment.await_last("old", "vacated")
+    assert deployment.occupied() == {"new"}
+
+
+@pytest.mark.parametrize("engine", ["redis"])
+def test_reset_follows_the_loss_of_redis_together_with_a_node(deployment: Deployment) -> None:
+    lost = deployment.start(workers=1)
+    surviving = deployment.start(workers=1)
+    deployment.join(lost, "ann", "left")
+    deployment.join(surviving, "bob", "kept")
+    eventually(lambda: deployment.occupied() == {"left", "kept"}, "both channels are occupied")
+    lost.kill()
+    deployment.redis.client().flushall()  # Unlike a restart, this does not make the workers reconnect.
+    eventually(lambda: deployment.occupied() == {"kept"}, "the application knows the true state")
 
 
 @pytest.mark.timeout(180)

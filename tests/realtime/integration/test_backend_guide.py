@@ -58,7 +58,8 @@ def test_fastapi_example_authenticates_by_cookie_and_validates_publications(tmp_
         assert client.push()["pub"]["data"] == {"text": "hello", "author": "ann"}
 
 
-def test_lifecycle_example_tracks_who_is_online(tmp_path: Path) -> None:
+@pytest.mark.parametrize("restart", ["", "kill", "stop"])
+def test_lifecycle_example_tracks_who_is_online(tmp_path: Path, restart: str) -> None:
     with running(tmp_path, LIFECYCLE_SETTINGS, BACKEND + LIFECYCLE_BACKEND) as (server, port):
 
         def is_online() -> bool:
@@ -69,4 +70,9 @@ def test_lifecycle_example_tracks_who_is_online(tmp_path: Path) -> None:
 
         with log_in(server):
             eventually(is_online, "online")
+            if restart:
+                getattr(server, restart)()
+                server.start()
         eventually(lambda: not is_online(), "offline")
+        with log_in(server):
+            eventually(is_online, "online again")

@@ -39,10 +39,14 @@ class Worker:
         self.outcome = "succeeds"
         self.during_call = ""
         self.events: dict[str, list[str]] = {}
+        self.resets: list[dict[str, Any]] = []
 
     def _receive(self, name: str, payload: dict[str, Any]) -> bool:
         for event in payload["events"] if self.outcome != "is lost" else ():
-            self.events.setdefault(event["channel"], []).append(event["type"])
+            if event["type"] == "reset":
+                self.resets.append(event)
+            else:
+                self.events.setdefault(event["channel"], []).append(event["type"])
         if channel := self.during_call:
             self.during_call = ""
             self.toggle(channel)
@@ -92,10 +96,22 @@ def test_last_event_of_a_channel_matches_its_state_and_empty_channels_leave_no_e
         worker.outcome = "succeeds"
         worker.during_call = ""
         for _ in range(3):
-            worker.run(GRACE_MS)
+            worker.run(lifecycle.RETRY_MAX_MS)
         occupied = {channel for channel in "ab" if worker.presence.get(channel)}
         assert {channel for channel, events in worker.events.items() if events[-1] == "occupied"} == occupied
-        assert len(worker.lifecycle._schedule._table) == 2 * len(occupied)  # type: ignore[attr-defined]
+        assert len(worker.lifecycle._schedule._table) == 1 + 2 * len(occupied)  # type: ignore[attr-defined]
+
+
+def test_reset_keeps_its_time_and_is_retried_for_days_until_it_is_acknowledged() -> None:
+    with running() as worker:
+        began_at = worker.now
+        worker.outcome = "times out"
+        for milliseconds in (0, 2 * lifecycle.AGE_MAX_MS):
+            worker.run(milliseconds)
+        worker.outcome = "succeeds"
+        for _ in range(3):
+            worker.run(lifecycle.RETRY_MAX_MS)
+        assert worker.resets == [{"type": "reset", "time_ms": began_at}] * 3
 
 
 def test_each_return_within_the_grace_period_restarts_it() -> None:

@@ -191,7 +191,6 @@ class RealtimeService:
         serving_workers = self.node.metrics.serving_workers
         timeouts = self.settings.timeouts
         serving_workers.set(0)
-        self.node.stop_deadline = time.monotonic() + timeouts.drain / 1000 - CLOSING_SECONDS / 2
         # Let the master signal all exiting workers, so that clients do not reconnect to one of them.
         gevent.sleep(DRAIN_DELAY_SECONDS)
         seconds = timeouts.drain / 1000

@@ -73,7 +73,7 @@ class Webhooks(Section):
     collab_change: OptionalWebhook = None
     """Called after a document has changed (see `collab.change_debounce`), and retried until the status is 2xx."""
     lifecycle: OptionalWebhook = None
-    """Called with batches of `disconnect`, `occupied` and `vacated` events, and retried until the status is 2xx."""
+    """Called with batches of `disconnect`, `occupied`, `vacated` and `reset` events, until the status is 2xx."""
     client_emulated_headers: Annotated[tuple[HeaderName, ...], Listed] = ()
     """Headers that a client may set in its `connect` command (the `headers` option of centrifuge-js); any other is
     ignored. Webhooks that list one in `headers` receive it, unless the handshake has it too. Clients choose the values,

@@ -1,8 +1,12 @@
-"""Sends the `occupied`, `vacated` and `disconnect` events to `webhooks.lifecycle`.
+"""Sends the `occupied`, `vacated`, `disconnect` and `reset` events to `webhooks.lifecycle`.
 
 Workers put each channel whose presence changes, and each closed connection, on the engine's shared schedule. One worker
 at a time claims the entries that are due, compares them with presence, and posts the resulting events. An occupied
 channel stays on the schedule, so it is found empty even if all its workers have died.
+
+If the schedule itself is lost, nothing records which channels the application believes to be occupied. A new schedule
+therefore begins with `reset`, which voids all earlier events. It has the time of that beginning, so it can be retried
+in any order with the later events.
 """
 
 import logging
@@ -34,11 +38,10 @@ POLL_SECONDS = 0.5
 RETRY_MAX_MS = 300_000
 AGE_MAX_MS = 86_400_000
 LEASE_MARGIN_MS = 5_000  # Time beyond the webhook's timeout in which a worker must record the result.
-LAST_ATTEMPTS = 10  # Consecutive failures after which a server without Redis stops anyway.
 EVENTS_MAX = 100  # Per call.
 PENDING_MAX = 100_000  # Entries that a worker keeps while they cannot go on the schedule.
 ENTRIES_PER_TOUCH = 500
-DISCONNECT = b"\x00"  # The name of an entry is a channel, or this prefix and a `disconnect` event.
+EVENT = b"\x00"  # The name of an entry is a channel, or this prefix and a `disconnect` or `reset` event.
 
 # The states of a channel on the schedule.
 NEW = 0  # The application has not acknowledged `occupied`. A short visit is reported too.
@@ -47,7 +50,8 @@ EMPTY = 2  # The last check found no clients. If the channel is not touched, the
 VACATING = 3  # The application may have received `vacated`, so it is told the channel's state in either case.
 
 
-class _Closed(msgspec.Struct):
+class _Event(msgspec.Struct):
+    type: str
     user: str
     time_ms: int
 
@@ -85,7 +89,7 @@ class Lifecycle:
         self._greenlets = [background.spawn(self._run_flushes), background.spawn(self._run_sweeps)]
 
     def stop(self) -> None:
-        """Leave the pending events to the other workers, or send them if the schedule ends with this worker."""
+        """Leave the pending events to the other workers. If the schedule ends with this one, `reset` follows."""
         for session in self._node.sessions.values():
             self.disconnected(session, SHUTDOWN)
         self._is_stopping.set()
@@ -93,27 +97,11 @@ class Lifecycle:
         self._flush(ignores_shares=True)
         if self._pending:
             self._drop(len(self._pending), "the worker is stopping")
-        if self._schedule.is_ending:
-            self._send_last_events()
-
-    def _send_last_events(self) -> None:
-        """Send events until none is left, the webhook keeps failing, or the worker has to exit."""
-        failures = 0
-        while True:
-            is_sent = self._sweep()
-            if is_sent is None:  # No entry is due.
-                return
-            failures = 0 if is_sent else failures + 1
-            if failures == LAST_ATTEMPTS or time.monotonic() > self._node.stop_deadline:
-                cause = "the webhook keeps failing" if failures else "timeouts.drain has passed"
-                log.error("the last lifecycle events are lost, because %s", cause)
-                return
-            gevent.sleep(POLL_SECONDS if failures else 0)
 
     def disconnected(self, session: "Session", close_reason: CloseReason) -> None:
         event = {"type": "disconnect", "time_ms": time.time_ns() // 10**6, "client": session.id, "user": session.user}
         meta = {"meta": Raw(session.meta)} if session.meta else {}
-        self._enqueue(session.account, DISCONNECT + encode(event | close_reason._asdict() | meta), GRACE_MS)
+        self._enqueue(session.account, EVENT + encode(event | close_reason._asdict() | meta), GRACE_MS)
 
     def check_share(self, session: "Session") -> None:
         """Raise CommandError if the client must not cause further events, because too many of its own are waiting."""
@@ -164,12 +152,12 @@ class Lifecycle:
         while not self._is_stopping.wait(0.001 if self._sweep() else POLL_SECONDS):
             pass
 
-    def _sweep(self) -> bool | None:
-        """Process one batch of due entries. Return whether it has succeeded, or None if there is none."""
+    def _sweep(self) -> bool:
+        """Process one batch of due entries. Return whether there was one, and it has succeeded."""
         try:
             now, entries = self._schedule.claim(self._batch_size)  # This takes the lease on the schedule.
             if not entries:
-                return None
+                return False
             events, changes_before_send, changes_after_send = self._evaluate(now, entries)
             self._schedule.update(changes_before_send, release=not events)
             if not events:
@@ -193,12 +181,11 @@ class Lifecycle:
 
     def _postpone(self, now: int, name: bytes, state: int) -> ScheduleChange:
         """Return the change that schedules the retry of an event, or deletes a `disconnect` event that is too old."""
-        if not name.startswith(DISCONNECT):
+        if not name.startswith(EVENT):
             return name, state, GRACE_MS
-        # After its one-byte prefix, the name of a `disconnect` entry is the JSON that describes the connection.
-        closed = msgspec.json.decode(name[1:], type=_Closed)
-        age = now - closed.time_ms
-        if age < AGE_MAX_MS:
+        stored = msgspec.json.decode(name.removeprefix(EVENT), type=_Event)
+        age = now - stored.time_ms
+        if age < AGE_MAX_MS or stored.type == "reset":
             # Waiting for as long as the event is old doubles the delay with each failure.
             delay = min(max(age, GRACE_MS), RETRY_MAX_MS)
             return name, state, delay
@@ -216,16 +203,18 @@ class Lifecycle:
         events: list[Any] = []
         changes_before_send: list[ScheduleChange] = []
         changes_after_send: list[ScheduleChange] = []
-        lifetimes = self._presence.lifetimes([name.decode() for name, *_ in entries if not name.startswith(DISCONNECT)])
+        lifetimes = self._presence.lifetimes([name.decode() for name, *_ in entries if not name.startswith(EVENT)])
         last_connected = cache(self._node.user_limit.last_connected)
         for name, state, is_touched in entries:
-            if name.startswith(DISCONNECT):
-                event_json = name[1:]  # The rest of the name, after its one-byte prefix, is the event itself.
-                closed = msgspec.json.decode(event_json, type=_Closed)
-                has_reconnected = closed.user and last_connected(closed.user) >= closed.time_ms
+            if name.startswith(EVENT):
+                event_json = name.removeprefix(EVENT)
+                stored = msgspec.json.decode(event_json, type=_Event)
+                has_reconnected = stored.user and last_connected(stored.user) >= stored.time_ms
                 # An empty type means that there is no event to send.
-                event_type = "" if has_reconnected else "disconnect"
+                event_type = "" if has_reconnected else stored.type
                 event: Any = Raw(event_json)
+                if event_type == "reset":
+                    event = {"type": event_type, "time_ms": stored.time_ms}
                 change: ScheduleChange = (name, NEW, None)  # The delay None deletes the entry.
             else:
                 event_type, change = advance(name, state, is_touched, lifetimes[name.decode()])

@@ -99,8 +99,6 @@ class Node:
             or any(verifier.may_block for verifier in self.verifiers)
         )
         """Whether a command can block on I/O. If so, sessions run their work in greenlets."""
-        self.stop_deadline = math.inf
-        """The monotonic time by which a draining worker must have finished its work."""
         self.sessions: dict[str, Session] = {}
         self.channel_readers: dict[str, set[Connection]] = {}
         """The clients that read each channel as plain server-sent events. They have no session."""

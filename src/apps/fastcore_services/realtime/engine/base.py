@@ -156,16 +156,19 @@ class Broker(Protocol):
         """Delete the channel's stored publications. Its epoch and offset continue, so subscribers notice nothing."""
 
 
+FIRST_ENTRY = b'\x00{"type":"reset","user":"","time_ms":%d}'
+"""The workers of version 0.1.0 can share a schedule during an upgrade, and require the prefix and `user`."""
+
 ScheduleChange = tuple[bytes, int, int | None]
 """An entry's name, its new state, and the milliseconds after which it is due again, or None to delete it."""
 
 
 class Schedule(Protocol):
-    """Named entries with a state (0 to 3) and a due time, which all workers share. Operations raise EngineError."""
+    """Named entries with a state (0 to 3) and a due time, which all workers share. Operations raise EngineError.
 
-    @property
-    def is_ending(self) -> bool:
-        """Whether the entries will be lost, because all workers have stopped their presence. All are due then."""
+    A schedule begins with one entry that is due, whose name is FIRST_ENTRY with the time of that beginning. If the
+    store loses the schedule, the next operation begins a new one, and `Presence.on_change` reports all channels again.
+    """
 
     def touch(self, delays: Mapping[bytes, int]) -> None:
         """Mark each entry as touched, and make it due within its delay in milliseconds. A new entry has state 0."""

@@ -13,12 +13,12 @@ from hashlib import blake2b
 from itertools import islice
 
 from fastcore.skiplist import SharedSkipList
-from fastcore_services.realtime.engine.base import EngineError, ScheduleChange
+from fastcore_services.realtime.engine.base import FIRST_ENTRY, EngineError, ScheduleChange
 from fastcore_services.realtime.engine.presence_table import TABLES_MAX, PresenceTable
 
 NAME = b"n"
 ORDER = b"o"
-AFTER_ALL_SCORES = b"\xff"  # It sorts after every packed score.
+BEGUN = b"b"  # This key keeps the table from becoming empty, so only a new table is.
 # A score is MILLISECOND times the due time, plus the flag TOUCHED, plus the state.
 STATE_MASK = 3
 TOUCHED = 4
@@ -37,10 +37,6 @@ class EmbeddedSchedule:
         )
         # Only this table's lock is used, which is released when its owner dies.
         self._lease: SharedSkipList[bytes] = SharedSkipList(presence.region, "schedule-lease", LEASE_BYTES, key=bytes)
-
-    @property
-    def is_ending(self) -> bool:
-        return not self._presence.count_workers()
 
     def touch(self, delays: Mapping[bytes, int]) -> None:
         """Mark each entry as touched, and make it due within its delay in milliseconds. Raises EngineError if full."""
@@ -76,8 +72,8 @@ class EmbeddedSchedule:
                 self._lease.become_writer()
             except TimeoutError:  # Another worker has the lease.
                 return now, []
-            # The ORDER keys sort the entries by due time. When the schedule is ending, all entries are due.
-            end_of_due = AFTER_ALL_SCORES if self.is_ending else _pack(_make_score(due=now + 1, state=0))
+            # The ORDER keys sort the entries by due time.
+            end_of_due = _pack(_make_score(due=now + 1, state=0))
             due_items = self._table.range(ORDER, ORDER + end_of_due)
             for key, name in list(islice(due_items, limit)):
                 score = self._score(name)  # A score packs the due time, the flag TOUCHED and the state.
@@ -114,7 +110,11 @@ class EmbeddedSchedule:
         except TimeoutError as error:
             raise EngineError(str(error)) from None
         try:
-            yield time.time_ns() // 10**6
+            now = time.time_ns() // 10**6
+            if not self._table:
+                self._store(FIRST_ENTRY % now, _make_score(now, state=0))
+                self._table[BEGUN] = b""
+            yield now
         finally:
             self._table.release_writer()
 

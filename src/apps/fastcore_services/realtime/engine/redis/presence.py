@@ -167,7 +167,7 @@ class RedisPresence:
         return lifetimes
 
     def open_schedule(self, lease_ms: int) -> RedisSchedule:
-        return RedisSchedule(self._topics, lease_ms)
+        return RedisSchedule(self._topics, lease_ms, on_new=self._is_repair_due.set)
 
     def _keys(self, channel: str) -> list[bytes]:
         return [self._topics.key(channel, kind) for kind in (":present", ":until", ":users")]

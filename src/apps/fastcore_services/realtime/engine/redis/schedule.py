@@ -1,7 +1,7 @@
 """The schedule of lifecycle events in Redis: one sorted set, and a key that names the worker with the lease."""
 
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from typing import Any
 
@@ -14,12 +14,12 @@ BACKLOG_MAX = 1_000_000  # The number of due entries at which the schedule is fu
 
 
 class RedisSchedule:
-    """Implements `Schedule`."""
+    """Implements `Schedule`. `on_new` is called when this worker first sees a schedule, and must not block."""
 
-    is_ending = False
-
-    def __init__(self, topics: Topics, lease_ms: int):
+    def __init__(self, topics: Topics, lease_ms: int, on_new: Callable[[], object]):
         self._topics = topics
+        self._on_new = on_new
+        self._identity = b""
         self._lease = (secrets.token_hex(8), lease_ms)
 
     def touch(self, delays: Mapping[bytes, int]) -> None:
@@ -30,7 +30,10 @@ class RedisSchedule:
         return int(self._run(scripts.SCHEDULE_LAG))
 
     def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
-        now, entries = self._run(scripts.CLAIM_SCHEDULE, *self._lease, limit)
+        now, entries, identity = self._run(scripts.CLAIM_SCHEDULE, *self._lease, limit)
+        if identity != self._identity:
+            self._identity = identity
+            self._on_new()
         return now, [(name, flags % 4, flags >= 4) for name, flags in entries]
 
     def update(self, changes: Iterable[ScheduleChange], *, release: bool) -> None:

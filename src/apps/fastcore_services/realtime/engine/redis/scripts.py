@@ -20,6 +20,7 @@ from typing import NamedTuple
 from fastcore_services.realtime.core.messages import CLIENT_FIELD
 from fastcore_services.realtime.core.publications import PUSH_TAIL
 from fastcore_services.realtime.core.stream_log import PAGE_BYTES, VERSION_BYTES
+from fastcore_services.realtime.engine.base import FIRST_ENTRY
 
 UNUSED_SECONDS = 60
 """Seconds for which Redis keeps the metadata of a channel without publications, and the minimum for others.
@@ -335,8 +336,19 @@ return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-i
 # The next four scripts implement the methods of `Schedule`. KEYS[1] is a sorted set, whose scores are 8 times the due
 # time in milliseconds, plus 4 if the entry has been touched, plus its state. KEYS[2] names the worker with the lease.
 
+# Begins a schedule if there is none. Its member with the empty name is never due, and has a score that identifies it.
+_FIRST_ENTRY_START, _FIRST_ENTRY_END = FIRST_ENTRY.decode().removeprefix("\x00").split("%d")
+_BEGIN_SCHEDULE = f"""
+if redis.call('EXISTS', KEYS[1]) == 0 then
+  local first = '\\0{_FIRST_ENTRY_START}' .. string.format('%.0f', now) .. '{_FIRST_ENTRY_END}'
+  redis.call('ZADD', KEYS[1], now * 8, first, string.format('%.0f', now + 2 ^ 50), '')
+  redis.call('EXPIRE', KEYS[1], {SCHEDULE_SECONDS})
+end
+"""
+
 # ARGV: the maximum number of due entries, followed by pairs of name and delay. Returns 0 if the schedule is full.
 TOUCH_SCHEDULE = _script(f"""
+{_BEGIN_SCHEDULE}
 if redis.call('ZCOUNT', KEYS[1], '-inf', now * 8) >= tonumber(ARGV[1]) then return 0 end
 for i = 2, #ARGV, 2 do
   local due = (now + ARGV[i + 1]) * 8
@@ -351,9 +363,11 @@ local oldest = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', now * 8, 'LIMIT', 0,
 return oldest and now - math.floor(redis.call('ZSCORE', KEYS[1], oldest) / 8) or 0
 """)
 
-# ARGV: the worker's ID, the lease in milliseconds, and the limit. Returns the time, and each name with its score % 8.
-CLAIM_SCHEDULE = _script("""
-if (redis.call('GET', KEYS[2]) or ARGV[1]) ~= ARGV[1] then return {now, {}} end
+# ARGV: the worker's ID, the lease in milliseconds, and the limit. Returns the time, each name with its score % 8,
+# and the schedule's identity.
+CLAIM_SCHEDULE = _script(_BEGIN_SCHEDULE + """
+local identity = redis.call('ZSCORE', KEYS[1], '') or ''
+if (redis.call('GET', KEYS[2]) or ARGV[1]) ~= ARGV[1] then return {now, {}, identity} end
 local entries = {}
 for i, name in ipairs(redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', now * 8 + 7, 'LIMIT', 0, ARGV[3])) do
   local score = tonumber(redis.call('ZSCORE', KEYS[1], name))
@@ -361,7 +375,7 @@ for i, name in ipairs(redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', now * 8 + 7, 
   entries[i] = {name, score % 8}
 end
 if #entries > 0 then redis.call('SET', KEYS[2], ARGV[1], 'PX', ARGV[2]) end
-return {now, entries}
+return {now, entries, identity}
 """)
 
 # ARGV: the worker's ID, the lease in milliseconds, and 1 to release it; then triples of name, state and delay ('' to
