@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import re
 import signal
 import threading
 import time
@@ -180,14 +179,11 @@ def test_binary_upgrade_loses_no_messages(tmp_path: Path) -> None:
         server.kill()
 
 
-@pytest.mark.parametrize("settings", ["", "timeouts: {drain: 4s}"])
-def test_lone_server_stops_at_once_unless_a_drain_is_configured(tmp_path: Path, settings: str) -> None:
-    server = RealtimeProcess(tmp_path, OPEN + settings)
+def test_lone_server_stops_at_once_however_long_the_drain_may_take(tmp_path: Path) -> None:
+    server = RealtimeProcess(tmp_path, OPEN + "timeouts: {drain: 1h}")
     with contextlib.ExitStack() as stack:
         stack.callback(server.kill)
         for _ in range(10):
             stack.enter_context(server.connect())
         server.process.send_signal(signal.SIGTERM)
         assert server.process.wait(SECONDS) == 0
-    durations = re.findall(r"disconnecting \d+ clients over ([\d.]+) s", server.log_text())
-    assert durations and (set(durations) == {"0.0"}) == (not settings)

@@ -34,6 +34,7 @@ from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.query_handlers import QueryHandlers
 from fastcore_services.realtime.data.http_streams import STREAM_PATHS
 from fastcore_services.realtime.data.node import DRAIN_DELAY_SECONDS, Connection, Node
+from fastcore_services.realtime.data.successors import Successors
 from fastcore_services.realtime.data.upgrade import UpgradeHandler
 from fastcore_services.realtime.data_plane import DataPlaneApp
 from fastcore_services.realtime.engine.base import Engine, EngineError
@@ -93,9 +94,6 @@ class RealtimeService:
         memory = self.settings.memory
         gc.set_threshold(GC_THRESHOLD)
         self.metrics = worker.metrics
-        # Another worker may take over the clients: on another node with Redis, or after a reload. During a reload,
-        # stock gunicorn stops the old workers before the new ones have started.
-        self._may_have_successor = settings.redis is not None or isinstance(worker, StockWorker)
         failed_logins.export_to(worker.metrics)
         history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
@@ -115,6 +113,9 @@ class RealtimeService:
         metrics.streams_fill = engine.streams.fill
         self.node = Node(settings, self.fanout, engine, metrics)
         QueryHandlers(self.node)  # It registers its handlers with the node's messenger.
+        # During a reload, stock gunicorn stops the old workers before the new ones have started.
+        are_starting = worker.has_starting_successor if isinstance(worker, StockWorker) else lambda: False
+        self._successors = Successors(self.node, are_starting)
         self.node.start()
         if worker.can_refuse_reload:
             try:
@@ -186,21 +187,15 @@ class RealtimeService:
             self._disk_logger = background.spawn(log_disk_space, collab.directory)
 
     def _disconnect_clients(self) -> None:
-        """Disconnect this worker's clients, spread over `timeouts.drain` if another worker may take them over."""
+        """Disconnect this worker's clients, spread over `timeouts.drain` while another worker can take them over."""
         assert self.node is not None
-        serving_workers = self.node.metrics.serving_workers
-        timeouts = self.settings.timeouts
-        serving_workers.set(0)
+        self._successors.withdraw()
         # Let the master signal all exiting workers, so that clients do not reconnect to one of them.
         gevent.sleep(DRAIN_DELAY_SECONDS)
-        seconds = timeouts.drain / 1000
-        is_drain_configured = "drain" in timeouts.model_fields_set
-        # The gauge is summed over all workers, so 0 means that none of them accepts clients.
-        if not serving_workers.value and not self._may_have_successor and not is_drain_configured:
-            seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
+        seconds = self.settings.timeouts.drain / 1000
         # The end of the time, at most a third of it, is left for the last connections to close.
         closing_seconds = min(seconds / 3, CLOSING_SECONDS)
-        self.node.drain(seconds - closing_seconds, self._other_connections)
+        self.node.drain(seconds - closing_seconds, self._successors, self._other_connections)
 
     def _other_connections(self) -> list[Connection]:
         """Return the connections that have no session: the readers of streams, and the editors of documents."""

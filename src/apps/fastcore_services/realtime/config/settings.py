@@ -154,9 +154,8 @@ class Timeouts(Section):
     write: Timeout = 10_000
     """A client that reads none of its pending output for this long is disconnected with code 3008."""
     drain: Timeout = 30_000
-    """Graceful shutdown timeout. Disconnects are spread over it, to avoid a reconnect storm. A worker with fewer
-    than 100 clients needs proportionally less. Without this setting and `redis`, `fastcore realtime` disconnects its
-    clients at once when it stops without a successor."""
+    """Graceful shutdown timeout. While another worker or node can take the clients, their disconnects are spread over
+    it, to avoid a reconnect storm. A worker with fewer than 100 clients needs proportionally less."""
 
 
 class Limits(Section):

@@ -30,6 +30,7 @@ from fastcore_services.realtime.data.encodings import Encodings
 from fastcore_services.realtime.data.lifecycle import Lifecycle
 from fastcore_services.realtime.data.messenger import Messenger
 from fastcore_services.realtime.data.refresher import Refresher
+from fastcore_services.realtime.data.successors import Successors
 from fastcore_services.realtime.data.user_index import UserIndex
 from fastcore_services.realtime.data.user_limit import UserLimit
 from fastcore_services.realtime.engine.base import Engine, EngineError
@@ -191,15 +192,19 @@ class Node:
                 counts[subscription.channel] += 1
         return counts
 
-    def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = lambda: ()) -> None:
+    def drain(
+        self, seconds: float, successors: Successors, others: "Callable[[], Iterable[Connection]]" = lambda: ()
+    ) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.
 
         This method never returns: it also disconnects late arrivals until the worker exits.
 
         Args:
             seconds: Maximum time over which the disconnects are spread.
+            successors: Once there are none, all clients are disconnected, because waiting would prolong the outage.
             others: Returns further connections to close, such as those of collaborative editing clients.
         """
+        watcher = gevent.spawn(successors.wait_until_none)
         disconnected: set[Connection] = set()
         end = time.monotonic() + seconds
         while True:
@@ -208,12 +213,12 @@ class Node:
             # The lower bound keeps a worker with few clients from using the whole time.
             interval = max(0, end - begin) / max(DRAIN_CLIENTS_MIN, len(remaining))
             if remaining and not disconnected:
-                log.info("disconnecting %d clients over %.1f s", len(remaining), interval * len(remaining))
+                log.info("disconnecting %d clients within %.1f s", len(remaining), interval * len(remaining))
             for index, connection in enumerate(remaining):
                 delay = begin + index * interval - time.monotonic()
                 # Shorter delays accumulate, so that there is not one sleep for each client.
                 if delay > 0.005:
-                    gevent.sleep(delay)
+                    watcher.join(delay)
                 connection.disconnect(SHUTDOWN)
             disconnected |= remaining
             gevent.sleep(DRAIN_DELAY_SECONDS)

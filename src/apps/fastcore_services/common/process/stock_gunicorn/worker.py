@@ -272,6 +272,19 @@ class StockWorker(FastcoreWorker):
         self.use_region(existing)
         state.region = self.region.fd
 
+    def has_starting_successor(self) -> bool:
+        """Return whether the master has forked workers that are not serving yet. That tells a reload from a stop."""
+        state = self._refresh_state()
+        if state.reloads > self._reloads:
+            return self.handoff.has_pending_successor(self.generation)
+        # No newer worker has come far enough to register, so only the master's list of children shows them.
+        try:
+            children = Path(f"/proc/{self.ppid}/task/{self.ppid}/children").read_text().split()
+        except OSError:
+            return False
+        known = {*state.workers, self._store_pid}
+        return not known.issuperset(map(int, children))
+
     def _watch_store(self) -> None:
         """Restore the fd store if it dies, and stop this worker if a later reload has replaced it."""
         while not self._stopping.wait(STORE_POLL_SECONDS):
