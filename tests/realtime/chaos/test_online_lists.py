@@ -18,7 +18,11 @@ from tests.support.waiting import SECONDS, eventually
 
 ROOMS = 10
 MEMBERS = 100  # Per node.
-SCENARIOS = list(product(backbones.KINDS, ["kill", "switch_over"])) if backbones.ALL else [("kv-sentinel", "kill")]
+SCENARIOS = (
+    list(product(backbones.KINDS, ["kill", "switch_over"]))
+    if backbones.ALL
+    else [("kv-sentinel", "kill"), ("cluster", "switch_over")]
+)
 
 
 class Rooms:

@@ -34,7 +34,9 @@ class StockProcess(RealtimeProcess):
     """A server under an unmodified gunicorn."""
 
     def command_line(self) -> list[str]:
-        options = gunicorn_command("realtime", "-w", str(self.expected), "-b", f"127.0.0.1:{self.port}", "--graceful-timeout", "200")
+        options = gunicorn_command(
+            "realtime", "-w", str(self.expected), "-b", f"127.0.0.1:{self.port}", "--graceful-timeout", "200"
+        )
         return ["env", f"FASTCORE_REALTIME_CONFIG={self.file}", *options]
 
 

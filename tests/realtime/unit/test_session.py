@@ -83,8 +83,9 @@ class Engine:
         self.present[channel, client] = info  # A call that fails may have succeeded.
         self._yield_or_fail()
 
-    def remove(self, channel: str, client: str, *, account: str) -> None:
-        self.present.pop((channel, client), None)
+    def remove(self, channel: str, client: str, *, account: str, announce: Callable[[], object] = bool) -> None:
+        if self.present.pop((channel, client), None) is not None:
+            announce()
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         if b'"leave"' in message:

@@ -1,16 +1,20 @@
 """A subscriber receives every join and leave event, or is told to subscribe again."""
 
 import contextlib
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
+from fastcore.hashing import crc16_slot
+from fastcore_services.realtime.data.subscription import joins_channel
 from tests.realtime.support.process import OPEN, Client, RealtimeProcess
+from tests.support.redis_cluster import SLOTS, RedisCluster
 from tests.support.redis_server import RedisServer
 from tests.support.relay import Relay
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
 
@@ -82,3 +86,31 @@ def test_entry_that_a_rollback_had_brought_back_is_announced_when_it_is_removed(
         assert next_event(observer) == ("join", observer.connect_result["client"])
         deployment.relay.restore()
         assert next_event(observer) == ("leave", member.connect_result["client"])
+
+
+def test_list_from_a_slow_shard_includes_the_events_that_have_overtaken_it(tmp_path: Path) -> None:
+    room = next(name for name in map(str, range(100)) if shard_of(name) == 1 and shard_of(joins_channel(name)) == 0)
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(contextlib.closing(RedisCluster(tmp_path)))
+        redis = f"redis: {{url: '{cluster.url}', cluster: true, timeout: 10s}}\n"
+        server = RealtimeProcess(tmp_path, OPEN + redis, workers=1)
+        stack.callback(server.stop)
+        observer = stack.enter_context(server.connect())
+        observer.subscribe(room, join_leave=True)
+        assert "join" in observer.push()
+        events, entries = (node.client() for node in cluster.nodes)
+
+        # The event stands for a client that joins just after the list has been read.
+        entries.client_pause(int(SECONDS * 1000), all=False)
+        observer.socket.send(json.dumps({"id": 9, "presence": {"channel": room}}))
+        server.connect().close()  # This round trip through the worker lets it begin the command.
+        event = json.dumps({"push": {"channel": room, "join": {"info": {"user": "", "client": "late"}}}})
+        events.execute_command("SPUBLISH", f"fastcore{{:{joins_channel(room)}}}", f"0 0 0\n{event}")
+
+        assert next_event(observer) == ("join", "late")
+        entries.client_unpause()
+        assert set(observer._line()["presence"]["presence"]) == {observer.connect_result["client"], "late"}
+
+
+def shard_of(channel: str) -> int:
+    return crc16_slot(f"fastcore{{:{channel}}}") * 2 // SLOTS

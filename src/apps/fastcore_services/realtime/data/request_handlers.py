@@ -15,9 +15,11 @@ from fastcore_services.realtime.core.messages import (
     encode,
     require_stream_type,
 )
+from fastcore_services.realtime.core.presence_events import apply_events
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, stored_payload
 from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.data.pending_commands import BackendCall
+from fastcore_services.realtime.data.subscription import joins_channel
 from fastcore_services.realtime.engine.base import Publication
 
 if TYPE_CHECKING:
@@ -96,7 +98,12 @@ def publish_one(node: "Node", publication: Publication) -> Position:
 def presence(session: "Session", request: ChannelRequest) -> bytes:
     """Check the client's permission and return the channel's presence set as JSON."""
     _options(session, request.channel, "presence", requires="presence")
-    return b'{"presence":%s}' % presence_object(session.node.engine.presence.get(request.channel))
+    store = session.node.engine.presence
+    with store.record_events(joins_channel(request.channel)) as events:
+        present = store.get(request.channel)
+    # The client may have received these events already, and would undo them if it got an older list.
+    apply_events(present, events)
+    return b'{"presence":%s}' % presence_object(present)
 
 
 def presence_object(present: dict[str, bytes]) -> bytes:

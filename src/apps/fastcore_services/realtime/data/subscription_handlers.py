@@ -5,8 +5,6 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from fastcore._internal.jwt import CredentialError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import claims, codes
@@ -26,6 +24,7 @@ from fastcore_services.realtime.core.messages import (
     push,
     require_stream_type,
 )
+from fastcore_services.realtime.core.presence_events import client_of
 from fastcore_services.realtime.core.publications import Position, stored_offset
 from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.data.delivery_options import negotiate
@@ -47,10 +46,6 @@ DEFAULT_OPTIONS = ChannelOptions()
 TOO_MANY_CHANNELS = "the client would have more subscriptions than limits.channels allows"
 REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription if recovery is impossible.
 DELTA_COST = 15  # Deltas are slow to compute, so they leave less of the budget for the other channels of a `connect`.
-
-
-class _Identity(msgspec.Struct):
-    client: str
 
 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
@@ -181,7 +176,7 @@ def add_subscription(
         if wants_joins or options.presence or options.join_leave:
             _join(session, subscription, wants_joins)
     except Exception:
-        _release(session, subscription, has_joined=False)
+        _release(session, subscription)
         raise
     session.subscriptions = with_subscription(session.subscriptions, subscription)
     session.schedule_delivery(cursor)
@@ -298,10 +293,7 @@ def _latest_publication(
 
 
 def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> None:
-    """Add the client to the channel's presence, and announce it. With `wants_joins`, it receives such events itself.
-
-    Nothing fails once the join event has been sent, so the caller's rollback needs no leave event.
-    """
+    """Add the client to the channel's presence, and announce it. With `wants_joins`, it receives such events itself."""
     presence = session.node.engine.presence
     channel = subscription.channel
     if wants_joins:
@@ -309,12 +301,7 @@ def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> 
         subscription.joins = cursor.slot
     if presence_set := subscription.presence_set:
         info = session.client_info(subscription)
-        try:
-            presence.add(presence_set, session.id, info, account=session.account)
-        except EngineError:
-            # The entry may have been stored nevertheless, and others may have read it, so they need a leave event.
-            _release(session, subscription)
-            raise
+        presence.add(presence_set, session.id, info, account=session.account)
         if subscription.options.join_leave:
             _announce(presence, channel, session.id, "join", info)
             presence.flush(joins_channel(channel))
@@ -339,17 +326,21 @@ def _announce(presence: Presence, channel: str, client: str, event: str, info: b
 # --- unsubscribing ---
 
 
-def _release(session: "Session", subscription: Subscription, *, has_joined: bool = True) -> None:
-    """Stop a subscription's delivery, remove its presence entry, and publish a leave event if it `has_joined`.
+def _release(session: "Session", subscription: Subscription) -> None:
+    """Stop a subscription's delivery, remove its presence entry, and publish a leave event.
 
-    This never blocks or fails. The entry is removed in any case, because adding it may have succeeded after a timeout.
+    This never blocks or fails. It also follows a failed subscription, because adding the entry may have succeeded after
+    a timeout, and other clients may have read it.
     """
     stop_delivery(session, subscription)
-    if presence_set := subscription.presence_set:
-        presence = session.node.engine.presence
-        presence.remove(presence_set, session.id, account=session.account)
-        if has_joined and subscription.options.join_leave:
+    presence = session.node.engine.presence
+
+    def announce() -> None:
+        if subscription.options.join_leave:
             _announce(presence, subscription.channel, session.id, "leave", session.client_info(subscription))
+
+    if presence_set := subscription.presence_set:
+        presence.remove(presence_set, session.id, account=session.account, announce=announce)
 
 
 def announce_repair(node: "Node", event: str, presence_set: str, info: bytes) -> None:
@@ -357,8 +348,7 @@ def announce_repair(node: "Node", event: str, presence_set: str, info: bytes) ->
     channel = presence_set.removeprefix(joins_channel(""))
     with suppress(CommandError):  # The channel is internal, or a configuration change has made its name invalid.
         if node.rules.options(channel).join_leave:
-            client = msgspec.json.decode(info, type=_Identity).client
-            _announce(node.engine.presence, channel, client, event, info)
+            _announce(node.engine.presence, channel, client_of(info), event, info)
 
 
 def unsubscribe_all(session: "Session") -> None:

@@ -6,6 +6,7 @@ from greenlets.
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Literal, NamedTuple, Protocol
 
 import msgspec
@@ -208,14 +209,20 @@ class Presence(Protocol):
         an error the entry may exist, so the caller must remove it.
         """
 
-    def remove(self, channel: str, client: str, *, account: str = "") -> None:
-        """Remove the client from the channel's presence set. This never blocks or fails."""
+    def remove(self, channel: str, client: str, *, account: str = "", announce: Callable[[], object] = bool) -> None:
+        """Remove the client from the channel's presence set. This never blocks or fails.
+
+        If there was an entry, `announce` is called once `get` no longer returns it, or the store has failed.
+        """
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         """Send a join or leave event to the subscribers of `channel`. This never blocks or fails.
 
         The event is retried until it has been sent, or until a later one about the same client replaces it.
         """
+
+    def record_events(self, channel: str) -> AbstractContextManager[list[bytes]]:
+        """Collect the events that this worker receives for the subscribers of `channel` during a `with` block."""
 
     def flush(self, channel: str) -> None:
         """Wait until the store has processed this worker's changes and events for the channel, or has failed."""

@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 from cachetools import FIFOCache
 
@@ -78,7 +78,7 @@ class EmbeddedPresence:
                 self.remove(channel, client, account=account)
             raise EngineError("the presence table is full; raise memory.presence") from None
 
-    def remove(self, channel: str, client: str, *, account: str = "") -> None:
+    def remove(self, channel: str, client: str, *, account: str = "", announce: Callable[[], object] = bool) -> None:
         info = self._table.info(channel, client)
         if info is not None:
             self._counts.remove(channel, client, info)
@@ -89,6 +89,7 @@ class EmbeddedPresence:
                     self._leaving.append((LEAVING + channel, client))
             self._table.remove(channel, client)
             self.on_change(channel, account)
+            announce()
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         self._unsent_events.pop((channel, client), None)
@@ -98,6 +99,9 @@ class EmbeddedPresence:
             self._unsent_events[channel, client] = message  # `remove_orphans` tries again.
         except ValueError as error:
             log.error("client %s: dropped a join or leave event: %s", client, error)
+
+    def record_events(self, channel: str) -> AbstractContextManager[list[bytes]]:
+        return nullcontext([])  # No operation yields, so no event can be delivered during one.
 
     def flush(self, channel: str) -> None:
         pass

@@ -5,7 +5,7 @@ vanish.
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import chain, groupby, islice
 from operator import itemgetter
@@ -85,24 +85,29 @@ class RedisPresence:
         else:
             self._send(channel, command, partial(self._report_renewal, channel))
 
-    def remove(self, channel: str, client: str, *, account: str = "") -> None:
+    def remove(self, channel: str, client: str, *, account: str = "", announce: Callable[[], object] = bool) -> None:
         if not self._is_stopped and self._table.info(channel, client) is not None:
             self._table.remove(channel, client)
-            self._send_removal(channel, client, account)
+            self._send_removal(channel, client, account, announce)
 
     def remove_orphans(self) -> None:
         self._evict(chain.from_iterable(self._table.orphaned_entries()))
 
     def _evict(self, entries: Iterable[tuple[str, str, bytes]]) -> None:
         for channel, client, info in entries:
-            self._send_removal(channel, client)
-            self._on_orphan(channel, info)
+            self._send_removal(channel, client, "", partial(self._on_orphan, channel, info))
 
-    def _send_removal(self, channel: str, client: str, account: str = "") -> None:
+    def _send_removal(self, channel: str, client: str, account: str, announce: Callable[[], object]) -> None:
+        # The event waits for the reply, because a cluster can carry it on another shard than the entry.
+        def on_result(reply: list[bytes] | None) -> None:
+            # After a failure, the client may already have joined again through another connection.
+            if reply is not None or self._table.info(channel, client) is None:
+                announce()
+
         self._removals[channel, client] = time.monotonic()
         if len(self._removals) > REMOVALS_MAX:
             self._removals.popitem(last=False)
-        self._send(channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
+        self._send(channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), client), on_result)
         self.on_change(channel, account)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
@@ -113,17 +118,17 @@ class RedisPresence:
             if receivers is None:
                 self._unsent_events[channel, client] = message
 
-        if not self._is_stopped:
-            self._unsent_events.pop((channel, client), None)
-            self._send(channel, self._topics.send_command(channel, message), on_result)
+        self._unsent_events.pop((channel, client), None)
+        self._send(channel, self._topics.send_command(channel, message), on_result)
+
+    def record_events(self, channel: str) -> AbstractContextManager[list[bytes]]:
+        return self._topics.record(channel)
 
     def flush(self, channel: str) -> None:
         with suppress(EngineError):
             self._topics.execute(channel, "EXISTS", self._topics.key(channel))
 
-    def _send(
-        self, channel: str, command: tuple[object, ...], on_result: Callable[[Any], object] = lambda reply: None
-    ) -> None:
+    def _send(self, channel: str, command: tuple[object, ...], on_result: Callable[[Any], object]) -> None:
         """Send a command without waiting. `on_result` gets its reply, or None if it fails, which starts a repair."""
 
         def on_reply(reply: Any) -> None:

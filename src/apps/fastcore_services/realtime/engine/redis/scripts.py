@@ -365,7 +365,9 @@ return oldest and now - math.floor(redis.call('ZSCORE', KEYS[1], oldest) / 8) or
 
 # ARGV: the worker's ID, the lease in milliseconds, and the limit. Returns the time, each name with its score % 8,
 # and the schedule's identity.
-CLAIM_SCHEDULE = _script(_BEGIN_SCHEDULE + """
+CLAIM_SCHEDULE = _script(
+    _BEGIN_SCHEDULE
+    + """
 local identity = redis.call('ZSCORE', KEYS[1], '') or ''
 if (redis.call('GET', KEYS[2]) or ARGV[1]) ~= ARGV[1] then return {now, {}, identity} end
 local entries = {}
@@ -376,7 +378,8 @@ for i, name in ipairs(redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', now * 8 + 7, 
 end
 if #entries > 0 then redis.call('SET', KEYS[2], ARGV[1], 'PX', ARGV[2]) end
 return {now, entries, identity}
-""")
+"""
+)
 
 # ARGV: the worker's ID, the lease in milliseconds, and 1 to release it; then triples of name, state and delay ('' to
 # delete the entry). Returns 0 if the worker has lost the lease.

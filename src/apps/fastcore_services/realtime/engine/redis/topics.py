@@ -8,8 +8,8 @@ import logging
 import math
 import random
 import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -84,6 +84,8 @@ class Topic:
     """Set once the Redis subscription is active and its messages can be delivered to clients."""
     has_gap: bool = False
     """Whether the subscription has been interrupted, and its clients have not been told yet."""
+    recordings: tuple[list[bytes], ...] = ()
+    """The lists to which each message is appended; see `Topics.record`."""
     is_idle: bool = False
     waiters: int = 0
     """Number of `Topics.open` calls that are waiting for this subscription to become active."""
@@ -329,6 +331,20 @@ class Topics:
         except (ChannelsError, TimeoutError):
             self._waiting_listeners[channel] = on_message
 
+    @contextmanager
+    def record(self, channel: str) -> Iterator[list[bytes]]:
+        """Collect the messages that arrive on `channel` during the `with` block, if this worker subscribes to it."""
+        messages: list[bytes] = []
+        topic = self._topics.get(self.key(channel))
+        if topic is None:
+            yield messages
+            return
+        topic.recordings += (messages,)
+        try:
+            yield messages
+        finally:
+            topic.recordings = tuple(other for other in topic.recordings if other is not messages)
+
     def problems(self) -> list[str]:
         """Return a description of the subscriptions that are not active, if there are any."""
         if not self._lost:
@@ -367,13 +383,15 @@ class Topics:
             gevent.spawn(on_message, message)  # An exception must not reach the Redis connection.
             self.listen_always(topic.channel, on_message)
             return
+        for recording in topic.recordings:
+            recording.append(message)
         try:
             self._ring.publish(topic.name, message, offset=offset, epoch=epoch, delay=delay)
         except RING_ERRORS as error:
             # Drop the message. Subscribers that track offsets notice the loss when the next publication arrives.
             log.error("channel %s: dropped a message of %d bytes: %s", topic.channel, len(message), error)
             if isinstance(error, TimeoutError) and not topic.history_ttl and not topic.is_pinned:
-                self._mark_lost(topic, error)  # The others are told when the subscription is restored.
+                self._mark_lost(topic, error)  # Restoring the subscription tells its clients of the gap.
 
     def on_connect(self, link: Link) -> None:
         self.servers.refresh_topology()
