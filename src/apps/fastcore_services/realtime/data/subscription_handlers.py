@@ -367,8 +367,8 @@ def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
         session.subscriptions = without_subscription(session.subscriptions, subscription)
         _release(session, subscription)
         session.update_next_expiry()
-        if subscription.options.presence:
-            session.node.engine.presence.flush(request.channel)
+        if presence_set := subscription.presence_set:
+            session.node.engine.presence.flush(presence_set)
     return b"{}"
 
 

@@ -13,11 +13,11 @@ from typing import Any
 
 import gevent
 import gevent.event
-from cachetools import FIFOCache
+from cachetools import FIFOCache, TTLCache
 
 from fastcore.skiplist import SkipListFullError
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
+from fastcore_services.realtime.engine.base import LEASE_SECONDS, EngineError, OrphanHandler
 from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.schedule import RedisSchedule
@@ -49,12 +49,18 @@ class RedisPresence:
         self._is_stopped = False
         """Whether the table is closed. A slow Redis server can delay the operations of sessions beyond that."""
         self._is_repair_due = gevent.event.Event()
-        topics.on_change.append(self._is_repair_due.set)
+        topics.on_change.append(self._handle_change_of_servers)
         self._removals: OrderedDict[tuple[str, str], float] = OrderedDict()
         """The time of each recent removal by channel and client ID, oldest first. They are repeated after a failure,
         because Redis may have missed them or lost them in a failover.
         """
         self._unsent_events: FIFOCache[tuple[str, str], bytes] = FIFOCache(REMOVALS_MAX)
+        self._recent_events: TTLCache[tuple[str, str], bytes] = TTLCache(REMOVALS_MAX, LEASE_SECONDS)
+        """The events that Redis has accepted, for as long as this worker can be unaware that the server is replaced."""
+        self._sending: dict[tuple[str, str], bytes] = {}
+        """The latest event by channel and client ID, while it or an earlier one awaits its reply. Only one is sent at a
+        time, because they could overtake each other on different connections when the channel moves.
+        """
 
     def start(self, on_orphan: OrphanHandler) -> None:
         self._on_orphan = on_orphan
@@ -100,8 +106,8 @@ class RedisPresence:
     def _send_removal(self, channel: str, client: str, account: str, announce: Callable[[], object]) -> None:
         # The event waits for the reply, because a cluster can carry it on another shard than the entry.
         def on_result(reply: list[bytes] | None) -> None:
-            # After a failure, the client may already have joined again through another connection.
-            if reply is not None or self._table.info(channel, client) is None:
+            # The client may have joined again meanwhile, and a leave event must not follow that join.
+            if self._table.info(channel, client) is None:
                 announce()
 
         self._removals[channel, client] = time.monotonic()
@@ -112,14 +118,23 @@ class RedisPresence:
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         """Publish a join or leave event. If that fails, keep it for the next repair, unless a later one replaces it."""
+        key = (channel, client)
 
         def on_result(receivers: int | None) -> None:
-            self._unsent_events.pop((channel, client), None)
-            if receivers is None:
-                self._unsent_events[channel, client] = message
+            latest = self._sending.pop(key)
+            if latest is not message:
+                self.announce(channel, client, latest)
+            elif receivers is None:
+                self._unsent_events[key] = message
+            else:
+                self._recent_events[key] = message
 
-        self._unsent_events.pop((channel, client), None)
-        self._send(channel, self._topics.send_command(channel, message), on_result)
+        self._unsent_events.pop(key, None)
+        self._recent_events.pop(key, None)
+        is_sending = key in self._sending
+        self._sending[key] = message
+        if not is_sending:
+            self._send(channel, self._topics.send_command(channel, message), on_result)
 
     def record_events(self, channel: str) -> AbstractContextManager[list[bytes]]:
         return self._topics.record(channel)
@@ -201,6 +216,13 @@ class RedisPresence:
                 self._on_orphan(channel, info)
 
     # --- renewal and repair ---
+
+    def _handle_change_of_servers(self) -> None:
+        # A former primary may have accepted events after their subscribers had moved to the new one.
+        with self._recent_events.timer:  # This keeps further events from expiring while they are read.
+            self._unsent_events.update(self._recent_events)
+        self._recent_events.clear()
+        self._is_repair_due.set()
 
     def _renew_entries(self) -> None:
         """Keep this worker's presence entries from expiring, and repair them after a failure or a reconnect."""
