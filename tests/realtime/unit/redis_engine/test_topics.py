@@ -266,3 +266,14 @@ def test_publication_is_checked_again_on_the_new_primary_after_a_reconnect_to_th
         assert command[-3:-1] == (KEY, "0000000a")
     finally:
         detector.stop()
+
+
+def test_late_confirmation_from_a_former_primary_does_not_open_the_topic(topics: Topics, link: Link) -> None:
+    topic = topics.pin("news")
+    successor = Link()
+    topics.servers.link_for = lambda key: successor  # type: ignore[method-assign]
+    topics.on_topology_change()
+    link.confirm()
+    assert not topic.is_open.is_set()
+    successor.confirm()
+    assert topic.is_open.is_set()

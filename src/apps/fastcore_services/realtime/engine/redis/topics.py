@@ -499,6 +499,10 @@ class Topics:
         if isinstance(reply, Exception):
             self._mark_lost(topic, reply)
             return
+        # A former primary confirms the subscription as a replica, but does not receive all messages.
+        if link is not self.servers.link_for(topic.key):
+            self.on_subscription_dropped(link, topic.key)
+            return
         topic.is_confirmed = True
         if topic.history_ttl:
             return
