@@ -25,6 +25,7 @@ class Worker:
             link=lambda channel: SimpleNamespace(is_up=True),
             servers=SimpleNamespace(publish="PUBLISH"),
             on_change=[],
+            isolated_at=0.0,
             check_length=bool,
             open=lambda channel, is_pinned: None,
             timeout=1,
