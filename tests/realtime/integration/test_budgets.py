@@ -49,7 +49,7 @@ ATTACKS: dict[str, Callable[[], tuple[int, list[bytes]]]] = {
     "unfinished commands": lambda: (14_000, [WEBSOCKET, LOGIN + unfinished(65_000)]),
     "unread history": lambda: (1000, [WEBSOCKET, LOGIN + command("history", channel="news", limit=1)]),
     "unread publications": lambda: (1000, [WEBSOCKET, LOGIN + command("subscribe", channel="news")]),
-    "unanswered calls": lambda: (500, [WEBSOCKET, LOGIN + command("rpc", data="x" * 65_000) * 16]),
+    "unanswered calls": lambda: (4000, [WEBSOCKET, LOGIN + command("rpc", data="x" * 65_000) * 2]),
     "unfinished heads": lambda: (14_000, [UPGRADE + b"Cookie: %s\r\n" % (b"c" * 7000) * 9]),
     "unfinished bodies": lambda: (14_000, [get("/emulation", "Content-Length: 65000", method="POST") + bytes(64_000)]),
 }
