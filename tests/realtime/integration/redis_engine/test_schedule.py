@@ -16,11 +16,17 @@ def test_first_subscriber_is_reported_and_the_lease_is_released(tmp_path: Path) 
         settings = f"{OPEN}redis: '{redis.url}'\nwebhooks: {{lifecycle: '{backend.url}/'}}\n"
         server = RealtimeProcess(tmp_path, settings, workers=1)
         stack.callback(server.stop)
+
+        def events() -> list[tuple[str, str]]:
+            return [
+                (each["type"], each.get("channel", "")) for _, call, _ in backend.requests for each in call["events"]
+            ]
+
+        eventually(events, "the first call")
         stack.enter_context(server.connect()).subscribe("room")
-        (event,) = eventually(lambda: backend.requests, "the call")[0][1]["events"]
-        assert (event["type"], event["channel"]) == ("occupied", "room")
+        eventually(lambda: events() == [("reset", ""), ("occupied", "room")], "the subscriber is reported")
         admin = redis.client()
         eventually(lambda: not admin.exists("fastcore{:\x00lifecycle}:lease"), "the release")
         stack.enter_context(server.connect()).subscribe("later")  # This event follows a check of the schedule's lag.
-        eventually(lambda: len(backend.requests) == 2, "the second call")
+        eventually(lambda: ("occupied", "later") in events(), "the next call")
         assert "ERROR" not in server.log_text()
