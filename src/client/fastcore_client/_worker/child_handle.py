@@ -216,8 +216,13 @@ class ChildHandle(ProcessHandle):
         # Isolated jobs and lent slots can keep the child from fetching. Like running jobs, they do not count as idle.
         if self.table.count(ISOLATED) or self.table.lent[0] or self.table.count(RUNNING):
             self._busy_at = now
+        has_interruptions = False
         for step, job, error in self._escalation.poll(now, self.heartbeat.cancelled):
             self._escalate(step, job, error, self.heartbeat)
+            has_interruptions |= step is Step.RAISE
+        # One signal makes the child look at all its jobs. Thousands would overflow its event loop's wake-up socket.
+        if has_interruptions and self.killed is None:
+            os.kill(self.pid, INTERRUPT_SIGNAL)
 
     def release(self, indexes: list[int], delay: float = 0.0) -> None:
         """Return the fetched but unstarted jobs at the job table `indexes` to the broker, so that other workers run
@@ -237,7 +242,6 @@ class ChildHandle(ProcessHandle):
         elif step is Step.RAISE:
             if error is not WorkerShutdown:
                 heartbeat.extend_lease(job.jid, cleanup_seconds)
-            os.kill(self.pid, INTERRUPT_SIGNAL)
         elif step is Step.DUMP_STACKS:
             os.kill(self.pid, DUMP_STACKS_SIGNAL)
         elif error is JobCancelled:
