@@ -135,8 +135,21 @@ class Context:
         """The job's stream, which pages read through `stream_response(job_id)`. See docs/realtime/streams.md.
 
         Each attempt starts it anew, and it ends with the job. Outside a job, its events are discarded.
+
+        Raises:
+            RuntimeError: The caller is a thread or a process that a job has started. Pass the stream to a thread.
         """
-        return self._stream or self.open_stream()
+        if self._stream is not None:
+            return self._stream
+        from fastcore_client.realtime import job_streams, streams
+
+        if self.is_fork:
+            raise RuntimeError(streams.ONE_PROCESS)
+        if self._app is None:
+            if active_contexts:
+                raise RuntimeError("this thread does not know its job; pass it `current().stream` from the task")
+            job_streams.warn_once("the task was not called by a fastcore worker")
+        return self.open_stream()
 
     def open_stream(self) -> "JobStream":
         """Return the job's stream with the methods that only the worker needs, and start it if necessary."""
@@ -148,7 +161,7 @@ class Context:
                 # A stream that began after its attempt would never be ended.
                 is_running = active_contexts.get(job.jid) is self
                 name = self.stream_name if is_running else ""
-                self._stream = JobStream(name, job.jid, job.token or 1, self._record_event)
+                self._stream = JobStream(name, job, self._record_event)
                 if is_running:
                     streaming_contexts[job.jid, job.token] = self
         return self._stream
@@ -157,7 +170,7 @@ class Context:
         """Return `open_stream()` if there is a real-time server. Use it for events that the task has not asked for."""
         from fastcore_client.realtime import settings
 
-        return self.open_stream() if settings.is_configured() else None
+        return self.open_stream() if settings.is_configured() and not self.is_fork else None
 
     def _record_event(self, event: bytes) -> None:
         if self._steps is not None:

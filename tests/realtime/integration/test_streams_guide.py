@@ -56,9 +56,8 @@ def test_script_without_a_job_writes_named_streams_and_publishes(up: Up) -> None
         news.await_position()
         up.shell(shlex.join([sys.executable, "-c", WITHOUT_A_JOB]))
         assert news.next().data == "<li>Hello</li>"
-    for name, text in {"import-7": "Reading rows", "deploy-9": "Host 3 is done"}.items():
-        with EventReader(port, f"/named/{name}") as reader:
-            assert (reader.read_to_end(), reader.text) == (COMPLETE, text)
+    with EventReader(port, "/named/import-7") as reader:
+        assert (reader.read_to_end(), reader.text) == (COMPLETE, "Reading rows")
 
 
 def test_readme_quotes_the_guides_example() -> None:

@@ -25,7 +25,10 @@ def signed_path(kind: stream_grants.Kind, name: str, key: str = KEY, seconds: in
 
 
 class EventReader:
-    """`text` is what a page would show: the data of the unnamed events since the last `reset`."""
+    """`text` is what a page would show: the data of the unnamed events since the last `reset`.
+
+    `events` omits the `reset` with which every stream opens.
+    """
 
     def __init__(
         self, port: int, path: str, last_id: str = "", headers: Mapping[str, str] = {}, receive_buffer: int = 0
@@ -81,8 +84,9 @@ class EventReader:
                 event_id = value
             elif not field:
                 self.comments += 1
+        is_opening_reset = name == "reset" and not self.events and self.last_id in ("", "start")
         self.last_id = event_id
-        if not data:
+        if not data or is_opening_reset:
             return None
         self.events.append(Event(name, "\n".join(data)))
         return self.events[-1]

@@ -14,6 +14,7 @@ from perf.load.realtime.streams import model
 
 CONNECTS_AT_ONCE = 100
 TIMEOUT_SECONDS = 180
+RESET_DATA = b"data: "  # Our streams begin with an event that has no data.
 END_DATA = b'{"outcome":"success","complete":true}'
 
 # These bytes occur nowhere earlier in a response. Each is a single byte, so it cannot be split between two reads.
@@ -57,7 +58,7 @@ class Reader:
             parser.feed_data(data)
             *lines, body.unparsed = body.unparsed.split(b"\n")
             for line in lines:
-                if line.startswith(b"data: "):
+                if line.startswith(b"data: ") and line != RESET_DATA:
                     yield read_at, line.removeprefix(b"data: ")
 
 

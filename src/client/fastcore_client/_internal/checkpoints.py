@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from fastcore_client._internal import step_delivery
 from fastcore_client._internal.operation import Operation
-from fastcore_client._internal.step_events import StepEvents, detach
+from fastcore_client._internal.step_events import StepEvents, detach, drop_events
 from fastcore_client._internal.values import ValuePathError
 from fastcore_client._shared.requests import to_json
 from fastcore_client.codecs import Decoder, Encoder
@@ -74,12 +74,26 @@ class Steps:
     def store_op(self, name: str) -> Operation[None]:
         """Wait until the broker has stored the result of a finished step."""
         try:
-            yield from step_delivery.send_op(self._app.broker, (self._job.jid, self._job.token, name))
+            try:
+                yield from self._send_op(name)
+            except TooLargeError:
+                yield from self._store_without_events_op(name)
         except RejectedError as error:
             del self._results[name]  # A task that tries the step again must not continue as if it were stored.
             if isinstance(error, TooLargeError):
                 raise StepError(f"the result of step {name!r} cannot be stored: {error}") from None
             raise
+
+    def _store_without_events_op(self, name: str) -> Operation[None]:
+        """Make room for a step's result by dropping the events of all steps, so that streaming never fails a job."""
+        earlier = [each for each, stored in self._results.items() if each != name and drop_events(stored) != stored]
+        for each in (*earlier, name):
+            self._results[each] = drop_events(self._results[each])
+            step_delivery.keep(self._job, each, self._results[each])
+            yield from self._send_op(each)
+
+    def _send_op(self, name: str) -> Operation[None]:
+        return step_delivery.send_op(self._app.broker, (self._job.jid, self._job.token, name))
 
     def results(self) -> dict[str, Any]:
         return dict(self._results)

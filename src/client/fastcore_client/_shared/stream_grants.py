@@ -14,7 +14,8 @@ NAME_BYTES_MAX = 255
 # The API key signs the grant. This label keeps a signature from being valid for any other purpose.
 LABEL = b"fastcore stream grant\0"
 
-Kind = Literal["job", "named", "channel"]
+Kind = Literal["job", "named", "channel", "history"]
+"""The last one is a channel from its first publication on."""
 
 
 class Grant(NamedTuple):

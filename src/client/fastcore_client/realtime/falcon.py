@@ -6,11 +6,16 @@ from fastcore_client.realtime.redirect import BODY, JobId, redirect_headers
 
 
 def stream_response(
-    resp: Response, job_id: JobId | None = None, *, name: str | None = None, channel: str | None = None
+    resp: Response,
+    job_id: JobId | None = None,
+    *,
+    name: str | None = None,
+    channel: str | None = None,
+    from_start: bool = False,
 ) -> None:
     """Make `resp` stream a job's events, a named stream or a channel. Check the user's access first.
 
-    The proxy hands the connection to the real-time server. See `redirect_headers` for the errors.
+    The proxy hands the connection to the real-time server. See `redirect_headers` for details.
     """
-    resp.set_headers(redirect_headers(job_id, name=name, channel=channel))
+    resp.set_headers(redirect_headers(job_id, name=name, channel=channel, from_start=from_start))
     resp.data = BODY

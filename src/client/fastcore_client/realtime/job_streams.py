@@ -9,6 +9,7 @@ from fastcore_client.realtime.errors import RealtimeError
 from fastcore_client.realtime.outbox import Outbox, Outcome
 from fastcore_client.realtime.sender import Sender, sender_for
 from fastcore_client.realtime.streams import Writer, encode_event
+from fastcore_client.received_job import ReceivedJob
 
 log = logging.getLogger("fastcore.realtime.client")
 
@@ -17,16 +18,14 @@ class JobStream(Writer):
     """The stream of one attempt of a job. Creating it starts the stream anew, which resets its readers.
 
     Args:
-        name: Usually `job_id`, or empty to discard the events.
-        token: The attempt's fencing token.
+        name: Usually the job's ID, or empty to discard the events.
     """
 
-    def __init__(self, name: str, job_id: str, token: int, on_event: Callable[[bytes], None] | None = None):
-        super().__init__(Outbox(name, job_id, token), _find_sender() if name else None, on_event)
+    def __init__(self, name: str, job: ReceivedJob, on_event: Callable[[bytes], None]):
+        outbox = Outbox(name, job.token or 1, job.jid, job.created_at)
+        super().__init__(outbox, _find_sender() if name else None, on_event)
         self._progress = b""
         self._is_handed_over = False
-        if self._sender is not None:
-            self._sender.wake(self._outbox)
 
     def replay(self, events: Iterable[bytes]) -> None:
         """Write the encoded events of a step that an earlier attempt has finished."""
@@ -47,8 +46,8 @@ class JobStream(Writer):
         """Leave the stream's end to another job, which continues this one's work."""
         self._is_handed_over = True
         self._outbox.job = job_id
-        if sender := self._get_sender():
-            sender.wake(self._outbox)
+        if self._sender is not None:
+            self._sender.wake(self._outbox)
 
     def release(self) -> None:
         """Stop keeping the stream alive, because the attempt is over. Its remaining events are still sent."""
@@ -64,10 +63,10 @@ def _find_sender() -> Sender | None:
     try:
         return sender_for(settings.server_api())
     except RealtimeError as error:
-        _warn_once(str(error))
+        warn_once(str(error))
         return None
 
 
 @functools.cache
-def _warn_once(reason: str) -> None:
+def warn_once(reason: str) -> None:
     log.warning("the streams of jobs are discarded: %s", reason)

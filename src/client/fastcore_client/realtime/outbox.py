@@ -1,7 +1,6 @@
 """The events that one writer has for one stream. PROTOCOL.md of the real-time server describes `stream_write`."""
 
 import logging
-import secrets
 from typing import Any, Literal
 
 import msgspec
@@ -21,8 +20,8 @@ class Batch(msgspec.Struct, omit_defaults=True, gc=False):
     name: str
     events: msgspec.Raw
     job: str = ""
+    created_at: str = ""
     attempt: int = 0
-    writer: str = ""
     start: int = 0
     outcome: Outcome | None = None
 
@@ -31,46 +30,42 @@ class Outbox:
     """Any thread may call `add` and set `outcome`. Everything else belongs to the sender's thread.
 
     Args:
+        attempt: A number above those of the stream's earlier writers.
         job: For a job's stream, the ID of the job that ends it.
-        attempt: Makes this writer the stream's owner, which starts it anew, and keeps its events in case the server
-            loses them. A writer with 0 only appends.
+        created_at: When that job was created.
     """
 
-    def __init__(self, name: str, job: str = "", attempt: int = 0):
+    def __init__(self, name: str, attempt: int, job: str = "", created_at: str = ""):
         self.name = name
         self.job = job
-        self.attempt = attempt
+        self._created_at = created_at
+        self._attempt = attempt
         self.outcome: Outcome | None = None
         """Set to end the stream. Later events are ignored."""
         self.is_closed = False
         """Whether nothing more will be sent, because the server has the end or has refused this writer."""
-        self.needs_heartbeat = bool(attempt)
+        self.needs_heartbeat = True
         self.is_queued = False
         """Whether the sender will take another batch without being told."""
         self.size = 0
         """The bytes of the events that are held."""
         self.resend_count = 0
         """How often the server has lost events since the last heartbeat."""
-        self._writer = "" if attempt else secrets.token_hex(8)
         self._is_full = False
         self._unsent: list[bytes] = []
         self._acknowledged = bytearray()
-        """The owner's earlier events, each followed by SEPARATOR."""
+        """The earlier events, each followed by SEPARATOR. They are kept in case the server loses them."""
         self._acknowledged_count = 0
         self._batch_length = 0
 
-    @property
-    def accepts_events(self) -> bool:
-        return self.outcome is None and not self.is_closed
-
     def add(self, event: bytes, bytes_max: int) -> None:
         """Add an event, which is encoded as JSON. Beyond `bytes_max`, readers are told that events are missing."""
-        if not self.accepts_events:
+        if self.outcome is not None or self.is_closed or self._is_full:
             return
-        if self.size + len(event) <= bytes_max and not self._is_full:
+        if self.size + len(event) <= bytes_max:
             self.size += len(event)
             self._unsent.append(event)
-        elif not self._is_full:
+        else:
             self._is_full = True
             self._unsent.append(GONE_EVENT)
             log.warning("the stream %r has more than %d bytes, so events are dropped", self.name, bytes_max)
@@ -84,7 +79,7 @@ class Outbox:
         if len(events) < len(self._unsent):
             outcome = None
         array = msgspec.Raw(b"[%b]" % b",".join(events))
-        return Batch(self.name, array, self.job, self.attempt, self._writer, self._acknowledged_count, outcome)
+        return Batch(self.name, array, self.job, self._created_at, self._attempt, self._acknowledged_count, outcome)
 
     def acknowledge(self, batch: Batch, receipt: dict[str, Any]) -> bool:
         """Apply the server's reply to the latest batch, and return whether another batch is due."""
@@ -98,10 +93,7 @@ class Outbox:
         sent = self._unsent[: self._batch_length]
         del self._unsent[: len(sent)]
         self._acknowledged_count += len(sent)
-        if not self.attempt:
-            self.size = sum(map(len, self._unsent))
-            self._is_full &= bool(self._unsent)
-        elif sent:
+        if sent:
             self._acknowledged += SEPARATOR.join(sent) + SEPARATOR
         self.is_closed = batch.outcome is not None
         return not self.is_closed and bool(self._unsent or self.outcome)

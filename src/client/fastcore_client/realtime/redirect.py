@@ -18,18 +18,22 @@ BODY = (
 
 
 def redirect_headers(
-    job_id: JobId | None = None, *, name: str | None = None, channel: str | None = None
+    job_id: JobId | None = None, *, name: str | None = None, channel: str | None = None, from_start: bool = False
 ) -> dict[str, str]:
     """Return the headers of a response that streams a job's events, a named stream or a channel to the client.
 
     The caller must have checked that the client may read it. This makes no request, so async views can call it too.
+
+    Args:
+        from_start: Read the channel from its first publication, instead of the next one. Streams are always read so.
 
     Raises:
         RealtimeError: No real-time server is configured.
         TypeError: Not exactly one argument is given.
         ValueError: The ID or name is invalid.
     """
-    targets: dict[stream_grants.Kind, JobId | None] = {"job": job_id, "named": name, "channel": channel}
+    channel_kind: stream_grants.Kind = "history" if from_start else "channel"
+    targets: dict[stream_grants.Kind, JobId | None] = {"job": job_id, "named": name, channel_kind: channel}
     given = [(kind, target) for kind, target in targets.items() if target is not None]
     if len(given) != 1:
         raise TypeError("pass exactly one of job_id, name and channel")

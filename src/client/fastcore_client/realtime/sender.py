@@ -26,7 +26,7 @@ BYTES_MAX = 4 << 20  # The default limit of one stream, which applies until the 
 BATCH_SECONDS = 0.04  # The events of this much time share a request. The first event after a pause does not wait.
 REQUEST_BYTES = 512 << 10  # A request ends with the batch that makes it larger. nginx accepts 1 MB by default.
 HEARTBEAT_SECONDS = 5.0
-"""An owner with nothing to send sends an empty batch. That keeps its stream, and shows whether the server has it."""
+"""A writer with nothing to send sends an empty batch. That keeps its stream, and shows whether the server has it."""
 RETRY_SECONDS = (0.1, 1.0)  # The first and the longest pause after a failure.
 FLUSH_SECONDS = 3.0
 FLUSH_FAILURES = 2  # A flush outlasts the failure of one node, but does not wait for a server that is down.
@@ -44,19 +44,24 @@ class Sender:
     def __init__(self, api: "ServerApi"):
         self.api = api
         self.bytes_max = BYTES_MAX
-        self.is_retired = False
-        """Whether this sender belongs to the parent process, or to an earlier configuration."""
+        self.is_inherited = False
+        """Whether this sender belongs to the parent process, so that its thread does not exist."""
+        self._is_retired = False
         # Unlike a lock, this queue is safe if a time limit raises an exception in the middle of `wake`.
         self._inbox: queue.SimpleQueue[Outbox | threading.Event] = queue.SimpleQueue()
         self._due: dict[Outbox, float] = {}
         """The outboxes that have a batch to send, and the monotonic time since which they have."""
-        self._owners: weakref.WeakSet[Outbox] = weakref.WeakSet()
+        self._open: weakref.WeakSet[Outbox] = weakref.WeakSet()
         self._paused: list[Outbox] = []
-        """The owners that wait for the next heartbeat, because the server keeps losing their streams."""
+        """The outboxes that wait for the next heartbeat, because the server keeps losing their streams."""
         self._heartbeat_at = 0.0
         self._flushes: list[threading.Event] = []
         self._failures = 0
         self.thread = threading.Thread(target=self._run, name="fastcore streams", daemon=True)
+
+    @property
+    def is_failing(self) -> bool:
+        return self._failures >= FLUSH_FAILURES
 
     def wake(self, outbox: Outbox) -> None:
         """Have the outbox's next batch sent. This never blocks."""
@@ -71,17 +76,17 @@ class Sender:
         is_flushed.wait(FLUSH_SECONDS)
 
     def retire(self) -> None:
-        self.is_retired = True
+        self._is_retired = True
         self._inbox.put(threading.Event())
 
     def _run(self) -> None:
         _leave_signals_to_other_threads()
-        while not self.is_retired:
+        while not self._is_retired:
             self._collect()
             started = time.monotonic()
             if self._due:
                 self._send_due()
-            if not self._due or self._failures >= FLUSH_FAILURES:
+            if not self._due or self.is_failing:
                 while self._flushes:
                     self._flushes.pop().set()
             if self._failures:
@@ -95,7 +100,7 @@ class Sender:
         items = []
         with suppress(queue.Empty):
             if not self._due:
-                timeout = max(0.0, self._heartbeat_at - time.monotonic()) if self._owners or self._paused else None
+                timeout = max(0.0, self._heartbeat_at - time.monotonic()) if self._open or self._paused else None
                 items.append(self._inbox.get(timeout=timeout))
             items += [self._inbox.get_nowait() for _ in range(self._inbox.qsize())]
         now = time.monotonic()
@@ -105,11 +110,11 @@ class Sender:
             elif not item.is_closed:
                 self._due.setdefault(item, now)
                 if item.needs_heartbeat:
-                    self._owners.add(item)
+                    self._open.add(item)
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + HEARTBEAT_SECONDS
-            self._owners = weakref.WeakSet(outbox for outbox in self._owners if outbox.needs_heartbeat)
-            for outbox in (*self._owners, *self._paused):
+            self._open = weakref.WeakSet(outbox for outbox in self._open if outbox.needs_heartbeat)
+            for outbox in (*self._open, *self._paused):
                 outbox.resend_count = 0
                 self._due.setdefault(outbox, now)
             self._paused.clear()
@@ -134,7 +139,7 @@ class Sender:
             del self._due[outbox]
             is_due = outbox.acknowledge(batch, receipt)
             if outbox.is_closed:
-                self._owners.discard(outbox)
+                self._open.discard(outbox)
             elif outbox.resend_count > 1:
                 outbox.is_queued = True
                 self._paused.append(outbox)
@@ -188,12 +193,14 @@ def flush() -> None:
     """Wait up to three seconds until the server has the events that this process has written."""
     if _sender is not None:
         _sender.flush()
+        if _sender.is_failing:
+            log.warning("the last events of this process's streams have not reached the real-time server")
 
 
 def _forget_sender() -> None:
     global _sender, _mutex
     if _sender is not None:
-        _sender.is_retired = True
+        _sender.is_inherited = True
     _sender = None
     _mutex = threading.Lock()
 

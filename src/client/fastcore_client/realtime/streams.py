@@ -1,9 +1,9 @@
 """Writes streams, which browsers read with `EventSource`. See docs/realtime/streams.md."""
 
+import asyncio
 import time
-import weakref
 from collections.abc import Callable
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 from fastcore_client._shared.stream_grants import check_name
 from fastcore_client.realtime import settings
@@ -13,6 +13,7 @@ from fastcore_client.realtime.sender import Sender, sender_for
 
 RESERVED_EVENTS = ("end", "reset", "gone")
 EVENT_NAME_MAX = 100
+ONE_PROCESS = "only the process that has started a stream can write to it; return the text to that process"
 
 
 def encode_event(data: Any, event: str | None = None) -> bytes:
@@ -33,50 +34,53 @@ class Writer:
     """Writes events to a stream. `current().stream` is one. It is thread-safe, and may be used in coroutines."""
 
     def __init__(self, outbox: Outbox, sender: Sender | None, on_event: Callable[[bytes], None] | None = None):
-        """Create a writer, which discards its events if `sender` is None. `on_event` sees those of `write`."""
+        """Start the stream anew, or discard the events if `sender` is None. `on_event` sees those of `write`."""
         self._outbox = outbox
         self._sender = sender
         self._on_event = on_event
+        if sender is not None:
+            sender.wake(outbox)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"cannot pickle a stream: {ONE_PROCESS}")
 
     def write(self, data: Any, event: str | None = None) -> None:
         """Add an event. This returns at once, and never fails because of the server.
 
         Args:
-            data: A string, which the page gets as it is, or any other value, which it gets as JSON.
+            data: A string, which the page gets as it is, or any other value, which it gets as JSON. None without a name
+                is ignored, because the libraries of models use it for a chunk without text.
             event: The name for `addEventListener`. Events without one go to `onmessage`.
 
         Raises:
             TypeError: `data` cannot be encoded as JSON.
             ValueError: The event's name is reserved or invalid.
+            RuntimeError: This process is a fork of the one that writes the stream.
         """
+        if self._sender is not None and self._sender.is_inherited:
+            raise RuntimeError(ONE_PROCESS)
+        if data is None and event is None:
+            return
         encoded = encode_event(data, event)
         if self._on_event is not None:
             self._on_event(encoded)
         self._add(encoded)
 
     def _add(self, event: bytes) -> None:
-        if sender := self._get_sender():
-            self._outbox.add(event, sender.bytes_max)
-            sender.wake(self._outbox)
+        if self._sender is not None:
+            self._outbox.add(event, self._sender.bytes_max)
+            self._sender.wake(self._outbox)
 
     def _end(self, outcome: Outcome) -> None:
-        if sender := self._get_sender():
+        if self._sender is not None:
             self._outbox.outcome = self._outbox.outcome or outcome
-            sender.wake(self._outbox)
-
-    def _get_sender(self) -> Sender | None:
-        if self._sender is not None and self._sender.is_retired and settings.is_configured():
-            # This process is a fork. Its parent sends the earlier events, and still owns the stream.
-            self._sender = sender_for(settings.server_api())
-            self._outbox = Outbox(self._outbox.name, self._outbox.job)
-        return self._sender
+            self._sender.wake(self._outbox)
 
 
 class Stream(Writer):
-    """A named stream, which `stream_response(name=name)` reads.
+    """Starts a named stream, which `stream_response(name=name)` reads. It replaces any earlier stream of that name.
 
-    `with Stream(name) as stream:` starts it anew, and ends it with the outcome of the block. Without `with`, any number
-    of processes can append to it.
+    A `with` block ends it with the block's outcome.
 
     Raises:
         RealtimeError: No real-time server is configured.
@@ -85,42 +89,34 @@ class Stream(Writer):
 
     def __init__(self, name: str):
         self.name = check_name(name)
-        sender = sender_for(settings.server_api())
-        super().__init__(_appending_outbox(sender, name), sender)
-
-    def write(self, data: Any, event: str | None = None) -> None:
-        is_appending = not self._outbox.attempt
-        if is_appending and not self._outbox.accepts_events and (sender := self._get_sender()):
-            self._outbox = _appending_outbox(sender, self.name)
-        super().write(data, event)
+        super().__init__(Outbox(name, attempt=time.time_ns()), sender_for(settings.server_api()))
 
     def end(self, outcome: Outcome = "success") -> None:
-        """Send the `end` event to the readers. The stream can be read for an hour more, by default."""
+        """Send the `end` event to the readers. The stream can be read for an hour more, by default.
+
+        Outside an event loop, this waits until the server has all events, because the process may be about to exit
+        without notice, as those of RQ and `multiprocessing` do. It waits at most 3 s, and not during an outage.
+        """
         if outcome not in ("success", "failed", "cancelled"):
             raise ValueError(f'the outcome must be "success", "failed" or "cancelled", not {outcome!r}')
         self._end(outcome)
+        sender = self._sender
+        if sender is not None and not (sender.is_inherited or sender.is_failing or _is_in_event_loop()):
+            sender.flush()
 
     def __enter__(self) -> Self:
-        sender = self._get_sender()
-        assert sender is not None
-        self._outbox = Outbox(self.name, attempt=time.time_ns())
-        sender.wake(self._outbox)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
-            self._end("success")
+            self.end("success")
         else:
-            self._end("failed" if issubclass(kind, Exception) else "cancelled")
+            self.end("failed" if issubclass(kind, Exception) else "cancelled")
 
 
-_appenders: weakref.WeakValueDictionary[tuple[Sender, str], Outbox] = weakref.WeakValueDictionary()
-
-
-def _appending_outbox(sender: Sender, name: str) -> Outbox:
-    """Return the outbox that this process's appenders to a stream share, so that their events stay in order."""
-    outbox = _appenders.get((sender, name))
-    if outbox is None or not outbox.accepts_events:
-        outbox = Outbox(name)
-        _appenders[sender, name] = outbox
-    return outbox
+def _is_in_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

@@ -83,10 +83,9 @@ class FakeServer(ServerApi):
 
     def _write(self, batch: dict[str, Any]) -> dict[str, int]:
         start: int = batch.get("start", 0)
-        stream = self._streams.get(batch["name"])
-        if stream is None or (not start and ("attempt" in batch or stream.outcome)):
-            stream = WrittenStream()
-            self._streams[batch["name"]] = stream
+        if not start:
+            self._streams[batch["name"]] = WrittenStream()
+        stream = self._streams[batch["name"]]
         for event in batch["events"]:
             stream.events.append(
                 ("message", event) if isinstance(event, str) else (event["event"], event.get("data", ""))

@@ -32,9 +32,13 @@ class Nodes:
     def __init__(self, writing: RealtimeProcess, reading: RealtimeProcess):
         self.writing = writing
         self.reading = reading
+        self._next: dict[str, int] = {}
 
     def write(self, name: str, *events: Any, **batch: Any) -> Any:
-        [receipt] = self.writing.api("stream_write", batches=[{"name": name, "events": events, **batch}])["receipts"]
+        """Send a batch, which by default follows the previous one."""
+        batch = {"name": name, "events": events, "start": self._next.get(name, 0), **batch}
+        [receipt] = self.writing.api("stream_write", batches=[batch])["receipts"]
+        self._next[name] = receipt.get("next", 0)
         return receipt
 
     def read(self, name: str, last_id: str = "", **options: Any) -> EventReader:
@@ -120,32 +124,39 @@ def test_reader_that_stalls_gets_everything_later(nodes: Nodes, name: str) -> No
         assert reader.text == "".join(events)
 
 
-@pytest.mark.parametrize("writer", [{"attempt": 1}, {"writer": "w"}])
-def test_repeated_batch_adds_nothing(nodes: Nodes, name: str, writer: dict[str, Any]) -> None:
-    assert nodes.write(name, "a", "b", **writer) == {"next": 2}
-    assert nodes.write(name, "a", "b", "c", **writer) == {"next": 3}
-    assert nodes.write(name, "a", **writer) == {"next": 3}
+def test_repeated_batch_adds_nothing(nodes: Nodes, name: str) -> None:
+    assert nodes.write(name, "a", "b") == {"next": 2}
+    assert nodes.write(name, "a", "b", "c", start=0) == {"next": 3}
+    assert nodes.write(name, "a", start=0) == {"next": 3}
     for _ in range(2):
-        assert nodes.write(name, "d", start=3, outcome="success", **writer) == {"next": 4}
+        assert nodes.write(name, "d", start=3, outcome="success") == {"next": 4}
+    assert nodes.write(name, "late") == {"refused": "the stream has ended"}
     with nodes.read(name) as reader:
         assert (reader.read_to_end(), reader.text) == (COMPLETE, "abcd")
 
 
-def test_concurrent_appenders_lose_nothing(nodes: Nodes, name: str) -> None:
-    def append(writer: int) -> None:
-        server = (nodes.writing, nodes.reading)[writer % 2]
-        for number in range(50):
-            batch = {"name": name, "writer": str(writer), "start": number, "events": [f"{writer} {number}"]}
-            while "error" in server.call("stream_write", {"batches": [batch]}):
+def test_batches_that_race_their_repetitions_on_other_workers_add_nothing(nodes: Nodes, name: str) -> None:
+    def write_all(server: RealtimeProcess) -> None:
+        for number in range(100):
+            while "error" in server.call(
+                "stream_write", {"batches": [{"name": name, "start": number, "events": [f"{number} "]}]}
+            ):
                 pass
 
     with nodes.read(name) as reader, ThreadPoolExecutor(4) as pool:
-        list(pool.map(append, range(4)))
-        nodes.write(name, outcome="success")
-        assert reader.read_to_end() == COMPLETE
-    for writer in range(4):
-        own = [data for _, data in reader.events if data.startswith(f"{writer} ")]
-        assert own == [f"{writer} {number}" for number in range(50)]
+        list(pool.map(write_all, [nodes.writing, nodes.reading] * 2))
+        nodes.write(name, start=100, outcome="success")
+        assert (reader.read_to_end(), reader.text) == (COMPLETE, "".join(f"{number} " for number in range(100)))
+
+
+def test_reader_that_returns_without_its_position_is_reset(nodes: Nodes, name: str) -> None:
+    nodes.write(name, "one")
+    with nodes.read(name) as reader:
+        reader.next()
+        reader.last_id = ""
+        reader.reconnect()
+        nodes.write(name, "two", outcome="success")
+        assert (reader.read_to_end(), reader.text) == (COMPLETE, "onetwo")
 
 
 def test_later_attempt_resets_readers_and_fences_off_the_earlier_one(nodes: Nodes, name: str) -> None:
@@ -153,7 +164,7 @@ def test_later_attempt_resets_readers_and_fences_off_the_earlier_one(nodes: Node
     with nodes.read(name) as live, nodes.read(name) as away:
         live.next()
         away.next()
-        nodes.write(name, "final", attempt=2)
+        nodes.write(name, "final", attempt=2, start=0)
         assert "refused" in nodes.write(name, "zombie", attempt=1, start=1)
         nodes.write(name, attempt=2, start=1, outcome="success")
         away.reconnect()
@@ -183,7 +194,7 @@ def test_stream_at_its_limit_tells_its_readers(nodes: Nodes, name: str) -> None:
     nodes.writing.wait_log("has reached streams.max_bytes")
 
 
-def test_full_store_evicts_old_streams_and_asks_their_owners_to_send_again(nodes: Nodes, name: str) -> None:
+def test_full_store_evicts_old_streams_and_asks_their_writers_to_send_again(nodes: Nodes, name: str) -> None:
     nodes.write(name, "old" * 1000, attempt=1)
     for number in range(200):
         nodes.write(f"{name}-{number}", "x" * 200_000, outcome="success")
@@ -192,11 +203,19 @@ def test_full_store_evicts_old_streams_and_asks_their_owners_to_send_again(nodes
         assert reader.read_to_end() == COMPLETE
 
 
-def test_appender_whose_earlier_events_are_lost_leaves_a_gone_event(nodes: Nodes, name: str) -> None:
-    nodes.write(name, "rest", writer="w", start=5, outcome="success")
-    with nodes.read(name) as reader:
-        assert reader.read_to_end() == {"outcome": "success", "complete": False}
-        assert reader.names == ["gone", "end"]
+def test_channel_is_read_from_its_start_or_the_reader_is_told(nodes: Nodes, name: str) -> None:
+    for number in range(3):
+        nodes.writing.api("broadcast", channels=[name, f"short:{name}"], data=number)
+    with (
+        EventReader(nodes.reading.port, signed_path("history", name)) as whole,
+        EventReader(nodes.reading.port, signed_path("history", f"short:{name}")) as cut,
+    ):
+        whole.await_text("012")
+        assert cut.next().name == "gone"
+        nodes.writing.api("publish", channel=name, data=3)
+        whole.reconnect()
+        whole.await_text("0123")
+        assert whole.names == []
 
 
 def test_channel_reader_gets_the_payloads_and_recovers_its_whole_history(nodes: Nodes, name: str) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_client.client import Client
-from tests.realtime.support.event_reader import COMPLETE, Event
+from tests.realtime.support.event_reader import COMPLETE, Event, EventReader
 from tests.realtime.support.stream_system import StreamSystem, tokens
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
@@ -95,6 +95,31 @@ def test_text_of_finished_steps_outlasts_a_killed_process(system: StreamSystem) 
     assert (reader.read_to_end(), reader.text) == (COMPLETE, "<title>[one first]<break>[two second]")
 
 
+def read_when_finished(system: StreamSystem, task: str, *args: object) -> EventReader:
+    jid = system.enqueue(task, *args)
+    system.read(jid).read_to_end()
+    return system.read(jid)
+
+
+def test_parallel_steps_each_keep_their_own_text(system: StreamSystem) -> None:
+    reader = read_when_finished(system, "write_in_parallel_steps")
+    assert (reader.read_to_end(), sorted(reader.text)) == (COMPLETE, ["a", "b", "c"])
+
+
+def test_text_of_steps_gives_way_to_their_results(system: StreamSystem) -> None:
+    reader = read_when_finished(system, "fill_checkpoints")
+    assert reader.read_to_end() == {"outcome": "success", "complete": False}
+    assert "gone" in reader.names
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_fork_or_thread_that_cannot_reach_the_stream_gets_an_error(system: StreamSystem, has_written: bool) -> None:
+    reader = read_when_finished(system, "write_from_elsewhere", has_written)
+    assert reader.read_to_end() == COMPLETE
+    assert "only the process that has started a stream" in reader.text
+    assert "this thread does not know its job" in reader.text
+
+
 def test_failed_job_ends_its_stream(system: StreamSystem) -> None:
     reader = system.read(system.enqueue("fail"))
     assert (reader.read_to_end(), reader.text) == ({"outcome": "failed", "complete": True}, "draft")
@@ -125,6 +150,28 @@ def test_reader_of_a_reused_id_does_not_get_the_earlier_jobs_stream(system: Stre
     reader = system.read(system.enqueue("answer", 3, [0], jid="daily"))
     system.open_gate("daily", 0)
     assert (reader.read_to_end(), reader.names, reader.text) == (COMPLETE, ["end"], tokens(3))
+
+
+def test_reused_id_hides_the_earlier_stream_even_if_the_new_job_never_writes(system: StreamSystem) -> None:
+    for jid in ("cancelled", "silent"):
+        assert system.read(system.enqueue("answer_async", 9, jid=jid)).read_to_end() == COMPLETE
+    cancel(system, system.enqueue("answer_async", 9, jid="cancelled", queue="unserved"))
+    system.enqueue("answer", 0, [], jid="silent")
+    eventually(lambda: state_of(system, "silent") == "success", "the second job succeeds")
+    for reader, outcome in [(system.read("cancelled"), "cancelled"), (system.read("silent"), "success")]:
+        assert (reader.read_to_end(), reader.text) == ({"outcome": outcome, "complete": False}, "")
+
+
+def test_ended_stream_is_withheld_while_the_broker_cannot_say_whose_it_is(tmp_path: Path) -> None:
+    with StreamSystem(tmp_path) as system:
+        batch = {"name": "old", "job": "old", "events": ["private"], "outcome": "success"}
+        system.nodes[0].api("stream_write", batches=[batch])
+        system.broker.kill()
+        reader = system.read("old")
+        assert (reader.response.status, list(reader)) == (200, [])
+        system.broker.start()
+        reader.reconnect()
+        assert (reader.read_to_end(), reader.text) == (COMPLETE, "private")
 
 
 def test_job_without_a_real_time_server_succeeds_with_a_warning(system: StreamSystem) -> None:
@@ -162,5 +209,10 @@ def test_reader_of_an_expired_or_unknown_stream_is_told(tmp_path: Path) -> None:
         server.api("stream_write", batches=[{"name": "lost", "job": "lost", "attempt": 1, "events": ["part"]}])
         reader = system.read("lost")
         unknown = system.read("unknown")
-        assert reader.read_to_end() == unknown.read_to_end() == {"outcome": "unknown", "complete": False}
+        assert reader.read_to_end() == {"outcome": "unknown", "complete": False}
         assert reader.names == ["gone", "end"]
+        # A job may be enqueued at any later time, as the next task of a Celery chain is.
+        assert unknown.next().name == "gone"
+        system.start_worker()
+        system.enqueue("answer", 3, [], jid="unknown")
+        assert (unknown.read_to_end(), unknown.names, unknown.text) == (COMPLETE, ["gone", "reset", "end"], tokens(3))

@@ -39,35 +39,30 @@ def test_block_starts_the_stream_anew_and_ends_it_with_its_outcome(server: Realt
     with realtime.Stream("import") as stream:
         sender.flush()
         with read(server, "import") as reader:
-            for data in (SafeString("<b>"), "half \ud83d", [1, None]):
+            for data in (SafeString("<b>"), None, "half \ud83d", [1, None]):
                 stream.write(data)
             assert [reader.next().data for _ in range(3)] == ["<b>", "half ?", "[1,null]"]
 
 
-def test_short_lived_writers_of_a_process_stay_in_order(server: RealtimeProcess) -> None:
-    with read(server, "log") as reader:
-        for number in range(5000):
-            realtime.Stream("log").write(number)
-        realtime.Stream("log").end()
+def test_process_that_exits_without_notice_has_sent_its_ended_stream(server: RealtimeProcess) -> None:
+    script = """if True:
+        import os
+        from fastcore_client import realtime
+        with realtime.Stream("abrupt") as stream:
+            for number in range(5000):
+                stream.write(number)
+        os._exit(0)
+    """
+    subprocess.run([sys.executable, "-c", script], check=True)
+    with read(server, "abrupt") as reader:
         assert (reader.read_to_end(), reader.text) == (COMPLETE, "".join(map(str, range(5000))))
 
 
-def test_script_and_its_fork_send_their_events_before_they_exit(server: RealtimeProcess) -> None:
-    script = """if True:
-        import os, sys
-        from fastcore_client import realtime
-        stream = realtime.Stream("script")
-        stream.write("parent")
-        if not os.fork():
-            stream.write("child")
-            sys.exit()
-        os.wait()
-        stream.end()
-    """
-    subprocess.run([sys.executable, "-W", "ignore", "-c", script], check=True)
+def test_script_sends_its_events_before_it_exits(server: RealtimeProcess) -> None:
+    script = 'from fastcore_client import realtime; realtime.Stream("script").write("last words")'
+    subprocess.run([sys.executable, "-c", script], check=True)
     with read(server, "script") as reader:
-        assert reader.read_to_end() == COMPLETE
-        assert sorted(reader.events[:-1]) == [Event("message", "child"), Event("message", "parent")]
+        assert reader.next() == Event("message", "last words")
 
 
 @pytest.mark.parametrize("event", ["end", "reset", "gone", "a\nb"])

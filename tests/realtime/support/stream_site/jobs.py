@@ -5,6 +5,7 @@ import os
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fastcore_client import App, Fixed, current
@@ -99,6 +100,60 @@ def write_chapters() -> None:
     assert current().step("one", chapter, "one") == "one"
     stream.write("<break>")
     current().step("two", chapter, "two")
+
+
+@app.task(retry=2, backoff=Fixed(delay=0))
+def write_in_parallel_steps() -> None:
+    """Fail once, after three steps have run at the same time in threads without the job's context."""
+    context = current()
+    all_running = threading.Barrier(3, timeout=SECONDS)
+
+    def write(name: str) -> None:
+        all_running.wait()
+        context.stream.write(name)
+        all_running.wait()
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda name: context.step(name, write, name), "abc"))
+    if is_first("fail"):
+        raise OSError("the model is overloaded")
+
+
+@app.task(retry=2, backoff=Fixed(delay=0))
+def fill_checkpoints() -> None:
+    """Fail once, after steps whose results fit into the broker's limit only without their events."""
+
+    def produce() -> str:
+        current().stream.write("x" * 90_000)
+        return "y" * 380_000
+
+    for number in range(10):
+        assert len(current().step(str(number), produce)) == 380_000
+    if is_first("fail"):
+        raise OSError("the model is overloaded")
+
+
+@app.task
+def write_from_elsewhere(has_written: bool) -> None:
+    """Write the errors of a fork and of a thread that try to write."""
+
+    def try_to_write() -> str:
+        try:
+            current().stream.write("lost")
+        except RuntimeError as error:
+            return str(error)
+        return "no error"
+
+    if has_written:
+        current().stream.write("")
+    reading, writing = os.pipe()
+    if not (pid := os.fork()):
+        os.write(writing, try_to_write().encode())
+        os._exit(0)
+    os.waitpid(pid, 0)
+    current().stream.write(os.read(reading, 1000).decode())
+    with ThreadPoolExecutor(1) as pool:
+        current().stream.write(pool.submit(try_to_write).result())
 
 
 @app.task

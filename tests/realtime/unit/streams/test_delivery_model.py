@@ -3,13 +3,12 @@
 import random
 
 import msgspec
-import pytest
 
 from fastcore_client.realtime.outbox import Outbox
 from fastcore_client.realtime.streams import encode_event
 from fastcore_services.realtime.core import stream_log
 from fastcore_services.realtime.core.server_sent_events import format_event
-from fastcore_services.realtime.core.stream_log import GONE_EVENT, PAGE_BYTES, Batch, Receipt
+from fastcore_services.realtime.core.stream_log import PAGE_BYTES, Batch, Receipt
 from tests.support.seeds import SEED
 
 BYTES_MAX = 1 << 30
@@ -37,14 +36,14 @@ class Server:
         return receipt
 
 
-def run(outbox: Outbox, rng: random.Random, loses_data: bool) -> tuple[list[str], bytes]:
+def run(outbox: Outbox, rng: random.Random) -> tuple[list[str], bytes]:
     """Write random events until the server has the end. Return them, and the bytes that it has stored."""
     server = Server()
     written: list[str] = []
     sent: list[bytes] = []
     snapshots: list[tuple[bytes | None, bytes]] = [(None, b"")]
     while not outbox.is_closed:
-        for _ in range(rng.choice([0, 1, 3, 2500] if len(sent) < 3 else [0, 1, 3]) if outbox.accepts_events else 0):
+        for _ in range(rng.choice([0, 1, 3, 2500] if len(sent) < 3 else [0, 1, 3]) if outbox.outcome is None else 0):
             written.append(f"{len(written)}\n" + "é" * rng.choice([0, 5, 600]))
             outbox.add(encode_event(written[-1]), BYTES_MAX)
         if len(sent) > 30:
@@ -56,7 +55,7 @@ def run(outbox: Outbox, rng: random.Random, loses_data: bool) -> tuple[list[str]
             continue
         if fault < 0.2:  # An earlier request arrives late.
             server.apply(rng.choice(sent))
-        elif fault < 0.3 and loses_data:  # The store restarts, or a replica that lags takes over.
+        elif fault < 0.3:  # The store restarts, or a replica that lags takes over.
             server.record, server.pages = rng.choice(snapshots)
         receipt = server.apply(sent[-1])
         snapshots.append((server.record, server.pages))
@@ -66,26 +65,14 @@ def run(outbox: Outbox, rng: random.Random, loses_data: bool) -> tuple[list[str]
     assert state is not None and state.outcome == "success"
     stored = server.pages + state.tail
     assert state.length == len(stored)
-    assert state.is_complete == (GONE_EVENT not in stored)
+    assert state.is_complete
     return written, stored
 
 
-@pytest.mark.parametrize(("attempt", "loses_data"), [(1, True), (0, False)], ids=["owner", "appender"])
-def test_stream_has_each_event_once_and_in_order(attempt: int, loses_data: bool) -> None:
+def test_stream_has_each_event_once_and_in_order() -> None:
     for number in range(60):
-        written, stored = run(Outbox("s", attempt=attempt), random.Random(SEED + number), loses_data)
+        written, stored = run(Outbox("s", attempt=1), random.Random(SEED + number))
         assert stored == b"".join(map(format_event, written)), number
-
-
-def test_appenders_stream_is_exact_or_says_that_events_are_gone() -> None:
-    for number in range(60):
-        written, stored = run(Outbox("s"), random.Random(SEED + number), loses_data=True)
-        remaining = iter(map(format_event, written))
-        for part_number, part in enumerate(stored.split(GONE_EVENT)):
-            for index, event in enumerate(part.split(b"\n\n")[:-1]):
-                follows_gap = part_number > 0 and index == 0
-                assert event + b"\n\n" in (remaining if follows_gap else [next(remaining)]), number
-        assert next(remaining, None) is None or stored.endswith(GONE_EVENT)
 
 
 def test_outbox_holds_a_bounded_amount_while_the_server_is_away() -> None:

@@ -187,7 +187,7 @@ class Broker(Target):
             yield (
                 steps("w", push, fetch)
                 + steps("c", "TRACK WAIT a")
-                + steps("w", report, 'TRACK MANY ["a"]', 'TRACK STATES ["a"]'),
+                + steps("w", report, 'TRACK MANY ["a"]', 'TRACK STATES ["a"]', "TRACK LATEST a"),
                 b"state",
             )
         progress = command("TRACK SET", jid="a", percent=5, desc="d", reserve_until=FUTURE)

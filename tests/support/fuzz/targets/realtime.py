@@ -238,15 +238,16 @@ class Realtime(Target):
 
     def _event_seeds(self, publication: bytes) -> Iterator[Seed]:
         events = ["one\r\ntwo", {"event": "named", "data": "$FILL"}, "streamed"]
-        appended = api("stream_write", batches=[{"name": "s", "writer": "w", "events": events, "outcome": "success"}])
-        again = api("stream_write", batches=[{"name": "s", "events": events, "outcome": "failed"}])
-        yield steps("C", read_events("named", "s")) + appended + again + steps("C"), b"streamed"
+        written = api("stream_write", batches=[{"name": "s", "attempt": 1, "events": events, "outcome": "success"}])
+        again = api("stream_write", batches=[{"name": "s", "attempt": 2, "events": events, "outcome": "failed"}])
+        yield steps("C", read_events("named", "s")) + written + again + steps("C"), b"streamed"
         owned = api("stream_write", batches=[{"name": "j", "job": "j", "attempt": 2, "events": events}])
         resumed = read_events("job", "j", "Last-Event-ID: 0123abcd-9", "Origin: https://b.a.test")
         yield owned + steps("C", resumed) + owned + steps("C"), b"event: reset"
         yield steps("c", read_events("job", "j", "Last-Event-ID: end")), b" 204 "
         yield steps("C", read_events("channel", "a")) + publication + steps("C"), b"data: tagged"
         yield steps("c", read_events("channel", "a", "Last-Event-ID: 0123abcd-1")) + publication, b"event: gone"
+        yield publication + steps("c", read_events("history", "a")), b"event: reset"
         flood = (
             steps("W", command("connect"))
             + steps("W", command("publish", channel="a", data="$FILL" * 3), action=REPEAT) * 4

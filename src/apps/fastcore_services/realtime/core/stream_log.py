@@ -4,11 +4,9 @@ A stream is a sequence of server-sent events, stored as bytes. A position in it 
 of an epoch never change. They are cut into pages of equal size, and the incomplete last page is part of the stream's
 record. A write thus takes effect with the replacement of one value, whoever crashes when.
 
-Writers number their events, so that a repeated batch adds nothing. There are two kinds:
-
-- The *owner*, such as an attempt of a job, starts a new epoch and fences off the owners with lower attempt numbers. It
-  keeps its events, and sends them again if the server has lost them.
-- Any number of *appenders* add to the current epoch. Where events of theirs are lost, the stream has a `gone` event.
+A stream has one writer at a time, such as an attempt of a job. A writer starts a new epoch, and fences off those with
+lower attempt numbers. It numbers its events, so that a repeated batch adds nothing. It also keeps them, and sends them
+again if the server has lost any, so a stream that has its end has all its events.
 """
 
 from typing import Annotated, NamedTuple
@@ -21,8 +19,8 @@ from fastcore_services.realtime.core.server_sent_events import Outcome
 
 PAGE_BYTES = 1024  # Each write copies half a page on average.
 VERSION_BYTES = 8
-APPENDERS_MAX = 64  # A stream recognizes the repeated batches of this many recent appenders.
 GONE_EVENT = sse.format_event("", sse.GONE)
+RESET_EVENT = sse.format_event("", "reset")
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 Name = Annotated[str, Meta(max_length=255)]
@@ -34,16 +32,16 @@ class NamedEvent(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Batch(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The next events of one writer of a stream."""
+    """The next events of a stream's writer."""
 
     name: Name
     events: list[str | NamedEvent] = []
     job: Name = ""
     """For the stream of a job, the ID of the job whose end also ends the stream. It is usually `name`."""
+    created_at: Annotated[str, Meta(max_length=40)] = ""
+    """That job's time of creation, as the task queue reports it. It tells the job from a later one with the same ID."""
     attempt: Count = 0
-    """The owner's number, or 0 for an appender."""
-    writer: Annotated[str, Meta(max_length=32)] = ""
-    """The appender's random ID. Without one, a repeated batch is appended again."""
+    """The writer's number."""
     start: Count = 0
     """The number of events that this writer has sent before these."""
     outcome: Outcome | None = None
@@ -58,7 +56,7 @@ class Receipt(Struct, omit_defaults=True, gc=False):
     """The reply to a batch."""
 
     next: int | None = None
-    """The `start` of the writer's next batch. A lower one than before asks the owner to send its events again."""
+    """The `start` of the writer's next batch. A lower one than before asks the writer to send its events again."""
     refused: str = ""
     """Why this writer must stop."""
 
@@ -69,12 +67,12 @@ class State(Struct, array_like=True, gc=False):
     epoch: str
     attempt: int
     job: str = ""
+    created_at: str = ""
     length: int = 0
     tail: bytes = b""
     """The last `length % PAGE_BYTES` bytes."""
-    owner_events: int = 0
-    appender_events: dict[str, int] = {}
-    """The `next` of each recent appender, least recent first."""
+    event_count: int = 0
+    """The number of events that the writer has sent."""
     outcome: Outcome | None = None
     is_complete: bool = True
     """Whether the stream has no `gone` event."""
@@ -122,61 +120,29 @@ def decode_record(record: bytes | None, now: float) -> State | None:
 
 def apply_batch(state: State | None, batch: Batch, new_epoch: str, bytes_max: int) -> tuple[Receipt, Append | None]:
     """Return the reply to a batch, and what must be stored before it is sent. This may modify `state`."""
-    if state is not None and 0 < batch.attempt < state.attempt:
-        return Receipt(refused="a later attempt has taken over the stream"), None
-    starts_epoch = _starts_epoch(state, batch)
+    if state is not None and batch.attempt < state.attempt:
+        return Receipt(refused="a later writer has taken over the stream"), None
+    starts_epoch = state is None or batch.attempt > state.attempt
     if state is None or starts_epoch:
-        earlier_attempt = 0 if state is None else state.attempt
-        state = State(new_epoch, max(batch.attempt, earlier_attempt), batch.job)
-    received = _count_received(state, batch, starts_epoch)
-    if batch.attempt and received < batch.start:
-        return Receipt(received), None
-    new_events = batch.events[max(0, received - batch.start) :]
-    total = max(received, batch.start + len(batch.events))
+        state = State(new_epoch, batch.attempt)
+    if state.event_count < batch.start:
+        return Receipt(state.event_count), None
+    new_events = batch.events[state.event_count - batch.start :]
     if state.outcome is not None:
-        return Receipt(refused="the stream has ended") if new_events else Receipt(total), None
-    if received < batch.start:
-        new_events = [NamedEvent(sse.GONE), *new_events]
+        return Receipt(refused="the stream has ended") if new_events else Receipt(state.event_count), None
     try:
         events = _format_events(state, new_events, bytes_max)
     except ValueError as error:
         return Receipt(refused=str(error)), None
-    _record_writer(state, batch, total)
+    state.event_count += len(new_events)
+    state.job = batch.job
+    state.created_at = batch.created_at
     unpaged = state.tail + events
     paged_bytes = len(unpaged) - len(unpaged) % PAGE_BYTES
     state.tail = unpaged[paged_bytes:]
     state.length += len(events)
     state.outcome = batch.outcome
-    return Receipt(total), Append(state, events, unpaged[:paged_bytes], starts_epoch)
-
-
-def _starts_epoch(state: State | None, batch: Batch) -> bool:
-    if state is None or batch.attempt > state.attempt:
-        return True
-    # The name of a stream that has ended may be used again. A job's stream starts again only with a new attempt.
-    is_new_appender = not batch.attempt and not batch.start and batch.writer not in state.appender_events
-    return is_new_appender and state.outcome is not None and not batch.job
-
-
-def _count_received(state: State, batch: Batch, starts_epoch: bool) -> int:
-    """Return how many events of the batch's writer the stream has."""
-    if batch.attempt:
-        return state.owner_events
-    if starts_epoch:
-        return 0
-    return state.appender_events.get(batch.writer, batch.start)
-
-
-def _record_writer(state: State, batch: Batch, total: int) -> None:
-    if batch.attempt:
-        state.owner_events = total
-        state.job = batch.job
-    elif batch.writer:
-        appenders = state.appender_events
-        appenders.pop(batch.writer, None)
-        appenders[batch.writer] = total
-        if len(appenders) > APPENDERS_MAX:
-            del appenders[next(iter(appenders))]
+    return Receipt(state.event_count), Append(state, events, unpaged[:paged_bytes], starts_epoch)
 
 
 def _format_events(state: State, events: list[str | NamedEvent], bytes_max: int) -> bytes:

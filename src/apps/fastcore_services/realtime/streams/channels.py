@@ -9,7 +9,7 @@ from fastcore_services.common.runtime.time_slice import paced
 from fastcore_services.realtime.core import server_sent_events as sse
 from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.core.read_budget import ReadBudget
-from fastcore_services.realtime.core.stream_log import GONE_EVENT
+from fastcore_services.realtime.core.stream_log import GONE_EVENT, RESET_EVENT
 from fastcore_services.realtime.data.node import Connection, Node
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.streams.reader import CONGESTION_SECONDS, Reader
@@ -65,8 +65,10 @@ class ChannelReaders:
         for readers in self._readers.values():
             yield from readers
 
-    def follow(self, channel: str, since: Position | None, connect: Callable[[ChannelReader], object]) -> None:
-        """Add a reader, which starts at `since` or else now. `connect` gives it a client.
+    def follow(
+        self, channel: str, since: Position | None, connect: Callable[[ChannelReader], object], *, from_start: bool
+    ) -> None:
+        """Add a reader, to which `connect` gives a client. Without `since`, it starts now or `from_start`.
 
         Raises CommandError if the channel is invalid, and what `connect` raises.
         """
@@ -75,6 +77,9 @@ class ChannelReaders:
         connect(reader)
         self._readers.setdefault(channel, set()).add(reader)
         client = reader.client
+        if since is None and from_start:
+            since = Position()
+            client.send(RESET_EVENT)
         recovered_since = since if options.history_size else None
         try:
             cursor = self._node.engine.broker.subscribe(client, channel, options, recovered_since, ReadBudget())

@@ -65,14 +65,18 @@ class StreamEndpoint:
         if method == "HEAD":
             return Response("200 OK", headers)
 
+        since = sse.read_id(last_id)
+        # A channel's reader that starts now gets its first ID once it has subscribed.
+        preamble = sse.RETRY if last_id or grant.kind == "channel" else sse.RETRY + sse.START
+
         def connect(reader: Reader) -> None:
-            self._upgrade_handler.stream(environ, reader, self._options, headers).send(sse.RETRY)
+            self._upgrade_handler.stream(environ, reader, self._options, headers).send(preamble)
 
         try:
-            if grant.kind == "channel":
-                self._channels.follow(grant.name, sse.read_id(last_id), connect)
+            if grant.kind in ("channel", "history"):
+                self._channels.follow(grant.name, since, connect, from_start=grant.kind == "history")
             else:
-                self._streams.follow(grant.kind, grant.name, sse.read_id(last_id), connect)
+                self._streams.follow(grant.kind, grant.name, since, connect)
         except CommandError as error:
             raise UpgradeRejectedError("404 Not Found", error.detail) from None
         except (EngineError, UpgradeRejectedError) as error:

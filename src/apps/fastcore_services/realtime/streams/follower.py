@@ -10,7 +10,7 @@ from fastcore_services.common.runtime.time_slice import paced
 from fastcore_services.realtime.core import server_sent_events as sse
 from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.core.server_sent_events import Outcome
-from fastcore_services.realtime.core.stream_log import GONE_EVENT, State, decode_record
+from fastcore_services.realtime.core.stream_log import GONE_EVENT, RESET_EVENT, State, decode_record
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.streams import StreamStore
 from fastcore_services.realtime.streams.reader import CONGESTION_SECONDS, Reader
@@ -19,22 +19,31 @@ from fastcore_services.realtime.streams.updates import Update, decode_update
 
 RETRY_SECONDS = 0.5
 INLINE_READERS_MAX = 256  # More readers of one stream are served by a greenlet, which can yield to other clients.
-RESET_EVENT = sse.format_event("", "reset")
 
 
 class StreamReader(Reader):
-    __slots__ = ("follower", "is_behind", "position")
+    __slots__ = ("follower", "is_behind", "knows_absence", "position")
 
     def __init__(self, follower: "Follower", position: Position | None):
         self.follower = follower
         self.position = position
         """The end of what the client has been sent, or None if that is nothing."""
         self.is_behind = True
+        self.knows_absence = False
 
     def send(self, text: bytes, position: Position) -> None:
+        """Send the events that end at `position`."""
+        # A client without a position may have text nevertheless. htmx, for one, reconnects with a new EventSource.
+        if self.position is None:
+            text = sse.with_id(RESET_EVENT, Position(0, position.epoch)) + text
+            self.knows_absence = False
         self.position = position
         if text:
             self.client.send(text)
+
+    def report_absence(self) -> None:
+        self.knows_absence = True
+        self.client.send(GONE_EVENT)
 
     def end(self, outcome: Outcome, is_complete: bool) -> None:
         self.client.send(sse.end_event(outcome, is_complete))
@@ -113,12 +122,11 @@ class Follower:
             if update.outcome is not None:
                 reader.end(update.outcome, update.is_complete)
 
-    def compare(self, state: State) -> bool:
-        """Let the readers catch up that have missed an update. Return whether all are up to date."""
+    def compare(self, state: State) -> None:
+        """Let the readers catch up that have missed an update."""
         end = Position(state.length, state.epoch)
         behind = [reader for reader in self.readers if reader.position != end or state.outcome is not None]
         self._mark_behind(behind)
-        return not behind
 
     def abandon(self, readers: list[StreamReader], outcome: Outcome, is_absent: bool) -> None:
         """End the readers' responses, although the stream's writer has not ended it. Its last events may be missing."""

@@ -25,7 +25,7 @@ CHECK_SECONDS_MAX = 8.0
 LAST_BATCH_SECONDS = 2.0
 # They wait longer if the job has succeeded, because its writer is then alive, and may be changing to another node.
 LIVE_WRITER_SECONDS = 8.0
-# An unknown job may be about to be enqueued, and the owner of a lost stream sends it again within this time.
+# An unknown job may be about to be enqueued, and the writer of a lost stream sends it again within this time.
 ABSENCE_SECONDS = 15.0
 
 
@@ -38,6 +38,7 @@ class _Watch:
     """The ID of the job that the stream is named after, or empty for a named stream."""
     stop_listening: Callable[[], None]
     checked_at: float = 0.0
+    has_seen_job: bool = False
     ended_at: float | None = None
     """The monotonic time at which a check first found that the job has ended, or that the stream is absent."""
 
@@ -72,7 +73,7 @@ class Followers:
         """Add a reader of a stream. `connect` gives it a client. Raises EngineError and what `connect` raises."""
         key = stream_key(kind, name)
         job_id = name if kind == "job" else ""
-        outdated_epoch = self._find_outdated_epoch(key, job_id) if job_id else ""
+        outdated_epoch = self._find_outdated_epoch(key, job_id, position) if job_id else ""
         watch = self._watches.get(key)
         if watch is None:
             follower = Follower(key, self._store, self._unfollow)
@@ -92,8 +93,8 @@ class Followers:
     def _unfollow(self, follower: Follower) -> None:
         self._watches.pop(follower.key).stop_listening()
 
-    def _find_outdated_epoch(self, key: str, job_id: str) -> str:
-        """Return the stream's epoch if it has ended although its job waits or runs, because the ID is used again."""
+    def _find_outdated_epoch(self, key: str, job_id: str, position: Position | None) -> str:
+        """Return the stream's epoch if an earlier job with the same ID has written it. Raises EngineError."""
         if self._jobs is None:
             if not self._has_warned:
                 self._has_warned = True
@@ -101,12 +102,16 @@ class Followers:
                     "set `tasks`, or readers will wait forever for jobs that are cancelled or whose workers die"
                 )
             return ""
-        with suppress(EngineError):  # The reader connects anyway, and gets its events when the store has recovered.
-            [record] = self._store.load([key])
-            state = decode_record(record, time.time())
-            if state is not None and state.outcome is not None and self._jobs.look_up([job_id]) == {job_id: None}:
-                return state.epoch
-        return ""
+        [record] = self._store.load([key])
+        state = decode_record(record, time.time())
+        if state is None or (position is not None and position.epoch == state.epoch):
+            return ""
+        is_outdated = self._jobs.is_outdated(job_id, state)
+        # The view has granted access to the current job. Without the task queue, only a stream that is still being
+        # written is known to be that job's.
+        if is_outdated is None and state.outcome is not None:
+            raise EngineError("the task queue cannot confirm that the stream belongs to the job")
+        return state.epoch if is_outdated else ""
 
     # --- checks ---
 
@@ -132,8 +137,8 @@ class Followers:
             follower = watch.follower
             if follower.updated_at >= started:  # The state is outdated.
                 continue
-            if state is not None and not follower.compare(state):
-                continue
+            if state is not None:
+                follower.compare(state)
             if job_id and self._jobs is not None:
                 if job_id in outcomes:  # Otherwise the task queue is away.
                     _end_with_job(watch, state, outcomes[job_id])
@@ -150,24 +155,34 @@ def _is_due(watch: _Watch, now: float) -> bool:
 
 def _end_with_job(watch: _Watch, state: State | None, outcome: Outcome | None) -> None:
     """End the responses if the job has ended, and its writer has had time to end the stream."""
+    follower = watch.follower
     if outcome is None:
+        watch.has_seen_job = True
         watch.ended_at = None
-        return
-    if state is None:
-        seconds = ABSENCE_SECONDS if outcome == "unknown" else LAST_BATCH_SECONDS
-    else:
-        seconds = LIVE_WRITER_SECONDS if outcome in ("success", "unknown") else LAST_BATCH_SECONDS
-    if _has_waited(watch, seconds):
-        watch.follower.abandon(list(watch.follower.readers), outcome, is_absent=state is None)
+    elif state is None and outcome == "unknown" and not watch.has_seen_job:
+        _end_if_absent(watch, state)
+    elif state is None or state.outcome is None:
+        has_live_writer = state is not None and outcome in ("success", "unknown")
+        if _has_waited(watch, LIVE_WRITER_SECONDS if has_live_writer else LAST_BATCH_SECONDS):
+            up_to_date = [reader for reader in follower.readers if not reader.is_behind]
+            follower.abandon(up_to_date, outcome, is_absent=state is None)
 
 
 def _end_if_absent(watch: _Watch, state: State | None) -> None:
-    """End the responses of the readers that have a part of a stream which is gone. The others wait for its start."""
-    stranded = [reader for reader in watch.follower.readers if reader.position is not None]
-    if state is not None or not stranded:
+    """Tell the readers of an absent stream, whose job is unknown if it has one, that it is gone.
+
+    Those that have a part of it also get its end. The others keep waiting, because it may be yet to start. The task
+    queue does not know the later tasks of a Celery chain, for example.
+    """
+    untold = [reader for reader in watch.follower.readers if not reader.knows_absence]
+    if state is not None or not untold:
         watch.ended_at = None
     elif _has_waited(watch, ABSENCE_SECONDS):
-        watch.follower.abandon(stranded, "unknown", is_absent=True)
+        for reader in untold:
+            if reader.position is None:
+                reader.report_absence()
+            else:
+                watch.follower.abandon([reader], "unknown", is_absent=True)
 
 
 def _has_waited(watch: _Watch, seconds: float) -> bool:

@@ -16,7 +16,7 @@ from fastcore_services.realtime.streams.updates import encode_update, updates_ch
 log = logging.getLogger("fastcore.realtime")
 
 CHUNK_BATCHES = 128  # Readers are served between the chunks of a request.
-CONFLICTS_MAX = 20
+CONFLICTS_MAX = 5  # Only a repeated request or a writer that is being replaced causes a conflict.
 
 
 class StreamWriter:

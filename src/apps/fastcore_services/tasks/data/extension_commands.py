@@ -13,7 +13,7 @@ from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.finished import TRACK_STATES
 from fastcore_services.tasks.core.job import Checkpoint, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Done, Report, reject_result, result_too_large
-from fastcore_services.tasks.core.timestamps import parse_time
+from fastcore_services.tasks.core.timestamps import format_time, parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker, cancellation_topic
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.connection import ClientConnection
@@ -238,18 +238,32 @@ def track(context: CommandContext, client: ClientConnection, rest: bytes, now: i
         case b"STATES":
             statuses = context.store.track_many(read_jids(argument)[:LOOKUPS_MAX], now)
             return protocol.bulk(to_json({status.jid: _last_state(context.store, status, now) for status in statuses}))
+        case b"LATEST":
+            return protocol.bulk(_describe_latest(context.store, protocol.utf8(argument).decode(), now))
         case b"JOB":
             job = context.store.job(protocol.utf8(argument).decode())
             return protocol.bulk(None if job is None else job.to_wire(token=0))  # A lookup grants no lease.
         case b"WAIT":
             return _wait(context, protocol.utf8(argument).decode(), now)
-    raise BadRequestError("TRACK subcommand must be GET, JOB, MANY, SET, STATES or WAIT")
+    raise BadRequestError("TRACK subcommand must be GET, JOB, LATEST, MANY, SET, STATES or WAIT")
 
 
 def _last_state(store: JobStore, status: Track, now: int) -> str:
     """Return a job's state. If the job is not tracked and has ended, the job history may still know how."""
     finished = store.finished(status, now) if status.state == "unknown" else None
     return status.state if finished is None else TRACK_STATES[finished.outcome]
+
+
+def _describe_latest(store: JobStore, jid: str, now: int) -> bytes | None:
+    """Return when the latest job with this id was created and whether it has ended, or None if none is known."""
+    job = store.job(jid)
+    if job is not None:
+        return to_json({"created_at": format_time(job.created), "ended": bool(job.died)})
+    status = store.track(jid, now)
+    if not status.is_final:  # The job has yet to enter a queue.
+        return to_json({"ended": False})
+    finished = store.finished(status, now)
+    return None if finished is None else to_json({"created_at": format_time(finished.created), "ended": True})
 
 
 def _is_status_request(request: bytes) -> bool:

@@ -69,7 +69,7 @@ class EmbeddedStreams:
             for number in range(first_page, min(first_page + count, _count_pages(record))):
                 page = self._cache.get(_page_key(name, number))
                 if page is None:
-                    self._delete(name, record)  # If the stream's owner is alive, it then sends everything again.
+                    self._delete(name, record)  # If the stream's writer is alive, it then sends everything again.
                     return None, b""
                 pages.append(page)
             return record, b"".join(pages)
