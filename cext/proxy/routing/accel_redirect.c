@@ -73,10 +73,22 @@ bool routing_follow_accel_redirect(fc_exchange *ex, const upstream_response *rec
     return keep_headers(ex, received) ? exchange_redirect(ex, uri, REDIRECT_UPSTREAM) : exchange_send_no_buffers(ex);
 }
 
-bool routing_redirects_to_event_stream(const fc_exchange *ex)
+/* A browser's EventSource gives up for good after an error status, but reconnects after a response without events (HTML
+ * standard, section 9.2.3). So it outlasts a restart of the server that sends the stream.
+ *
+ * Only the upstream's redirect may cause this. If a client's headers could turn an error into 200, a proxy in front
+ * would take the failure of an authentication service for its consent. */
+bool routing_ask_to_reconnect(fc_exchange *ex, const exchange_error *error)
 {
-    const accel_context *c = exchange_context_of(ex, &accel_type);
-    return c && c->is_event_stream;
+    accel_context *c = exchange_context_of(ex, &accel_type);
+    if (!c || !c->is_event_stream || error->problem == PROBLEM_BAD_REDIRECT || problem_status(error->problem) < 502)
+        return true;
+    c->is_event_stream = false; /* If this response fails too, the error is sent. */
+    fc_lease_cancel(&ex->upstream.lease);
+    fc_slice body = SLICE("retry: 1000\n: the server of this stream is unavailable\n\n");
+    response *r = exchange_new_response(ex, FROM_GATEWAY, 200);
+    message_set_length(&r->message, body.n);
+    return exchange_respond(ex, r, body);
 }
 
 /* The upstream's headers replace those of the content, except for cookies. An error gets only the cookies. */

@@ -25,9 +25,7 @@ request_phase routing_mirror;
 /* Follow the upstream's X-Accel-Redirect, and add the upstream's headers to the response of the internal route. */
 upstream_phase routing_follow_accel_redirect;
 response_filter routing_add_accel_headers;
-/* Return whether an upstream has redirected the request, and has announced server-sent events. */
-bool routing_redirects_to_event_stream(const fc_exchange *ex);
-/* Make a reader of server-sent events come back, instead of sending it a temporary error. */
+/* If the redirect was to an event stream whose upstream fails, make the client come back. */
 error_phase routing_ask_to_reconnect;
 /* Replace the gateway's error, or the upstream's, with the route's error page, and give that page the error's status.
  */

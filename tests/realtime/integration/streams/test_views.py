@@ -108,14 +108,10 @@ def test_client_that_bypasses_the_proxy_is_told_so(site: int) -> None:
         assert "must pass through fastcore's gateway or nginx" in reader.next().data
 
 
-@pytest.mark.parametrize(("last_id", "status"), [("", 502), ("start", 200)])
-def test_gateway_asks_a_resuming_client_to_come_back_while_the_application_is_away(
-    system: StreamSystem, last_id: str, status: int
-) -> None:
+def test_client_cannot_turn_the_gateways_error_into_success(system: StreamSystem) -> None:
     [closed] = free_ports(1)
-    with EventReader(system.start_gateway(closed).port, "/events/any", last_id) as reader:
-        assert reader.response.status == status
-        assert (reader.response.getheader("Content-Type") == "text/event-stream") == (status == 200)
+    with EventReader(system.start_gateway(closed).port, "/verify", last_id="1") as reader:
+        assert reader.response.status == 502  # As the answer to a forward authentication, 200 would grant access.
 
 
 def test_proxy_asks_the_client_to_come_back_while_the_server_is_away(system: StreamSystem, proxy: int) -> None:

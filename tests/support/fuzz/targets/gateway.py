@@ -360,7 +360,6 @@ class Gateway(Target):
         yield exchange(request("/pages"), accel), b"Secure; Path=/"
         events = response("X-Accel-Redirect: /events", "Content-Type: text/event-stream", "Access-Control-Max-Age: 1")
         yield exchange(request("/pages"), events), b"retry: 1000"
-        yield steps("c", request("/down", "Accept: text/event-stream", "Last-Event-ID: 1")), b"retry: 1000"
         session = request("/pages", "Cookie: a=b", "Authorization: Token a")
         yield exchange(session, response("Retry-After: 1", status=503)) + steps("x", OK), b" 503 "
         yield steps("c", request("/pages", CHUNKED) + CHUNKS, request("/hosts/a", "Accept: text/html")), b" 413 "
