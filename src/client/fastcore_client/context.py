@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import os
 import threading
 import time
 from collections.abc import Awaitable, Callable
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, ParamSpec, TypeVar, cast, overl
 
 from fastcore_client._internal.checkpoints import Steps
 from fastcore_client._internal.durations import Duration, to_seconds
+from fastcore_client._internal.forks import WORKER_VARIABLE
 from fastcore_client._internal.operation import Operation, arun, run
 from fastcore_client._internal.pickling import reduce_exception
 from fastcore_client.errors import StepError, TasksError
@@ -146,8 +148,11 @@ class Context:
         if self.is_fork:
             raise RuntimeError(streams.ONE_PROCESS)
         if self._app is None:
-            if active_contexts:
-                raise RuntimeError("this thread does not know its job; pass it `current().stream` from the task")
+            if active_contexts or WORKER_VARIABLE in os.environ:
+                raise RuntimeError(
+                    "this thread or process does not know its job; pass `current().stream` from the task to a thread, "
+                    "and let a process return its text"
+                )
             job_streams.warn_once("the task was not called by a fastcore worker")
         return self.open_stream()
 

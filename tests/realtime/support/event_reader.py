@@ -84,7 +84,7 @@ class EventReader:
                 event_id = value
             elif not field:
                 self.comments += 1
-        is_opening_reset = name == "reset" and not self.events and self.last_id in ("", "start")
+        is_opening_reset = name == "reset" and not self.events and not self.last_id
         self.last_id = event_id
         if not data or is_opening_reset:
             return None

@@ -7,6 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
+WORKER_VARIABLE = "FASTCORE_IN_WORKER"
+"""Is set in a worker's processes, and so in those that its tasks start."""
+
 
 def after_fork(function: Callable[[], None]) -> None:
     """Call `function` in each forked child, on the systems that can fork."""

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from fastcore_client._internal import sentry, streaming
 from fastcore_client._internal.failover import failover_for
-from fastcore_client._internal.forks import exit_process
+from fastcore_client._internal.forks import WORKER_VARIABLE, exit_process
 from fastcore_client._worker import memory, messages, process_tree, signals, slots
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.isolation import Suspects, read_suspect
@@ -108,6 +108,7 @@ def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> so
         if address:
             ctypes.memmove(address, request.tag.encode(), len(request.tag))
     os.environ[process_tree.TAG_VARIABLE] = request.tag
+    os.environ[WORKER_VARIABLE] = "1"
     table_and_pipe_fds = fds[3:6]
     signals.reset_in_forks([fds[0], *table_and_pipe_fds])
     return control

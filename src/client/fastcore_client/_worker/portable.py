@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from fastcore_client._internal import sentry
+from fastcore_client._internal.forks import WORKER_VARIABLE
 from fastcore_client._internal.frameworks import Lifecycle
 from fastcore_client._shared.exits import FAILED, OK
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
@@ -77,6 +78,7 @@ def serve(settings: Settings) -> int:
     wid = app.hooks.worker_id(f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}")
     hello = {"beat_timeout": settings.heartbeat_timeout, "labels": app.hooks.lifecycle.labels, "slots": thread_count}
     table = JobTable()
+    os.environ[WORKER_VARIABLE] = "1"
     runner = Runner(app, broker, replace(main_group, queues=queues, slots=thread_count), wid, hello, table, _JobQueue())
     heartbeat = Heartbeat(broker.addresses, wid, hello, rss_kb=lambda: 0)
     announcer = ScheduleAnnouncer(settings.app)

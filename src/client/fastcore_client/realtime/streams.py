@@ -1,6 +1,5 @@
 """Writes streams, which browsers read with `EventSource`. See docs/realtime/streams.md."""
 
-import asyncio
 import time
 from collections.abc import Callable
 from typing import Any, NoReturn, Self
@@ -80,7 +79,7 @@ class Writer:
 class Stream(Writer):
     """Starts a named stream, which `stream_response(name=name)` reads. It replaces any earlier stream of that name.
 
-    A `with` block ends it with the block's outcome.
+    A `with` or `async with` block ends it with the block's outcome.
 
     Raises:
         RealtimeError: No real-time server is configured.
@@ -94,29 +93,38 @@ class Stream(Writer):
     def end(self, outcome: Outcome = "success") -> None:
         """Send the `end` event to the readers. The stream can be read for an hour more, by default.
 
-        Outside an event loop, this waits until the server has all events, because the process may be about to exit
-        without notice, as those of RQ and `multiprocessing` do. It waits at most 3 s, and not during an outage.
+        This waits until the server has all events, because the process may be about to exit without notice, as those of
+        RQ and `multiprocessing` do. It waits at most 3 s, and not during an outage.
         """
         if outcome not in ("success", "failed", "cancelled"):
             raise ValueError(f'the outcome must be "success", "failed" or "cancelled", not {outcome!r}')
         self._end(outcome)
         sender = self._sender
-        if sender is not None and not (sender.is_inherited or sender.is_failing or _is_in_event_loop()):
+        if sender is not None and not sender.is_inherited and not sender.is_failing:
             sender.flush()
+
+    async def aend(self, outcome: Outcome = "success") -> None:
+        """End the stream like `end`, without blocking the event loop."""
+        import asyncio  # It is slow to import, and the caller has done so.
+
+        await asyncio.to_thread(self.end, outcome)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            self.end("success")
-        else:
-            self.end("failed" if issubclass(kind, Exception) else "cancelled")
+        self.end(_outcome_of_block(kind))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        outcome = _outcome_of_block(kind)
+        self._end(outcome)  # The stream thus also ends if this task is cancelled during the wait.
+        await self.aend(outcome)
 
 
-def _is_in_event_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+def _outcome_of_block(exception_type: type[BaseException] | None) -> Outcome:
+    if exception_type is None:
+        return "success"
+    return "failed" if issubclass(exception_type, Exception) else "cancelled"

@@ -211,11 +211,14 @@ def test_channel_is_read_from_its_start_or_the_reader_is_told(nodes: Nodes, name
         EventReader(nodes.reading.port, signed_path("history", f"short:{name}")) as cut,
     ):
         whole.await_text("012")
-        assert cut.next().name == "gone"
+        cut.await_text("12")
+        assert cut.names == ["gone"]
         nodes.writing.api("publish", channel=name, data=3)
         whole.reconnect()
         whole.await_text("0123")
         assert whole.names == []
+    with EventReader(nodes.reading.port, signed_path("history", f"live:{name}")) as refused:
+        assert b"from_start requires history" in refused.response.read()
 
 
 def test_channel_reader_gets_the_payloads_and_recovers_its_whole_history(nodes: Nodes, name: str) -> None:

@@ -117,7 +117,7 @@ def test_fork_or_thread_that_cannot_reach_the_stream_gets_an_error(system: Strea
     reader = read_when_finished(system, "write_from_elsewhere", has_written)
     assert reader.read_to_end() == COMPLETE
     assert "only the process that has started a stream" in reader.text
-    assert "this thread does not know its job" in reader.text
+    assert reader.text.count("does not know its job") == 2
 
 
 def test_failed_job_ends_its_stream(system: StreamSystem) -> None:
@@ -162,16 +162,16 @@ def test_reused_id_hides_the_earlier_stream_even_if_the_new_job_never_writes(sys
         assert (reader.read_to_end(), reader.text) == ({"outcome": outcome, "complete": False}, "")
 
 
-def test_ended_stream_is_withheld_while_the_broker_cannot_say_whose_it_is(tmp_path: Path) -> None:
+def test_stream_is_withheld_while_the_broker_cannot_say_whose_it_is(tmp_path: Path) -> None:
     with StreamSystem(tmp_path) as system:
-        batch = {"name": "old", "job": "old", "events": ["private"], "outcome": "success"}
+        batch = {"name": "old", "job": "old", "events": ["private"]}
         system.nodes[0].api("stream_write", batches=[batch])
         system.broker.kill()
         reader = system.read("old")
         assert (reader.response.status, list(reader)) == (200, [])
         system.broker.start()
         reader.reconnect()
-        assert (reader.read_to_end(), reader.text) == (COMPLETE, "private")
+        reader.await_text("private")
 
 
 def test_job_without_a_real_time_server_succeeds_with_a_warning(system: StreamSystem) -> None:

@@ -44,17 +44,20 @@ def test_block_starts_the_stream_anew_and_ends_it_with_its_outcome(server: Realt
             assert [reader.next().data for _ in range(3)] == ["<b>", "half ?", "[1,null]"]
 
 
-def test_process_that_exits_without_notice_has_sent_its_ended_stream(server: RealtimeProcess) -> None:
-    script = """if True:
-        import os
+@pytest.mark.parametrize("statement", ["with", "async with"])
+def test_process_that_exits_without_notice_has_sent_its_ended_stream(server: RealtimeProcess, statement: str) -> None:
+    script = f"""if True:
+        import asyncio, os
         from fastcore_client import realtime
-        with realtime.Stream("abrupt") as stream:
-            for number in range(5000):
-                stream.write(number)
-        os._exit(0)
+        async def main():
+            {statement} realtime.Stream("{statement}") as stream:
+                for number in range(5000):
+                    stream.write(number)
+            os._exit(0)
+        asyncio.run(main())
     """
     subprocess.run([sys.executable, "-c", script], check=True)
-    with read(server, "abrupt") as reader:
+    with read(server, statement) as reader:
         assert (reader.read_to_end(), reader.text) == (COMPLETE, "".join(map(str, range(5000))))
 
 

@@ -1,11 +1,12 @@
 """Tasks that stream. They wait at gates, which are files in the working directory that the test creates."""
 
 import asyncio
+import multiprocessing
 import os
 import signal
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
 from fastcore_client import App, Fixed, current
@@ -133,17 +134,17 @@ def fill_checkpoints() -> None:
         raise OSError("the model is overloaded")
 
 
+def try_to_write() -> str:
+    try:
+        current().stream.write("lost")
+    except RuntimeError as error:
+        return str(error)
+    return "no error"
+
+
 @app.task
 def write_from_elsewhere(has_written: bool) -> None:
-    """Write the errors of a fork and of a thread that try to write."""
-
-    def try_to_write() -> str:
-        try:
-            current().stream.write("lost")
-        except RuntimeError as error:
-            return str(error)
-        return "no error"
-
+    """Write the errors of a fork, a thread and a spawned process that try to write."""
     if has_written:
         current().stream.write("")
     reading, writing = os.pipe()
@@ -154,6 +155,8 @@ def write_from_elsewhere(has_written: bool) -> None:
     current().stream.write(os.read(reading, 1000).decode())
     with ThreadPoolExecutor(1) as pool:
         current().stream.write(pool.submit(try_to_write).result())
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as processes:
+        current().stream.write(processes.submit(try_to_write).result())
 
 
 @app.task

@@ -12,8 +12,6 @@ TERMINATOR = b"\n\n"
 """Ends each event, and occurs nowhere else in the result of `format_event`."""
 KEEP_ALIVE = b":\n\n"
 RETRY = b"retry: 1000\n\n"  # Browsers would otherwise wait three seconds or more before they reconnect.
-START = b"id: start\n\n"
-"""Gives a client an ID before its first event, so that the gateway recognizes its reconnects."""
 END_ID = "end"
 """The ID of a stream's last event. A client that returns with it gets the status 204, and stops reconnecting."""
 GONE = "gone"
@@ -60,7 +58,7 @@ def end_event(outcome: Outcome, is_complete: bool) -> bytes:
 
 def read_id(text: str) -> Position | None:
     """Return the position in a `Last-Event-ID`, or None before the first event. A malformed one has no valid epoch."""
-    if text in ("", "start"):
+    if not text:
         return None
     epoch, _, offset = text.rpartition("-")
     if not epoch or not offset.isascii() or not offset.isdecimal() or len(offset) > 18:

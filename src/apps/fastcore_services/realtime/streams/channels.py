@@ -6,8 +6,11 @@ import gevent
 import msgspec
 
 from fastcore_services.common.runtime.time_slice import paced
+from fastcore_services.realtime.config.settings import ChannelOptions
+from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core import server_sent_events as sse
-from fastcore_services.realtime.core.publications import Position
+from fastcore_services.realtime.core.codes import CommandError
+from fastcore_services.realtime.core.publications import Position, stored_offset
 from fastcore_services.realtime.core.read_budget import ReadBudget
 from fastcore_services.realtime.core.stream_log import GONE_EVENT, RESET_EVENT
 from fastcore_services.realtime.data.node import Connection, Node
@@ -70,19 +73,25 @@ class ChannelReaders:
     ) -> None:
         """Add a reader, to which `connect` gives a client. Without `since`, it starts now or `from_start`.
 
-        Raises CommandError if the channel is invalid, and what `connect` raises.
+        Raises CommandError if the channel is invalid or lacks the history, and what `connect` raises.
         """
         options = self._node.rules.options(channel)
+        if from_start and not options.history_size:
+            raise CommandError(codes.NOT_AVAILABLE, "from_start requires history; set history_size and history_ttl")
         reader = ChannelReader(channel, self._remove)
         connect(reader)
         self._readers.setdefault(channel, set()).add(reader)
         client = reader.client
-        if since is None and from_start:
+        replays = from_start and since is None
+        if replays:
             since = Position()
             client.send(RESET_EVENT)
         recovered_since = since if options.history_size else None
         try:
             cursor = self._node.engine.broker.subscribe(client, channel, options, recovered_since, ReadBudget())
+            publications = list(cursor.missed or ())
+            if replays and cursor.missed is None:
+                publications = self._read_latest(channel, options, cursor.position)
         except (EngineError, ConnectionError):
             client.close()
             return
@@ -90,8 +99,8 @@ class ChannelReaders:
         if since is None:
             client.send(sse.with_id(b"\n", position))  # An ID alone is no event, but the client resumes from it.
         elif cursor.missed is None:
-            client.send(sse.with_id(GONE_EVENT, position))
-        for publication in paced(list(cursor.missed or ())):
+            client.send(sse.with_id(GONE_EVENT, Position(position.offset - len(publications), position.epoch)))
+        for publication in paced(publications):
             while reader.is_congested and not client.closing:
                 gevent.sleep(CONGESTION_SECONDS)
             client.send(_format(_decode_publication(publication), position.epoch))
@@ -99,6 +108,14 @@ class ChannelReaders:
             return
         self._epochs[channel] = position.epoch
         client.follow(cursor.slot, cursor.ring, position.offset)
+
+    def _read_latest(self, channel: str, options: ChannelOptions, end: Position) -> list[bytes]:
+        """Return the publications up to `end` that the history still has, oldest first."""
+        after_end = Position(end.offset + 1, end.epoch)
+        broker = self._node.engine.broker
+        found, current = broker.history(channel, options, after_end, options.history_size, True, ReadBudget())
+        reaches_end = bool(found) and current.epoch == end.epoch and stored_offset(found[0]) == end.offset
+        return found[::-1] if reaches_end else []
 
     def convert(self, message: bytes, previous: bytes) -> bytes:
         """Convert a message of the fan-out to an event. This is the readers' `Encoding`."""

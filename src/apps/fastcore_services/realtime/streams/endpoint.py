@@ -66,11 +66,9 @@ class StreamEndpoint:
             return Response("200 OK", headers)
 
         since = sse.read_id(last_id)
-        # A channel's reader that starts now gets its first ID once it has subscribed.
-        preamble = sse.RETRY if last_id or grant.kind == "channel" else sse.RETRY + sse.START
 
         def connect(reader: Reader) -> None:
-            self._upgrade_handler.stream(environ, reader, self._options, headers).send(preamble)
+            self._upgrade_handler.stream(environ, reader, self._options, headers).send(sse.RETRY)
 
         try:
             if grant.kind in ("channel", "history"):

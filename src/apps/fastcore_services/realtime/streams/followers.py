@@ -107,9 +107,7 @@ class Followers:
         if state is None or (position is not None and position.epoch == state.epoch):
             return ""
         is_outdated = self._jobs.is_outdated(job_id, state)
-        # The view has granted access to the current job. Without the task queue, only a stream that is still being
-        # written is known to be that job's.
-        if is_outdated is None and state.outcome is not None:
+        if is_outdated is None:  # The view has granted access only to the current job.
             raise EngineError("the task queue cannot confirm that the stream belongs to the job")
         return state.epoch if is_outdated else ""
 
