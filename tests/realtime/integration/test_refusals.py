@@ -398,6 +398,15 @@ class TestFinalOrTemporary:
                 with Redis(port=redis.port) as store:  # The limit must also hold if the other node's clock is ahead.
                     store.hset("fastcore{:\0user ann}:present", first.connect_result["client"], str(2 * time.time_ns()))
                 assert outcome(survivor.url, login()) == 3504
+            # Until its lease expires, the node may only be cut off, so the user is told to try again.
+            seen: list[int] = []
+
+            def is_admitted() -> bool:
+                seen.append(outcome(survivor.url, login()))
+                return not seen[-1]
+
+            eventually(is_admitted, "the user is admitted")
+            assert set(seen) <= {0, 100, 111}
             with survivor.connect(token=signed(sub="ann")):
                 assert outcome(survivor.url, login()) == 3504
 

@@ -292,7 +292,10 @@ class TestStalledWebhook:
         webhooks.released.set()
         with server.connect(token=signed(sub="bob")):
             eventually(lambda: server.api("info")["nodes"][0]["num_clients"] == 1, "only one client is connected")
-            assert server.api("presence_stats", channel="impatient")["num_clients"] == 0
+            # A socket is not read during the call, so the server may learn of the close just after the reply.
+            eventually(
+                lambda: not server.api("presence_stats", channel="impatient")["num_clients"], "nobody is present"
+            )
 
     @pytest.mark.parametrize("revoked", ["hooked:slow", ""])
     def test_unsubscribe_through_the_server_api_fails_a_subscription_that_is_being_authorized(
