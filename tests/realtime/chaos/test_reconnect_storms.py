@@ -200,7 +200,7 @@ def test_clients_of_a_stopped_node_return_without_repeating_webhook_calls(
         check_calls(name, setup, moved, application, began, report)
         assert count_clients(survivor) == setup.clients
         if number == signal.SIGTERM:
-            assert re.search(r"disconnecting \d+ clients over", stopped.log_text())
+            assert re.search(r"disconnecting \d+ clients within", stopped.log_text())
         if total(survivor, 'backend_calls_total{.*outcome="overloaded"}'):
             survivor.wait_log("too many earlier")
 
