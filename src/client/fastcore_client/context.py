@@ -136,7 +136,7 @@ class Context:
     def stream(self) -> "Writer":
         """The job's stream, which pages read through `stream_response(job_id)`. See docs/realtime/streams.md.
 
-        Each attempt starts it anew, and it ends with the job. Outside a job, its events are discarded.
+        Each attempt starts it again, and it ends with the job. Outside a job, its events are discarded.
 
         Raises:
             RuntimeError: The caller is a thread or a process that a job has started. Pass the stream to a thread.

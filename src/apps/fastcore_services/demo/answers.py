@@ -18,7 +18,7 @@ from fastcore_services.demo import tasks
 from fastcore_services.demo.bodies import read
 
 COOKIE = "fastcore_demo_visitor"
-QUESTIONS = RateLimiter(1, 1.0, 10)  # Anybody may ask, so all visitors share one question per second.
+QUESTIONS = RateLimiter(1, 1.0, 10)  # Anyone may ask, so all visitors share one question per second.
 
 
 class Question(Struct):

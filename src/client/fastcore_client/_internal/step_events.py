@@ -1,6 +1,6 @@
 """The stream events that a job writes inside its steps.
 
-A new attempt starts the job's stream anew, but skips the finished steps. Their events are therefore stored with their
+A new attempt starts the job's stream again, but skips the finished steps. Their events are therefore stored with their
 results, and written again in their place.
 """
 

@@ -15,7 +15,7 @@ log = logging.getLogger("fastcore.realtime.client")
 
 
 class JobStream(Writer):
-    """The stream of one attempt of a job. Creating it starts the stream anew, which resets its readers.
+    """The stream of one attempt of a job. Creating it starts the stream again, which resets its readers.
 
     Args:
         name: Usually the job's ID, or empty to discard the events.

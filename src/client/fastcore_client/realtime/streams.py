@@ -33,7 +33,7 @@ class Writer:
     """Writes events to a stream. `current().stream` is one. It is thread-safe, and may be used in coroutines."""
 
     def __init__(self, outbox: Outbox, sender: Sender | None, on_event: Callable[[bytes], None] | None = None):
-        """Start the stream anew, or discard the events if `sender` is None. `on_event` sees those of `write`."""
+        """Start the stream again, or discard the events if `sender` is None. `on_event` sees those of `write`."""
         self._outbox = outbox
         self._sender = sender
         self._on_event = on_event

@@ -47,8 +47,8 @@ def next_event(client: Client) -> tuple[str, Any]:
 
 
 def test_only_subscribers_of_the_events_resubscribe_after_their_node_was_cut_off(deployment: Deployment) -> None:
-    with deployment.far.connect() as observer, deployment.far.connect() as bystander:
-        bystander.subscribe("room")
+    with deployment.far.connect() as observer, deployment.far.connect() as subscriber:
+        subscriber.subscribe("room")
         observer.subscribe("room", join_leave=True)
         assert "join" in observer.push()
         deployment.relay.cut()
@@ -57,7 +57,7 @@ def test_only_subscribers_of_the_events_resubscribe_after_their_node_was_cut_off
         deployment.relay.restore()
         assert observer.push()["unsubscribe"]["code"] == 2500
         deployment.near.api("publish", channel="room", data=1)
-        assert "pub" in bystander.push()
+        assert "pub" in subscriber.push()
 
 
 def test_entry_that_redis_had_lost_is_announced_when_it_is_restored(deployment: Deployment) -> None:

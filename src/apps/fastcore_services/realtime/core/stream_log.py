@@ -2,7 +2,7 @@
 
 A stream is a sequence of server-sent events, stored as bytes. A position in it is an epoch and a byte offset. The bytes
 of an epoch never change. They are cut into pages of equal size, and the incomplete last page is part of the stream's
-record. A write thus takes effect with the replacement of one value, whoever crashes when.
+record. A write thus takes effect with the replacement of one value, so a crash cannot apply half of it.
 
 A stream has one writer at a time, such as an attempt of a job. A writer starts a new epoch, and fences off those with
 lower attempt numbers. It numbers its events, so that a repeated batch adds nothing. It also keeps them, and sends them
