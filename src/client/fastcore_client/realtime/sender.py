@@ -8,6 +8,7 @@ import signal
 import threading
 import time
 import weakref
+from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -23,8 +24,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("fastcore.realtime.client")
 
 BYTES_MAX = 4 << 20  # The default limit of one stream, which applies until the server has replied with its own.
-BATCH_SECONDS = 0.04  # The events of this much time share a request. The first event after a pause does not wait.
+BATCH_SECONDS = 0.04  # The events of this much time share a batch. The first event after a pause does not wait.
 REQUEST_BYTES = 512 << 10  # A request ends with the batch that makes it larger. nginx accepts 1 MB by default.
+REQUEST_BATCHES = 128
+"""A batch takes no further events once its request is built, so the last ones of a long request would be stale."""
 HEARTBEAT_SECONDS = 5.0
 """A writer with nothing to send sends an empty batch. That keeps its stream, and shows whether the server has it."""
 RETRY_SECONDS = (0.1, 1.0)  # The first and the longest pause after a failure.
@@ -84,8 +87,7 @@ class Sender:
         while not self._is_retired:
             self._collect()
             started = time.monotonic()
-            if self._due:
-                self._send_due()
+            self._send_round()
             if not self._due or self.is_failing:
                 while self._flushes:
                     self._flushes.pop().set()
@@ -119,8 +121,15 @@ class Sender:
                 self._due.setdefault(outbox, now)
             self._paused.clear()
 
-    def _send_due(self) -> None:
-        batches = self._take_batches()
+    def _send_round(self) -> None:
+        """Send one batch of each outbox that is due, and stop at the first failure."""
+        waiting = deque(self._due)
+        while waiting:
+            self._send(_take_batches(waiting))
+            if self._failures:
+                return
+
+    def _send(self, batches: dict[Outbox, Batch]) -> None:
         try:
             result = self.api.call("stream_write", msgspec.json.encode({"batches": list(batches.values())}))
             self.bytes_max = result["max_bytes"]
@@ -146,18 +155,6 @@ class Sender:
             elif is_due and not outbox.is_queued:  # Events that were added meanwhile wait for the next round.
                 self._due[outbox] = now
 
-    def _take_batches(self) -> dict[Outbox, Batch]:
-        batches = {}
-        size = 0
-        for outbox in self._due:
-            outbox.is_queued = False  # An event that misses this batch thus wakes the sender again.
-            batch = outbox.next_batch()
-            batches[outbox] = batch
-            size += len(batch.events) + len(batch.name) + len(batch.job) + BATCH_OVERHEAD
-            if size > REQUEST_BYTES:
-                break
-        return batches
-
     def _limit_backlog(self) -> None:
         """Let go of the oldest outboxes. Those that are still written to lose nothing, because they are woken again."""
         oldest_kept = time.monotonic() - BACKLOG_SECONDS
@@ -167,6 +164,19 @@ class Sender:
             if size > BACKLOG_BYTES or due_since < oldest_kept:
                 del self._due[outbox]
                 outbox.is_queued = False
+
+
+def _take_batches(waiting: deque[Outbox]) -> dict[Outbox, Batch]:
+    """Remove as many outboxes from `waiting` as fit into one request, and return their next batches."""
+    batches: dict[Outbox, Batch] = {}
+    size = 0
+    while waiting and len(batches) < REQUEST_BATCHES and size <= REQUEST_BYTES:
+        outbox = waiting.popleft()
+        outbox.is_queued = False  # An event that misses this batch thus wakes the sender again.
+        batch = outbox.next_batch()
+        batches[outbox] = batch
+        size += len(batch.events) + len(batch.name) + len(batch.job) + BATCH_OVERHEAD
+    return batches
 
 
 _sender: Sender | None = None
