@@ -3,10 +3,12 @@
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import takewhile
 from typing import Any
 
 from fastcore_services.realtime.config.streams import PARTITIONS
+from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.topics import Topics
 from fastcore_services.realtime.engine.streams import Change, StreamLimits
@@ -58,8 +60,10 @@ class RedisStreams:
         return record, b"".join(takewhile(bool, pages))
 
     def notify(self, messages: Sequence[tuple[str, bytes]]) -> None:
-        topics = self._topics
-        topics.execute_all((channel, topics.send_command(channel, message)) for channel, message in messages)
+        """Do not wait for the replies, so that the writer prepares its next request while the readers are served."""
+        for channel, message in messages:
+            with suppress(EngineError):
+                self._topics.link(channel).send(*self._topics.send_command(channel, message))
 
     def fill(self) -> float:
         return sum(self._used_bytes.values()) / self._capacity
