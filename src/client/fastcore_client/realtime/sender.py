@@ -2,9 +2,7 @@
 
 import atexit
 import logging
-import os
 import queue
-import signal
 import threading
 import time
 import weakref
@@ -15,6 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from fastcore_client._internal.forks import after_fork
+from fastcore_client._internal.thread_signals import leave_signals_to_other_threads
 from fastcore_client.realtime.errors import RealtimeError
 from fastcore_client.realtime.outbox import Batch, Outbox
 
@@ -38,7 +37,6 @@ BACKLOG_SECONDS = 300.0
 BACKLOG_BYTES = 64 << 20
 BATCH_OVERHEAD = 100
 OUTBOX_OVERHEAD = 1000
-FAULTS = ("SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT")
 
 
 class Sender:
@@ -83,7 +81,7 @@ class Sender:
         self._inbox.put(threading.Event())
 
     def _run(self) -> None:
-        _leave_signals_to_other_threads()
+        leave_signals_to_other_threads()
         while not self._is_retired:
             self._collect()
             started = time.monotonic()
@@ -213,13 +211,6 @@ def _forget_sender() -> None:
         _sender.is_inherited = True
     _sender = None
     _mutex = threading.Lock()
-
-
-def _leave_signals_to_other_threads() -> None:
-    """Block the signals that the application may wait for. Under gevent, however, this is the main thread."""
-    if hasattr(signal, "pthread_sigmask") and threading.get_native_id() != os.getpid():
-        faults = {getattr(signal, name, None) for name in FAULTS}
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - faults)
 
 
 after_fork(_forget_sender)
