@@ -151,6 +151,8 @@ static bool relay(fc_exchange *ex)
 static bool begin_body(fc_exchange *ex)
 {
     ex->state = EX_RELAY;
+    if (ex->report.open_ended) /* No retry can follow, and a stream may last for hours. */
+        upstream_request_clear(&ex->request);
     if (ex->input.framing == FC_BODY_CHUNKED || ex->input.framing == FC_BODY_CLOSE || ex->input.left)
         exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
     return relay(ex);
