@@ -225,6 +225,15 @@ async def exit_in_fork_of_subtask() -> int:
 
 
 @app.task(track=True, retry=0)
+def outlive_fork() -> int:
+    """Fork a process that has exited before the fork returns here, as it may on a busy machine."""
+    os.register_at_fork(after_in_parent=lambda: os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT))
+    if not (pid := os.fork()):
+        os._exit(4)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+@app.task(track=True, retry=0)
 def print_in_fork(path: str) -> int:
     if not (pid := os.fork()):
         sys.stdout = Path(path).open("w")  # noqa: SIM115

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -23,6 +24,16 @@ from fastcore_client.app import App
 _reset_hub = hub_resetter()
 _inherited_hubs: list[object] = []
 """Keeps the parent's greenlets alive in a forked process. Collecting them would run their `finally` blocks."""
+
+
+def _catch_child_exits() -> None:
+    """Install gevent's handler of SIGCHLD.
+
+    gevent does so only after its first fork. If that child has exited by then, `os.waitpid` would wait forever.
+    """
+    if not gevent.config.disable_watch_children:
+        loop: Any = gevent.get_hub().loop
+        loop.install_sigchld()
 
 
 class GreenletPool(Pool):
@@ -55,6 +66,7 @@ class GreenletPool(Pool):
             if previous_tracer is not None:
                 previous_tracer(_event, greenlets)
 
+        os.register_at_fork(before=_catch_child_exits)
         previous_tracer: Any = settrace(on_switch)
         yield
         settrace(previous_tracer)

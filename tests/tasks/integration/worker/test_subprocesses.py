@@ -207,6 +207,11 @@ def test_cancelling_asyncio_tasks_disturbs_neither_the_pool_nor_time_limits(star
     assert {in_thread.get(30)} == worker.children()
 
 
+def test_greenlet_gets_the_status_of_a_first_fork_that_exits_at_once(start: Start) -> None:
+    start("--pool", "greenlets", "--concurrency", "2", app=APP)
+    assert jobs.outlive_fork.enqueue().get(30) == 4
+
+
 @pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
 def test_forks_exit_as_in_the_interpreter(pool: str, start: Start, tmp_path: Path) -> None:
     worker = start("--pool", pool, "--concurrency", "2", app=APP)
