@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.realtime.support.process import ALLOWED, OPEN, RealtimeProcess
+from tests.realtime.support.process import ALLOWED, OPEN, Client, RealtimeProcess
 from tests.support.abuse import peak_megabytes, shipped_megabytes
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.redis_server import RedisServer
+from tests.support.waiting import SECONDS
 
 JOBS = f"namespaces: {{job: {{{ALLOWED.replace('5m', '1s')}, history_meta_ttl: 1m}}}}\n"
 
@@ -56,17 +57,27 @@ def beside_a_conversation(server: RealtimeProcess, event: Callable[[], None], na
     report(FaultCounts("realtime", f"{name}: slowest other message {max(waits):.2f} s", 1, len(waits), 0, 0))
 
 
+def read_offsets(client: Client, count: int) -> list[int]:
+    """Return the offsets of the next publications, however long they take. Closing the client ends the wait."""
+    offsets: list[int] = []
+    while len(offsets) < count:
+        with contextlib.suppress(TimeoutError):
+            offsets.append(client.push()["pub"]["offset"])
+    return offsets
+
+
 def test_broadcasts_to_100_000_channels(rig: Rig, report: Report, request: pytest.FixtureRequest) -> None:
     server, _ = rig
     channels = [f"user-{number}" for number in range(100_000)]
 
     def broadcast() -> None:
-        with server.connect() as member:
+        with ThreadPoolExecutor(1) as pool, server.connect() as member:
             member.subscribe(channels[-1], recoverable=True)
+            offsets = pool.submit(read_offsets, member, 3)  # A client answers pings only while it reads.
             for number in (1, 2, 2, 3):
                 reply = server.api("broadcast", channels=channels, data="x" * 300, idempotency_key=f"{number}")
                 assert all("result" in response for response in reply["responses"])
-            assert [member.push()["pub"]["offset"] for _ in range(3)] == [1, 2, 3]
+            assert offsets.result(SECONDS) == [1, 2, 3]
 
     beside_a_conversation(server, broadcast, f"broadcasts to 100,000 channels, {request.node.callspec.id}", report)
 
