@@ -27,3 +27,5 @@ for module, names in HIDDEN.items():
 for name in ("fcntl", "resource", "pwd", "grp", "termios"):
     sys.modules[name] = None  # type: ignore[assignment]
 selectors.DefaultSelector = selectors.SelectSelector  # type: ignore[misc, assignment]
+if hasattr(os, "process_cpu_count"):  # Python 3.13 defines it in this way where `sched_getaffinity` is missing.
+    os.process_cpu_count = os.cpu_count
