@@ -7,7 +7,6 @@ after any migration, so a change to one of them needs a new migration file, even
 import logging
 import time
 from collections.abc import Sequence
-from importlib import resources
 
 import psycopg
 
@@ -20,12 +19,6 @@ LOCK_WAIT_MS = 1500
 """How long a migration waits for a table. After one second, PostgreSQL cancels an autovacuum that is in the way."""
 
 log = logging.getLogger("fastcore")
-
-
-def read_sql(package: str, directory: str) -> list[str]:
-    """Return the text of the SQL files in a `directory` of `package`, ordered by name."""
-    files = resources.files(package).joinpath(directory).iterdir()
-    return [file.read_text() for file in sorted(files, key=lambda file: file.name) if file.name.endswith(".sql")]
 
 
 def apply_migrations(db: ConnectionPool, known: list[str], table: str, definitions: Sequence[str] = ()) -> int:

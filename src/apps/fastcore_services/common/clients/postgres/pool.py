@@ -205,7 +205,10 @@ class ConnectionPool:
                         connection.close()
 
     def run_on(
-        self, connection: psycopg.Connection[Row], statement: LiteralString, parameters: Mapping[str, Any]
+        self,
+        connection: psycopg.Connection[Row],
+        statement: LiteralString,
+        parameters: Sequence[Any] | Mapping[str, Any],
     ) -> list[Row]:
         """Execute one SQL statement in a `transaction`, and return its rows. Raises StoreUnavailableError.
 

@@ -16,8 +16,9 @@ import gevent
 from gevent.event import Event
 from gevent.lock import Semaphore
 
-from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_sql
+from fastcore_services.common.clients.postgres.migrations import apply_migrations
 from fastcore_services.common.clients.postgres.pool import ConnectionPool, Row
+from fastcore_services.common.clients.postgres.sql_files import read_sql
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.store.base import (
     LARGE_BYTES,

@@ -1,6 +1,7 @@
 """The task queue's schema migrations, which the first broker to start applies."""
 
-from fastcore_services.common.clients.postgres.migrations import apply_migrations, read_sql
+from fastcore_services.common.clients.postgres.migrations import apply_migrations
+from fastcore_services.common.clients.postgres.sql_files import read_sql
 from fastcore_services.tasks.store.postgres.constants import expand_constants
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
