@@ -1,0 +1,29 @@
+"""Folds the usage and deletes what is no longer needed. The gateways take turns, without electing a leader."""
+
+from fastcore_services.gateway.store import instances, journal, usage
+from fastcore_services.gateway.store.database import Database
+
+INTERVAL_SECONDS = 60
+WRITER_SECONDS = 30 * 86_400  # A gateway may send a batch again after an outage of up to this length.
+
+
+def maintain(database: Database, maybe_yield: usage.YieldCallback) -> None:
+    """Do the maintenance, unless a gateway has begun it within the last interval."""
+    with database.writing(is_durable=False) as session:
+        is_due = session.run(
+            f"UPDATE fastcore.gateway_counters SET value = CAST({session.now} AS bigint)"
+            f" WHERE name = 'maintained' AND abs({session.now} - value) >= %s RETURNING value",
+            INTERVAL_SECONDS,
+        )
+    if not is_due:
+        return
+    usage.fold(database, maybe_yield)
+    with database.writing(is_durable=False) as session:
+        # An entry stays for at least one interval, so that a gateway that is briefly away need not load the tables.
+        for name, counter in (("changes", "changes"), ("usage", usage.FOLDED)):
+            journal.prune(session, name, journal.counter_value(session, f"{name} prunable"))  # type: ignore[arg-type]
+            journal.set_counter(session, f"{name} prunable", journal.counter_value(session, counter))
+        now = session.now
+        session.run(f"DELETE FROM fastcore.gateway_revocations WHERE expires < {now}")
+        session.run(f"DELETE FROM fastcore.gateway_instances WHERE seen < {now} - %s", instances.FORGET_SECONDS)
+        session.run(f"DELETE FROM fastcore.gateway_writers WHERE seen < {now} - %s", WRITER_SECONDS)
