@@ -9,6 +9,7 @@
 #include "static/static.h"
 #include "telemetry/telemetry.h"
 #include "transform/transform.h"
+#include "usage/usage.h"
 
 /* clang-format off */
 
@@ -30,6 +31,7 @@ static request_phase *const request_phases[] = {
     limit_before_auth,
     auth_verify,
     limit_after_auth,
+    usage_charge,
     /* Respond without the upstream, if possible. The request hook may deny access, so it precedes every response. A
      * route with files cannot have one. */
     static_serve,
@@ -65,6 +67,7 @@ static request_filter *const request_filters[] = {
 /* These see the upstream's final response head before it is filtered, and may replace the response. */
 static upstream_phase *const upstream_phases[] = {
     auth_read_service_response,
+    usage_read_cost,
     cached_complete_write,
     routing_follow_accel_redirect,
     cached_handle_response,
@@ -94,6 +97,7 @@ static const struct { response_filter *run; uint32_t sources; } response_filters
     {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
     {transform_cookies, FROM_ANY},
     {routing_restore_error_status, FROM_ANY & ~FROM_ERROR},
+    {usage_settle, FROM_ANY},
     {transform_response_headers, FROM_ANY | FROM_INTERIM},
     {forwarding_add_via, FROM_ORIGIN},
     {forwarding_add_request_id, FROM_ANY},

@@ -17,7 +17,7 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_CRITICAL] = "the token has unsupported critical extensions",
     [FC_AUTH_ISSUER] = "the token's issuer is not accepted",
     [FC_AUTH_AUDIENCE] = "the token is meant for another audience",
-    [FC_AUTH_EXPIRED] = "the token has expired",
+    [FC_AUTH_EXPIRED] = "the credential has expired",
     [FC_AUTH_EARLY] = "the token is not valid yet",
     [FC_AUTH_CLAIM] = "the token has a missing or unacceptable claim",
     [FC_AUTH_KIND] = "the token is not an access token",
@@ -25,7 +25,8 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_INACTIVE] = "the token is not active",
     [FC_AUTH_REVOKED] = "the credential has been revoked",
     [FC_AUTH_SCOPE] = "the credential lacks a scope or claim that this route requires",
-    [FC_AUTH_PLAN] = "the consumer's plan is not configured",
+    [FC_AUTH_PLAN] = "the credential's plan is not configured",
+    [FC_AUTH_SUSPENDED] = "the consumer is suspended",
     [FC_AUTH_UNAVAILABLE] = "credential verification is temporarily unavailable",
     [FC_AUTH_BUSY] = "the credential verification queue is full",
     [FC_AUTH_TOO_LARGE] = "the credential's subject or claims are too large to forward",
@@ -129,7 +130,7 @@ static void reject(fc_exchange *ex, fc_auth_reason reason)
     fc_text out = fc_text_at(lines, sizeof lines - 1);
     if (reason == FC_AUTH_UNAVAILABLE || reason == FC_AUTH_BUSY)
         FC_TEXT_LIT(&out, "Retry-After: 1\r\n");
-    else if (reason != FC_AUTH_PLAN)
+    else if (reason != FC_AUTH_PLAN && reason != FC_AUTH_SUSPENDED)
         put_challenges(&out, ex, reason);
     *out.p = 0;
     exchange_send_error(ex, (enum problem)(PROBLEM_AUTH + reason), reasons[reason], out.overflow ? NULL : lines);
@@ -161,22 +162,23 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
     fc_slice grants = {subject.p + subject.n, v->grants_len};
     if (reason == FC_AUTH_OK && !has_grants(grants, ex->route->auth->grants))
         reason = FC_AUTH_SCOPE;
-    if (provider->source == FC_AUTH_BEARER_KEY && v->reason == FC_AUTH_OK) {
+    if (provider->source == FC_AUTH_BEARER_KEY && (v->reason == FC_AUTH_OK || reason == FC_AUTH_SUSPENDED)) {
         progress->is_key = true;
         ex->identity.withholds_key |= !provider->forward;
     }
     if (reason == FC_AUTH_OK) {
         ex->identity.withholds_key |= exchange_has_unverified_key(ex, provider);
-        ex->identity.authority = v->plan ? SLICE("") : provider->authority;
+        ex->identity.authority = v->is_consumer ? SLICE("") : provider->authority;
         ex->identity.subject = subject;
         ex->identity.claims = (fc_slice){grants.p + grants.n, v->claims_len};
         ex->identity.fields = (fc_slice){grants.p + grants.n + v->claims_len, v->fields_len};
         return admit(ex);
     }
+    bool is_genuine = reason == FC_AUTH_SCOPE || reason == FC_AUTH_PLAN || reason == FC_AUTH_SUSPENDED;
     progress->is_forged |=
-        provider->verify && reason != FC_AUTH_SCOPE && reason != FC_AUTH_EXPIRED && reason != FC_AUTH_UNAVAILABLE;
-    /* Report the first provider's error, unless a later one found a valid credential with insufficient scope. */
-    if (progress->reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE ||
+        provider->verify && !is_genuine && reason != FC_AUTH_EXPIRED && reason != FC_AUTH_UNAVAILABLE;
+    /* Report the first provider's error, unless a later one found a valid credential that grants no access. */
+    if (progress->reason == FC_AUTH_MISSING || is_genuine ||
         (progress->may_be_token && reason != FC_AUTH_MALFORMED)) {
         progress->reason = reason;
         progress->may_be_token = provider->source == FC_AUTH_BEARER_KEY && reason == FC_AUTH_UNKNOWN;

@@ -69,6 +69,7 @@ static const struct {
     [PROBLEM_AUTH + FC_AUTH_FORBIDDEN] = {403, "forbidden", "Forbidden", "auth_forbidden"},
     [PROBLEM_AUTH + FC_AUTH_SCOPE] = {403, "insufficient-scope", "Forbidden", "scope"},
     [PROBLEM_AUTH + FC_AUTH_PLAN] = {403, "forbidden", "Forbidden", "unknown_plan"},
+    [PROBLEM_AUTH + FC_AUTH_SUSPENDED] = {403, "suspended", "Forbidden", "suspended"},
     [PROBLEM_AUTH + FC_AUTH_UNAVAILABLE] = {503, "auth-unavailable", "Service Unavailable", "auth_unavailable"},
     [PROBLEM_AUTH + FC_AUTH_BUSY] = {503, "auth-unavailable", "Service Unavailable", "auth_busy"},
 };

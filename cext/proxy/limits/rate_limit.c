@@ -78,7 +78,7 @@ static fc_slice client_value(const fc_exchange *ex, const fc_limit *limit, struc
 
 /* Return `value`, or else the user, or else the client's address. Control characters, which no claim contains, mark a
  * substitute and end the authority, so different users never share a counter. The gateway's ratelimit/limits.py
- * writes the same format. A consumer's value has no authority, and saved quotas depend on that. */
+ * writes the same format. A consumer's value has no authority, because it is the same for all providers. */
 static fc_slice identity_value(const fc_exchange *ex, const fc_limit *limit, fc_slice value, struct scratch *s)
 {
     const exchange_identity *identity = &ex->identity;

@@ -117,7 +117,8 @@ typedef enum fc_auth_reason {
     FC_AUTH_INACTIVE, /* Token introspection (RFC 7662) reported the token as inactive. */
     FC_AUTH_REVOKED,
     FC_AUTH_SCOPE,       /* The credential is valid but lacks a required scope or claim. */
-    FC_AUTH_PLAN,        /* The consumer's plan is not configured. */
+    FC_AUTH_PLAN,        /* The plan that the credential names is not configured. */
+    FC_AUTH_SUSPENDED,   /* The consumer is suspended. */
     FC_AUTH_UNAVAILABLE, /* The provider's keys could not be fetched. */
     FC_AUTH_BUSY,        /* The verification queue is full. */
     FC_AUTH_TOO_LARGE,   /* The subject or the identity headers exceed their size limit. */
@@ -134,7 +135,9 @@ typedef struct fc_auth_result {
     /* The grants are a bit mask of the scopes and claim rules that the credential meets, among those that some route
      * requires. The claims are "PATH\tVALUE\n" for each one that a template or a rate limit names. */
     uint16_t subject_len, grants_len, claims_len, fields_len;
-    uint16_t plan;  /* The number of the consumer's plan, from 1, or 0 for other credentials. */
+    uint16_t plan;    /* The number of the identity's plan, from 1, or 0 if it has none. */
+    bool is_consumer; /* The subject is the name of a consumer. */
+    uint8_t key_slot; /* The bit of a consumer's API key in the meter's masks, from 1, or 0 for other credentials. */
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
 } fc_auth_result;
 

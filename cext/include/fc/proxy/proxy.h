@@ -27,6 +27,7 @@
 #include "fc/proxy/spool_storage.h"
 #include "fc/proxy/status_set.h"
 #include "fc/proxy/upstream.h"
+#include "fc/shm/meter.h"
 #include "fc/shm/records.h"
 
 typedef struct fc_proxy fc_proxy;
@@ -189,6 +190,9 @@ typedef struct fc_error_page {
 struct fc_route {
     fc_slice name;
     fc_slice limit_key; /* Identifies the route in the keys of limits. */
+    /* The units of usage that a request is charged, unless its response has the header `cost_header`. */
+    uint32_t cost;
+    fc_slice cost_header;
     /* The upstream to forward to. NULL if the route responds by itself (`fixed`, `files`), uses several upstreams
      * (`split`), or only checks access before it rejects the request as unmatched. */
     fc_upstream *upstream;
@@ -239,6 +243,11 @@ struct fc_route {
     const fc_route_metrics *metrics; /* NULL until fc_proxy_metrics.register_route has been called. */
 };
 
+/* The units that a consumer with this plan may use in each period. 0 means no limit. */
+typedef struct fc_plan {
+    int64_t quotas[FC_METER_PERIODS];
+} fc_plan;
+
 struct fc_route_table {
     uint32_t refs;
     fc_router *router;
@@ -251,6 +260,8 @@ struct fc_route_table {
     fc_slice ip_filter;                /* Applies before routing. The format is that of fc_route.ip_filter. */
     const fc_slice *secret_parameters; /* query parameters that carry credentials: their values are not logged */
     uint32_t secret_parameters_len;
+    const fc_plan *plans; /* By fc_auth_result.plan - 1. */
+    uint32_t plans_len;
     bool has_cors; /* At least one route has a CORS policy. */
     /* The status and the target port of the redirect from HTTP to HTTPS. Status 0 disables it. */
     uint16_t https_redirect_status, https_port;
@@ -362,6 +373,7 @@ struct fc_proxy {
     fc_auth *auth;
     /* Queue of requests that wait for quota from Redis. Required if any route has a distributed rate limit. */
     fc_quota_queue *quotas;
+    const fc_meter *meter; /* Counts the usage of consumers. Without it, no quota applies. */
     struct proxy_file_io *file_io; /* Threads for blocking file operations; NULL until the first one. */
     /* The comma-separated domains whose ACME challenges the proxy responds to, and the account key's thumbprint. */
     fc_slice acme_domains, acme_thumbprint;

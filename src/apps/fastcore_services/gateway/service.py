@@ -19,7 +19,7 @@ class GatewayApp(ServiceApp[Any]):
 
         super().__init__(
             ReloadablePlane(config_source, self._settings_changed),
-            lambda service: create_app(service, service.reloader),
+            lambda service: create_app(service, service.rollouts),
         )
 
     def _settings_changed(self) -> None:

@@ -2,11 +2,11 @@
 
 import contextlib
 import functools
+import secrets
 from collections.abc import Iterator
-from dataclasses import replace
-from pathlib import Path as FilePath
 
 from fastcore._internal.proxy.limits import window_table_size
+from fastcore._internal.proxy.meter import meter_size
 from fastcore.reactor import connection_limit
 from fastcore_client._shared.cgroups import available_cpus
 from fastcore_services.common.config.loader import InvalidSettingsError
@@ -24,10 +24,11 @@ from fastcore_services.common.process.worker_account import switch_account, veri
 from fastcore_services.common.runtime.file_watch import MasterWatch
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
+from fastcore_services.gateway.config.limits import ACCOUNTS_PER_LIMIT_KEY
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
-from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
-from fastcore_services.gateway.reload.history import History, private_history
+from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
+from fastcore_services.gateway.reload.shared_directory import SharedDirectory, private_directory
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
 from fastcore_services.gateway.statistics.store import store_bytes
@@ -37,12 +38,13 @@ OLD_WORKER_SECONDS = 3600  # How long transfers and WebSockets may continue afte
 
 
 def table_bytes(settings: Gateway) -> int:
-    """Return the bytes of shared memory to reserve for the caches, statistics, sliding windows and span queue.
+    """Return the bytes of shared memory to reserve for the caches, statistics, sliding windows, meter and spans.
 
     Cache sizes are doubled to allow for overhead. Disabled features count too, because a reload may enable them.
     """
     caches = settings.cache.memory + settings.auth.memory + store_bytes(settings.metric_series)
-    return 2 * caches + window_table_size(settings.rate_limit_keys) + SPAN_BYTES
+    meter = meter_size(ACCOUNTS_PER_LIMIT_KEY * settings.rate_limit_keys)
+    return 2 * caches + window_table_size(settings.rate_limit_keys) + meter + SPAN_BYTES
 
 
 def plan(launch: Launch) -> Plan:
@@ -61,9 +63,9 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
     versions = {launch.file: file_version(launch.file)} if launch.file else {}
     with acting_as(account) as files:
         verify_installation(launch)
-        base_plan, settings, history = _plan(launch, drops_root=True)
+        base_plan, settings, directory = _plan(launch, drops_root=True)
         versions |= base_plan.included_versions
-    watched = (versions | files.versions) if settings.reload.watch else {}
+    watched = (versions | files.versions) if settings.watch_files else {}
     tls_files = watched_tls_files(settings, files)
     watched |= tls_files
 
@@ -89,22 +91,21 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
                 and watched_tls_files(new_settings, new_files).keys() == tls_files.keys()
             )
             if only_config_changed:
-                history.propose(compiled)
+                directory.propose(compiled)
                 proposed = compiled
         if proposed is None:
             return False
         accepted_files.save(proposed.files(launch.file))
         return True
 
-    base_plan = replace(
-        base_plan, restart_only={**base_plan.restart_only, "auth.revocations": settings.auth.revocations}
+    watch = MasterWatch(
+        watched, trusted=versions | files.versions, propose=propose, has_proposal=directory.has_proposal
     )
-    watch = MasterWatch(watched, trusted=versions | files.versions, propose=propose, has_proposal=history.has_proposal)
     return switch_account(base_plan, account, files, watch)
 
 
-def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
-    """Return the plan, settings and history. With `drops_root`, nothing that a worker can write is unpickled."""
+def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, SharedDirectory]:
+    """Return the plan, settings and shared directory. With `drops_root`, nothing that a worker can write is unpickled."""
     file = launch.file
     flags = launch.flags
     if launch.is_reload:
@@ -119,26 +120,20 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     workers_source = "configured" if settings.workers else "one per CPU"
     # Size shared memory for all CPUs in the affinity mask, because the cgroup CPU quota may be raised before a reload.
     size_region(settings.workers or cpus.affinity, table_bytes(settings), settings.metric_series)
-    directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
-    with _history_errors():
-        history = History(directory) if directory else _private_history()
-        history.record_versions(versions)
-        history.remove_proposal()
-        # During a reload, do not add the new configuration to the history yet, because the reload may still fail. The
-        # `on_commit` callback adds it once the reload has succeeded.
-        entry = history.current() if launch.is_reload else None
+    with _directory_errors():
+        directory = SharedDirectory(launch.directory) if launch.directory else _private_directory()
+        directory.record_versions(versions)
+        directory.remove_proposal()
+        # During a reload, do not put the new configuration in force yet, because the reload may still fail. The
+        # `on_commit` callback does that once the reload has succeeded.
+        entry = directory.current() if launch.is_reload else None
         if entry is None:
-            entry = history.activate(compiled, source="start")
-            history.record_audited(entry.number)  # The audit of newly public routes applies only to reloads.
-            # Clear the draining state that POST /drain may have saved in an earlier run, which would make /readyz fail.
-            history.drain(False)
-        elif not drops_root:
-            # Check that the reload does not move the revocation file. Skip this if the previous configuration is
-            # unreadable, for example because another fastcore version saved it.
-            with contextlib.suppress(KeyError):
-                verify_revocations_move(history.load(entry.number).general_settings(), settings)
+            entry = directory.activate(compiled, source="start")
+            directory.record_audited(entry.number)  # The audit of newly public routes applies only to reloads.
     options = service_options("gateway", settings, workers=workers, connections=settings.limits.connections)
-    config_source = ConfigSource(file, flags, history, entry, compiled, settings, route_cache, drops_root)
+    config_source = ConfigSource(
+        file, flags, directory, entry, compiled, settings, route_cache, drops_root, secrets.token_hex(8)
+    )
     connections_max = connection_limit(proxied=True)
     limits = ResourceLimits("gateway", cpus, workers, workers_source, settings.limits, "connections", connections_max)
     gateway_plan = Plan(
@@ -148,31 +143,29 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
         limits.log,
         restart_only=values_of(settings, RESTART_ONLY),
         old_worker_seconds=OLD_WORKER_SECONDS,
-        on_commit=functools.partial(_record_reload, history, compiled, versions),
-        on_refusal=history.record_refusal,
+        on_commit=functools.partial(_record_reload, directory, compiled, versions),
+        on_refusal=directory.record_refusal,
         included=frozenset(compiled.included),
         included_versions=compiled.versions,
     )
-    return gateway_plan, settings, history
+    return gateway_plan, settings, directory
 
 
-def _record_reload(history: History, compiled: Compiled, versions: dict[str, str]) -> None:
-    with _history_errors():
-        history.record_versions(versions)
-        history.activate(compiled, source="reload")
+def _record_reload(directory: SharedDirectory, compiled: Compiled, versions: dict[str, str]) -> None:
+    with _directory_errors():
+        directory.record_versions(versions)
+        directory.activate(compiled, source="reload")
 
 
 @contextlib.contextmanager
-def _history_errors() -> Iterator[None]:
+def _directory_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise InvalidSettingsError(
-            f"reload.directory: cannot use the configuration history: {describe_error(error)}"
-        ) from None
+        raise InvalidSettingsError(f"cannot pass the settings to the workers: {describe_error(error)}") from None
 
 
-# Cached, so that the master process uses the same temporary config history after every reload.
-_private_history = functools.cache(private_history)
+# Cached, so that the master process uses the same directory after every reload.
+_private_directory = functools.cache(private_directory)
 
 SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen", watches_files=True)

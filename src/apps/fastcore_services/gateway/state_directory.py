@@ -1,4 +1,4 @@
-"""The directory in which the gateway keeps revocations, consumers and the usage of quotas."""
+"""The directory in which the gateway keeps its default store."""
 
 import os
 from pathlib import Path

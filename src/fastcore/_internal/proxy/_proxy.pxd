@@ -1,8 +1,9 @@
-from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.cbase cimport fc_slice
 from fastcore._internal.proxy.limits cimport fc_quota_queue, fc_route_limits
+from fastcore._internal.proxy.meter cimport fc_meter
 from fastcore.reactor cimport fc_loop
 from fastcore._internal.proxy.resilience cimport (
     fc_health_cell, fc_health_settings, fc_health_table, fc_status_set, fc_upstream_health,
@@ -142,6 +143,8 @@ cdef extern from "fc/proxy/auth.h" nogil:
         uint64_t expires_s
         uint64_t user_id[2]
         uint16_t subject_len, grants_len, claims_len, fields_len, plan
+        bint is_consumer
+        uint8_t key_slot
         uint8_t reason
     ctypedef struct fc_auth:
         uint64_t pending_len "clients.used"
@@ -389,7 +392,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_mirror *mirror
         const fc_coding_policy *coding
         const fc_route_hooks *hooks
-        fc_slice name, limit_key
+        fc_slice name, limit_key, cost_header
+        uint32_t cost
         fc_upstream *upstream
         const fc_path_part *parts
         uint32_t parts_len
@@ -420,6 +424,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_cors *cors
         const fc_cache_policy *cache
         const fc_route_metrics *metrics
+    ctypedef struct fc_plan:
+        int64_t quotas[2]
     ctypedef struct fc_route_table:
         uint32_t refs
         fc_router *router
@@ -427,6 +433,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t routes_len
         const fc_slice *identity_headers
         uint32_t identity_headers_len
+        const fc_plan *plans
+        uint32_t plans_len
         fc_slice ip_filter
         const fc_slice *secret_parameters
         uint32_t secret_parameters_len
@@ -473,6 +481,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_grow last_cache_key
         fc_hooks *hooks
         fc_quota_queue *quotas
+        const fc_meter *meter
         fc_cache *cache
         fc_hash_key cache_secret
         fc_cache_peers peers

@@ -5,6 +5,7 @@ from typing import Any, Final, final
 
 from fastcore._internal.proxy.limits import Limits, QuotaQueue
 from fastcore._internal.proxy.resilience import Health
+from fastcore._internal.proxy.meter import Meter
 from fastcore._internal.proxy.router import Router
 from fastcore._internal.proxy.spans import SpanQueue
 from fastcore._internal.tls import Context
@@ -68,6 +69,8 @@ def pack_auth_result(
     fields: bytes = b"",
     user_id: bytes = b"",
     plan: int = 0,
+    is_consumer: bool = False,
+    key_slot: int = 0,
 ) -> bytes: ...
 
 @final
@@ -207,6 +210,7 @@ class Proxy:
     def use_hooks(self, hooks: Hooks) -> None: ...
     def use_region(self, region: Region) -> None: ...
     def use_quotas(self, queue: QuotaQueue) -> None: ...
+    def use_meter(self, meter: Meter) -> None: ...
     def use_metrics(self, metrics: Metrics, prefix: str) -> None: ...
     authenticator: Authenticator | None
     cache: SharedCache | None
@@ -227,6 +231,7 @@ class Proxy:
         secret_parameters: Sequence[str] = (),
         https_redirect: tuple[int, int] | None = None,
         ip_filter: bytes = b"",
+        quotas: Sequence[tuple[int, int]] = (),
         maybe_yield: Callable[[], object] | None = None,
     ) -> None: ...
     def retry_metrics(self) -> None: ...

@@ -20,6 +20,7 @@ from libc.string cimport memcpy, memset
 from fastcore._internal.logstream cimport reserves_capacity
 from fastcore.metrics cimport Counter, Histogram, Instrument, Metrics
 from fastcore._internal.proxy.limits cimport Limits, QuotaQueue
+from fastcore._internal.proxy.meter cimport FC_METER_DAY, FC_METER_MONTH, Meter
 from fastcore.reactor cimport Reactor
 from fastcore._internal.proxy.resilience cimport (
     fc_health_acquire_leader,
@@ -159,6 +160,7 @@ cdef class Proxy:
     cdef readonly SpanQueue spans
     cdef readonly Hooks hooks
     cdef QuotaQueue quotas
+    cdef Meter meter
     cdef CachePeers peers
     cdef bytes acme_domains, acme_thumbprint
 
@@ -335,6 +337,11 @@ cdef class Proxy:
         self.quotas = queue
         self.handle.quotas = &queue.owned.queue
 
+    def use_meter(self, Meter meter not None):
+        """Count the requests of identities that have a plan in `meter`, and enforce the plans' quotas."""
+        self.meter = meter
+        self.handle.meter = &meter.c
+
     def use_metrics(self, Metrics metrics, str prefix):
         """Record metrics with names that begin with `prefix`. Call this in the serving process, before `set_routes`."""
         cdef uint32_t i
@@ -427,7 +434,7 @@ cdef class Proxy:
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
     def set_routes(self, Router router, source, Limits limits=None, *, identity_headers=(), secret_parameters=(),
-                   https_redirect=None, bytes ip_filter=b"", maybe_yield=None):
+                   https_redirect=None, bytes ip_filter=b"", quotas=(), maybe_yield=None):
         """Activate a new route table.
 
         Requests in flight finish on the old table. Once they have finished, calling `sweep` frees the old table and any
@@ -442,6 +449,7 @@ cdef class Proxy:
             secret_parameters: Query parameters whose values must not be logged.
             https_redirect: The status and the port with which to redirect HTTP requests to HTTPS.
             ip_filter: A result of `compile_ip_filter` that applies to all requests.
+            quotas: For each plan, its units per day and per month. 0 means no limit.
             maybe_yield: Called after each route is built, so that the caller can yield to other work.
 
         Raises:
@@ -462,6 +470,12 @@ cdef class Proxy:
         table.table.secret_parameters = table.memory.slices(secret_parameters)
         table.table.secret_parameters_len = len(secret_parameters)
         table.table.ip_filter = table.memory.bytes_of(ip_filter)
+        cdef fc_plan *plans = <fc_plan *>table.memory.allocate((len(quotas) + 1) * sizeof(fc_plan))
+        for number, (per_day, per_month) in enumerate(quotas):
+            plans[number].quotas[<int>FC_METER_DAY] = per_day
+            plans[number].quotas[<int>FC_METER_MONTH] = per_month
+        table.table.plans = plans
+        table.table.plans_len = len(quotas)
         table.retired = self.retired
         # A status of 0 disables the redirect.
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)

@@ -4,8 +4,8 @@
 # The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
 # of the `reason` label in metrics.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience",
-           "expired", "early", "claim", "kind", "unknown", "inactive", "revoked", "scope", "plan", "unavailable",
-           "busy", "too_large", "password", "login", "forbidden")
+           "expired", "early", "claim", "kind", "unknown", "inactive", "revoked", "scope", "plan", "suspended",
+           "unavailable", "busy", "too_large", "password", "login", "forbidden")
 
 _HEADER_LINES = re.compile(rb"(?:[^\x00-\x1f\x7f]+\r\n)*")
 
@@ -151,7 +151,7 @@ cdef const fc_route_auth *_auth(_Memory memory, object spec, object source) exce
 
 
 def pack_auth_result(reason, uint64_t expires=0, bytes subject=b"", bytes grants=b"", bytes claims=b"", bytes fields=b"",
-                     bytes user_id=b"", uint16_t plan=0):
+                     bytes user_id=b"", uint16_t plan=0, bint is_consumer=False, uint8_t key_slot=0):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
@@ -160,7 +160,9 @@ def pack_auth_result(reason, uint64_t expires=0, bytes subject=b"", bytes grants
         subject: The authenticated user.
         grants: A bit mask of the rules that the credential meets.
         claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
-        plan: The number of the consumer's plan, from 1.
+        plan: The number of the identity's plan, from 1.
+        is_consumer: The subject is the name of a consumer.
+        key_slot: The bit of a consumer's API key in the meter's masks, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
@@ -185,6 +187,8 @@ def pack_auth_result(reason, uint64_t expires=0, bytes subject=b"", bytes grants
     result.grants_len = len(grants)
     result.claims_len = len(claims)
     result.plan = plan
+    result.is_consumer = is_consumer
+    result.key_slot = key_slot
     if len(user_id) not in (0, <Py_ssize_t>sizeof(result.user_id)):
         raise ValueError(f"user_id must be empty or have 16 bytes, not {len(user_id)}")
     memcpy(result.user_id, PyBytes_AS_STRING(user_id), len(user_id))

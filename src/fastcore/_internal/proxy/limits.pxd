@@ -158,7 +158,6 @@ cdef class Limits:
     cdef fc_limit *limits
     cdef const fc_route_limits **plans
     cdef uint32_t plans_len
-    cdef readonly bint has_quotas
     cdef dict indexes          # Maps a limit's name to its index in `limits`.
     cdef dict routes           # Maps a route's tuple of limit names to the address of its fc_route_limits.
     cdef list references

@@ -4,8 +4,7 @@
     proxy.set_routes(router, source, limits)
 
 cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
-its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state, except
-that a quota (see QUOTA_SECONDS) keeps it when only its rate or burst changes.
+its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
 """
 
 import os
@@ -69,7 +68,6 @@ LIMITS_MAX = FC_LIMITS_MAX
 # nanoseconds, so higher rates would be inaccurate.
 SHARED_RATE_MAX = 1_000_000
 PARTS_MAX = FC_LIMIT_PARTS_MAX
-QUOTA_SECONDS = 86400  # A rate limit with at least this period is a quota.
 
 cdef enum:
     HEAD_BYTES = 128     # Size of the limiter table's header, and also of one bucket.
@@ -140,12 +138,9 @@ class Limit:
     def scope(self):
         """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
-        Changing the rate, burst or key therefore starts new counters. Two things are left out, so that the usage stays
-        counted when a reload changes them: the value of `max_concurrent`, and the rate and burst size of a quota, which
-        is a limit with a period of at least a day.
+        Changing the rate, burst or key therefore starts new counters. The value of `max_concurrent` is left out, so
+        that the requests in flight stay counted when a reload changes it.
         """
-        if self.period >= QUOTA_SECONDS:
-            return repr((self.name, self.by, self.ipv6_prefix, float(self.period), bool(self.burst)))
         if self.max_concurrent:
             quota = "at once"  # This fixed text stands for any concurrency limit.
         else:
@@ -244,7 +239,6 @@ cdef uint32_t open_windows(tables *held, Region region) except 0:
 
 
 include "quota_queue.pxi"
-include "saved_usage.pxi"
 
 
 @cython.final
@@ -255,7 +249,6 @@ cdef class Limits:
     Args:
         specs: The Limit objects.
         plans: For each plan, the names of its limits.
-        hash_key: The `hash_key` of the tables from which `import_usage` gets its data. Ignored like `capacity`.
         capacity: Maximum number of live keys. Ignored if the region already has a table.
         metrics: If given, requests are counted in `<prefix>_limit_requests{limit, outcome}`.
 
@@ -265,15 +258,14 @@ cdef class Limits:
     """
 
     def __init__(self, Region region not None, specs, *, uint64_t capacity=CAPACITY, Metrics metrics=None,
-                 str prefix="", plans=(), bytes hash_key=None):
+                 str prefix="", plans=()):
         self.region = region
         self.specs = tuple(specs)
         self.indexes = {}
         self.routes = {}
         self.references = []
         self.has_shared = any(spec.shared for spec in self.specs)
-        self.pinned = open_tables(&self.held, region, capacity, self.has_shared, hash_key or os.urandom(16))
-        self.has_quotas = any(spec.period >= QUOTA_SECONDS for spec in self.specs)
+        self.pinned = open_tables(&self.held, region, capacity, self.has_shared, os.urandom(16))
         self.pinned += open_windows(&self.held, region)
         self._open_inflight()
         self.limits = <fc_limit *>PyMem_Calloc(len(self.specs) + 1, sizeof(fc_limit))
@@ -389,7 +381,6 @@ cdef class Limits:
             limit.window.limit, limit.window.period_ns = quota.as_window()
             limit.window.monotonic = True
             limit.window.admit_when_full = not limit.reject_when_full
-            limit.window.coarse = spec.period >= QUOTA_SECONDS
             return 0
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
                 and fc_gcra_init(&limit.quota, rate, period_ns, quota.burst)):
@@ -516,19 +507,6 @@ cdef class Limits:
                 data = data.lower()
             parts.append(data)
         return parts
-
-    @property
-    def hash_key(self):
-        """The secret with which the tables hash their keys."""
-        return (<char *>&self.held.rates[0].key)[:sizeof(fc_hash_key)]
-
-    def export_usage(self):
-        """Return the usage that lasts for at least another minute. Raises TimeoutError if a table stays locked."""
-        return export_usage(&self.held)
-
-    def import_usage(self, bytes records, int64_t shift_ns):
-        """Restore the result of `export_usage`, and add `shift_ns` to its monotonic times. Keys in use are kept."""
-        import_usage(&self.held, records, shift_ns)
 
     @property
     def capacity(self):

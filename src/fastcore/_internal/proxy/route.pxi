@@ -21,6 +21,9 @@ cdef int _fill_route(_Memory memory, fc_route *out, object route, object source)
         out.error_pages_len = len(route.error_pages)
     out.allows_http = route.scheme == "http"
     out.ignore_client_abort = route.ignore_client_abort
+    is_cost_in_header = isinstance(route.cost, str)
+    out.cost = 1 if is_cost_in_header else route.cost
+    out.cost_header = memory.slice(route.cost.removeprefix("header:") if is_cost_in_header else "")
     out.body_bytes_max = route.limits.body_bytes
     out.ip_filter = memory.bytes_of(route.ip_filter.table if route.ip_filter else b"")
     out.reply_edits = _edits(memory, source.reply_edits(route), FC_EDIT_RESPONSE_HEADERS)

@@ -104,7 +104,7 @@ def test_auth_failures_have_correct_status_problem_type_and_challenge(shared: tu
     assert (
         expired[0] == 401
         and expired[2]
-        and 'error="invalid_token", error_description="the token has expired"' in expired[2]
+        and 'error="invalid_token", error_description="the credential has expired"' in expired[2]
     )
     assert rejection("/token", bearer("a.b.c"))[0] == 401
     assert gateway.access_of("/two")["error"] == "scope"

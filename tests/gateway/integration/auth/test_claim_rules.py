@@ -130,7 +130,7 @@ def test_api_key_is_accepted_as_bearer_token_and_withheld(gateway, path):
 def test_token_on_a_route_with_api_keys_is_forwarded_and_gets_its_own_error(gateway, path):
     header = bearer()
     assert gateway.request(get(path, header)).body.decode() == header.removeprefix("Authorization: ")
-    assert json.loads(gateway.request(get(path, bearer(exp=1))).body)["detail"] == "the token has expired"
+    assert json.loads(gateway.request(get(path, bearer(exp=1))).body)["detail"] == "the credential has expired"
 
 
 def test_cached_token_is_not_looked_up_as_an_api_key(gateway):

@@ -7,7 +7,7 @@ import sys
 from fastcore_client._shared.exits import OK
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
-from fastcore_services.gateway.consumers.operations import generate_key
+from fastcore_services.gateway.consumers.editor import generate_key
 
 EXAMPLES = """\
   fastcore api-key alice                     print a new key for alice and its config entry

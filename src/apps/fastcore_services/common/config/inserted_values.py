@@ -16,12 +16,12 @@ _PUBLIC = re.compile(
     r"""(?:.*\.)?(?:
         (?:\w+_)?hosts? | listen | control | address | targets | domains | origins | allow | deny  # addresses
       | console\.url
-      | (?:\w+_)?(?:file|directory|env|schema) | certificate | data | storage | revocations  # locations
+      | (?:\w+_)?(?:file|directory|env|schema) | certificate | data | storage  # locations
       | audit_log | access_log\.path | index | fallback
       | (?:\w+_)?name | user | group | zone | master | prefix  # names
       | upstream | listeners | rate_limits | providers | header | cookie | query
       | remove | rename  # header and parameter names, without which /explain would show the wrong request
-      | methods | by | hash_on | on | (?:failure_)?statuses  # keywords
+      | methods | quota | cost | plan_claim | by | hash_on | on | (?:failure_)?statuses  # keywords
     )""",
     re.VERBOSE,
 )

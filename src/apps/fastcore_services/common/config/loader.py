@@ -141,6 +141,7 @@ def load(
     file: str = "",
     environ: Mapping[str, str] | None = None,
     flags: Mapping[Path, tuple[str, Any]] | None = None,
+    edit: Callable[[Document], None] | None = None,
     layout: Callable[[Loaded[Model]], Layout] | None = None,
 ) -> Loaded[Model]:
     """Merge the sources and validate them against `model`. Invalid input is reported in `Loaded.problems`.
@@ -151,13 +152,16 @@ def load(
         file: The file name to use in error messages.
         flags: Maps the path of a setting to the name and value of the flag that overrides it. The value may be
             a function of the unvalidated settings, which raises ValueError to reject them.
-        layout: Called once the file has been parsed. It may insert other files into the document.
+        edit: Called once the file has been parsed. It may replace parts of the document.
+        layout: Called after `edit`. It may insert other files into the document.
     """
     damage = find_damage(text) if file else None
     if damage:
         return Loaded(model, problems=[Problem((), damage, source=file)], document=Document(file))
     loaded = Loaded(model, document=yaml_source.parse(text, file))
     loaded.problems.extend(loaded.document.problems)
+    if edit:
+        edit(loaded.document)
     if layout:
         loaded.layout = layout(loaded)
     data = without_extensions(loaded.document.data)
@@ -166,7 +170,7 @@ def load(
     if not isinstance(data, dict):
         loaded.problems.append(loaded.problem((), "the file must be a mapping of settings, as in `listen: [...]`"))
         data = {}
-    if masking.MASK in text or loaded.included:  # `text` does not contain the included files.
+    if masking.MASK in text or loaded.included or edit:  # `text` has neither the included files nor the edits.
         # A user may have copied the output of /config into the file.
         message = "this is the mask that /config shows in place of a secret; write the real value"
         masked = (path for path, value in leaves(data) if isinstance(value, str) and masking.is_masked(value))

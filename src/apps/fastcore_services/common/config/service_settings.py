@@ -18,7 +18,7 @@ from fastcore_services.common.config.statsd import Statsd
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import SocketAddress
 from fastcore_services.common.config.user import account_of, check_created_files, worker_account
-from fastcore_services.common.config.yaml_source import Path, Problem
+from fastcore_services.common.config.yaml_source import Document, Path, Problem
 from fastcore_services.common.process.privileges import acting_as
 
 
@@ -69,6 +69,7 @@ class ServiceSettings(Generic[Model]):
         findings: Called with the settings and the environment. Yields the errors that involve several keys.
         secrets: Names of the settings with which clients log in, which must not be empty and should not be weak.
             A setting in a section is written as `section.name`. The control plane's tokens are always included.
+        scoped_tokens: Names of the further tokens that, like `metrics_token`, open only a part of the control plane.
         partial_findings: Like `findings`, but called with the `Loaded` result even if some settings are invalid.
         layout: See `load`.
     """
@@ -79,6 +80,7 @@ class ServiceSettings(Generic[Model]):
         prefix: str,
         findings: Callable[[Model, Mapping[str, str]], Iterable[Finding]] = lambda settings, environ: (),
         secrets: Sequence[str] = (),
+        scoped_tokens: Sequence[str] = (),
         partial_findings: Callable[[Loaded[Model], Mapping[str, str]], Iterable[Finding]] = lambda loaded, environ: (),
         layout: Callable[[Loaded[Model]], Layout] | None = None,
     ):
@@ -87,8 +89,9 @@ class ServiceSettings(Generic[Model]):
         self._model = model
         self._prefix = prefix
         self._findings = findings
+        self._scoped_tokens = "metrics_token", *scoped_tokens
         # The names of the settings that hold secrets.
-        self._secrets = "control_token", "control_token_alternate", "metrics_token", *secrets
+        self._secrets = "control_token", "control_token_alternate", *self._scoped_tokens, *secrets
 
     def load(
         self,
@@ -97,10 +100,12 @@ class ServiceSettings(Generic[Model]):
         text: str | None = None,
         environ: Mapping[str, str] | None = None,
         flags: Flags | None = None,
+        edit: Callable[[Document], None] | None = None,
     ) -> Loaded[Model]:
         """Load and validate the settings. Errors are reported in `Loaded.problems`.
 
         Root validates a config file with the rights of its `user`, because that opens files and may import hooks.
+        `edit` may change the parsed file before anything else uses it.
 
         Raises:
             InvalidSettingsError: This process is root, and `user` does not exist or cannot be used safely.
@@ -108,10 +113,15 @@ class ServiceSettings(Generic[Model]):
         """
         account = worker_account(self._prefix, file, flags) if text is None else None
         with acting_as(account):
-            return self._load(file, text, environ, flags)
+            return self._load(file, text, environ, flags, edit)
 
     def _load(
-        self, file: str | None, text: str | None, environ: Mapping[str, str] | None, flags: Flags | None
+        self,
+        file: str | None,
+        text: str | None,
+        environ: Mapping[str, str] | None,
+        flags: Flags | None,
+        edit: Callable[[Document], None] | None,
     ) -> Loaded[Model]:
         """Load the settings and run all checks. If any fails, drop the settings and sort the problems by position."""
         environment = os.environ if environ is None else environ
@@ -119,7 +129,14 @@ class ServiceSettings(Generic[Model]):
             text = read_settings(file) if file else ""
         name = file or ("<text>" if text else "")
         loaded = load(
-            self._model, self._prefix, text=text, file=name, environ=environment, flags=flags, layout=self._layout
+            self._model,
+            self._prefix,
+            text=text,
+            file=name,
+            environ=environment,
+            flags=flags,
+            edit=edit,
+            layout=self._layout,
         )
         findings = [
             *self._check_secrets(loaded.data),
@@ -132,7 +149,8 @@ class ServiceSettings(Generic[Model]):
         settings = loaded.settings
         if isinstance(settings, ProcessSettings):
             findings += check_console(settings.console, settings.control, settings.control_token is not None)
-            findings += ((("metrics_token",), message) for message in self._check_metrics_token(settings))
+            for token_name in self._scoped_tokens:
+                findings += (((token_name,), message) for message in self._check_scoped_token(settings, token_name))
         loaded.add_problems(loaded.problem(path, message) for path, message in findings)
         if loaded.problems:
             loaded.settings = None
@@ -168,20 +186,21 @@ class ServiceSettings(Generic[Model]):
             elif section.get(primary) is None:
                 yield (*sections, name), f"requires {primary}"
 
-    def _check_metrics_token(self, settings: ProcessSettings) -> Iterator[str]:
-        """Yield the errors of a `metrics_token` that protects nothing, or that equals a more powerful secret."""
-        if not settings.metrics_token:
+    def _check_scoped_token(self, settings: ProcessSettings, token_name: str) -> Iterator[str]:
+        """Yield the errors of a token like `metrics_token` that protects nothing, or that equals another secret."""
+        secret = getattr(settings, token_name)
+        if not secret:
             return
         # The control plane ignores whitespace around tokens.
-        token = settings.metrics_token.get_secret_value().strip()
+        token = secret.get_secret_value().strip()
         if settings.control_token is None:
             yield "requires control_token, because without that, local clients can read /metrics and more with no token"
         for name in self._secrets:
-            if name == "metrics_token":
+            if name == token_name:
                 continue
             other = attrgetter(name)(settings)
             if other and other.get_secret_value().strip() == token:
-                yield f"must differ from {name}, which allows more than reading /metrics"
+                yield f"must differ from {name}, which allows more than {token_name} should"
 
     def _warn_about_weak_secrets(self, loaded: Loaded[Model]) -> None:
         for name in self._secrets:

@@ -12,7 +12,7 @@ from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.config.loader import Loaded, describe_settings
 from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.control import openapi, problems
-from fastcore_services.common.control.guard import DataPlaneAuth, Guard
+from fastcore_services.common.control.guard import DataPlaneAuth, Guard, ScopedToken, is_scrape
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime import background
 from fastcore_services.common.ui.console import Console
@@ -54,6 +54,7 @@ def create_control_app(
     outer: Sequence[Any] = (),
     data_plane: DataPlaneAuth | None = None,
     degraded: Callable[[], list[str]] = list,
+    scoped_tokens: Sequence[ScopedToken] = (),
 ) -> "falcon.App[Any, Any]":
     """Return the Falcon application for a service's control plane.
 
@@ -64,6 +65,7 @@ def create_control_app(
         outer: Middleware that runs before access control.
         data_plane: The credentials that data plane clients need, if any.
         degraded: Returns the problems that /readyz and /status show without failing.
+        scoped_tokens: The service's own tokens for parts of the API, in addition to `metrics_token`.
     """
 
     def not_ready() -> list[str]:
@@ -135,9 +137,9 @@ def create_control_app(
         Endpoint("/openapi.json", "Get this OpenAPI document.", describe),
     )
     tokens = accepted_values(settings, "control_token")
-    metrics_tokens = accepted_values(settings, "metrics_token")
+    all_scoped_tokens = [ScopedToken(accepted_values(settings, "metrics_token"), is_scrape), *scoped_tokens]
     open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token] + console.open_paths
-    guard = Guard(tokens, settings.control, settings.control_hosts, open_paths, data_plane, metrics_tokens)
+    guard = Guard(tokens, settings.control, settings.control_hosts, open_paths, data_plane, all_scoped_tokens)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])
     problems.install(app)
     openapi.add_routes(app, table)

@@ -1,7 +1,7 @@
 """Access control for the admin ports of all services.
 
 1. With a token configured, everything but the probes and the console's static files needs it (`Authorization: Bearer`).
-   Reading /metrics is also possible with `metrics_token`, but not through another instance's console.
+   A scoped token, such as `metrics_token`, opens only its own endpoints, and not through another instance's console.
 2. Without one, only peers on this machine are served, whatever address the server is bound to. If the data plane
    requires credentials, local peers cannot bypass them: everything but monitoring needs the data plane's password.
 3. On a loopback address the Host header must name this machine. A page that rebinds its DNS name to 127.0.0.1 reaches
@@ -49,6 +49,19 @@ class DataPlaneAuth:
     """Returns whether a request for a path needs credentials at the moment. It may raise an HTTP error instead."""
 
 
+@dataclass(frozen=True, slots=True)
+class ScopedToken:
+    """The accepted values of a token that authorizes only the requests for which `covers` returns true."""
+
+    values: Sequence[str]
+    covers: Callable[[falcon.Request], bool]
+
+
+def is_scrape(req: falcon.Request) -> bool:
+    """Return whether the request reads the metrics."""
+    return req.path == "/metrics" and req.method in ("GET", "HEAD")
+
+
 def data_plane_auth(passwords: Sequence[str], tls: Tls | None) -> DataPlaneAuth | None:
     """Return a DataPlaneAuth if clients need a password or a TLS certificate, or None if they need neither."""
     if passwords or (tls and tls.requires_client_certificate()):
@@ -66,11 +79,11 @@ class Guard:
         hosts: Collection[str],
         open_paths: Collection[str],
         data_plane: DataPlaneAuth | None = None,
-        metrics_tokens: Sequence[str] = (),
+        scoped_tokens: Sequence[ScopedToken] = (),
     ):
         self._tokens = tokens
         self._data_plane = data_plane
-        self._metrics_tokens = metrics_tokens
+        self._scoped_tokens = scoped_tokens
         self._local = address.is_loopback
         self._hosts = LOCAL_NAMES | {host.lower() for host in hosts}
         if address.host:
@@ -93,7 +106,7 @@ class Guard:
         if not self._tokens:
             self._check_without_token(req, is_read)
             return
-        if req.path in self._open or (is_read and self._is_scraper(req)):
+        if req.path in self._open or self._has_scoped_token(req):
             return
         if not self.is_authorized(req):
             raise falcon.HTTPUnauthorized(
@@ -124,10 +137,10 @@ class Guard:
         """Return whether the request has the control token, or no token is configured."""
         return not self._tokens or _log_in(req, "control_token", self._tokens)
 
-    def _is_scraper(self, req: falcon.Request) -> bool:
-        if req.path != "/metrics" or req.get_header(CLIENT_HEADER) is not None:
+    def _has_scoped_token(self, req: falcon.Request) -> bool:
+        if req.get_header(CLIENT_HEADER) is not None:
             return False
-        return _has_bearer_token(req, self._metrics_tokens)
+        return any(token.covers(req) and _has_bearer_token(req, token.values) for token in self._scoped_tokens)
 
     def _is_allowed_host(self, req: falcon.Request) -> bool:
         host = req.get_header("Host")

@@ -9,9 +9,7 @@ address from delaying the others.
 import hashlib
 import itertools
 import json
-import logging
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
@@ -19,66 +17,40 @@ import gevent
 import gevent.event
 
 from fastcore._internal import proxy as engine
-from fastcore._internal.jwt import CredentialError, KeySet, Token, json_object, numeric_date
+from fastcore._internal.jwt import KeySet
 from fastcore._internal.proxy import Authenticator, Credential, Proxy
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
-from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services.common.config.referenced_files import describe_error
 from fastcore_services.common.jwt import jwk
 from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.issuer_http import discovering_fetcher, fetcher
 from fastcore_services.common.jwt.jwks import RemoteKeys
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.budget import Permits
-from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.auth.api_key_verifier import ApiKeyVerifier
 from fastcore_services.gateway.auth.basic_verifier import BasicVerifier, PasswordHasher
+from fastcore_services.gateway.auth.caches import open_caches
 from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
 from fastcore_services.gateway.auth.demands import Demands
 from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.auth.key_set_version import KeySetVersion
-from fastcore_services.gateway.auth.revocation_file import (
-    DefaultRevocationFile,
-    NotSavedError,
-    RevocationFile,
-    RevocationRecord,
-)
-from fastcore_services.gateway.auth.revocations import INDEX_MEMORY, MEMORY, Revocations
-from fastcore_services.gateway.auth.verification import (
-    ALL_PROVIDERS,
-    CachingVerifier,
-    Identity,
-    JwtVerifier,
-    tag,
-    token_tag,
-)
+from fastcore_services.gateway.auth.verification import CachingVerifier, Identity, JwtVerifier
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_claims import claims_read
-from fastcore_services.gateway.consumers.store import ConsumerStore
+from fastcore_services.gateway.fleet.replica import Replica
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
-log = logging.getLogger("fastcore.gateway")
-
-# Rejected credentials have their own cache (the negative cache), so that a flood of forged tokens cannot evict the
-# cached results of valid ones.
-NEGATIVE_CACHE_DIVISOR = 16  # The negative cache's size is `auth.memory` divided by this.
-TAG_SLOTS = 65_536
-BLOCK_BYTES = 256  # The result for an API key fits in one or two such blocks.
 TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
 QUEUE_SECONDS = 30.0  # How long a credential waits for its turn.
 # Concurrent verifications per provider and worker. An authorization server gets fewer, as its responses are cached.
 PERMITS = 64
 INTROSPECTION_PERMITS = 16
-DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
-RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
-MAX_REVOCATION_SECONDS = 366 * 86_400.0
 # Version of the format of cached auth results. It is hashed into the cache keys, so raising it invalidates old entries.
-FORMAT = 6
+FORMAT = 7
 
 
 class Verifier(Protocol):
@@ -114,41 +86,20 @@ class ProviderState:
 
 
 class AuthService:
-    """The auth providers, result caches and revocations of one worker."""
+    """The auth providers and result caches of one worker."""
 
-    def __init__(self, settings: Gateway, region: Region, metrics: Metrics, prefix: str):
+    def __init__(self, settings: Gateway, region: Region, replica: Replica, metrics: Metrics, prefix: str):
         self._metrics = metrics
         self._prefix = prefix
         self._max_pending = settings.auth.PENDING_MAX
         self._hasher = PasswordHasher()
-        memory = settings.auth.memory
-        self.verified = _open_cache(region, "gateway.auth.verified", memory, block=BLOCK_BYTES)
-        refused_memory = max(memory // NEGATIVE_CACHE_DIVISOR, 1 << 18)
-        self.refused = _open_cache(region, "gateway.auth.refused", refused_memory, tag_slots=1)
-        self.revocations = Revocations(
-            _open_cache(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
-            _open_cache(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
-        )
-        path = settings.auth.revocations
-        default = DefaultRevocationFile()
-        self.has_revocation_file = bool(path) or settings.redis is None
-        """Whether the file is complete. Otherwise Redis is, and an existing default file only adds to it."""
-        self._file: RevocationFile | None = None
-        if path:
-            self._file = RevocationFile(path)
-        elif settings.redis is None or default.exists():
-            self._file = default
-        self.on_revoke: Callable[[RevocationRecord], object] = bool  # By default, the call has no effect.
-        """Called with each revocation that is requested from this worker."""
-        self._load_revocations()
+        self.verified, self.refused = open_caches(region, settings.auth.memory)
+        self._replica = replica
         self._numbers = itertools.count()
         self._providers: dict[str, ProviderState] = {}
         self._by_number: dict[int, ProviderState] = {}
         self._started = False
         self._greenlets: list[gevent.Greenlet[..., None]] = []
-        self._has_redis = settings.redis is not None
-        self.consumers: ConsumerStore | None = None
-        """Opened when the first provider needs it."""
         self.prepare(settings)
         self.commit()
         self._wakeup = gevent.event.Event()
@@ -160,8 +111,6 @@ class AuthService:
         )
         proxy.use_auth(self.authenticator)
         self._greenlets.append(background.spawn_critical(self._run))
-        if self.revocations.problem:
-            self._greenlets.append(background.spawn(self._retry_loading))
         self._started = True
         for state in self._providers.values():
             if state.remote:
@@ -237,7 +186,7 @@ class AuthService:
             remote=remote,
             verified=self.verified,
             refused=self.refused,
-            revocations=self.revocations,
+            replica=self._replica,
             counter=counter,
         )
         number = next(self._numbers)
@@ -279,98 +228,6 @@ class AuthService:
             entries.append(entry)
         return entries
 
-    def revoke(
-        self, *, token: str = "", jti: str = "", sub: str = "", provider: str = "", seconds: float | None = None
-    ) -> float:
-        """Revoke credentials in all workers, and return the Unix time at which the revocation expires.
-
-        Pass exactly one of `token` (the token itself), `jti` (a token ID) and `sub` (a subject).
-
-        Raises:
-            KeyError: The provider does not exist.
-            TableFullError, TableBusyError: Nothing was revoked.
-            NotSavedError: The revocation is enforced but could not be saved.
-        """
-        now = time.time()
-        if provider and provider not in self._providers:
-            raise KeyError(provider)
-        if token:
-            revoked_hash = token_tag(token.encode())
-            seconds = seconds or self._time_left(token.encode(), now)
-        elif jti:
-            revoked_hash = tag("jti", provider or ALL_PROVIDERS, jti)
-        else:
-            revoked_hash = tag("sub", provider or ALL_PROVIDERS, sub)
-        seconds = min(seconds or DEFAULT_REVOCATION_SECONDS, MAX_REVOCATION_SECONDS)
-        self.revocations.add(revoked_hash, seconds, now)
-        self.verified.invalidate_tag(revoked_hash)
-        self.on_revoke(RevocationRecord(revoked_hash.hex(), now, now + seconds))
-        if self._file is not None:
-            try:
-                in_thread(self._file.append, revoked_hash, now, now + seconds)
-            except OSError as error:
-                log.error("auth.revocations: cannot save a revocation: %s", describe_error(error))
-                raise NotSavedError(describe_error(error), now + seconds) from None
-        return now + seconds
-
-    def accept_revocations(self, records: list[RevocationRecord]) -> None:
-        """Enforce and save the revocations of other gateways."""
-        new = self.revocations.restore(records)
-        # Drop the cached results for all records, not only the new ones. The worker that added one to the table may
-        # have died before this step.
-        for record in records:
-            self.verified.invalidate_tag(bytes.fromhex(record.mark))
-        if new and self._file is not None:
-            try:
-                in_thread(self._file.extend, new)
-            except OSError as error:
-                log.error("auth.revocations: cannot save the revocations of other gateways: %s", describe_error(error))
-
-    def _load_revocations(self) -> None:
-        """Load the revocation file and enforce its entries.
-
-        If the file cannot be read, this worker refuses every credential that it verifies until a later attempt
-        succeeds.
-        """
-        if self._file is None:
-            return
-        try:
-            lines = in_thread(self._file.load, time.time(), self.revocations.in_table())
-        except OSError as error:
-            problem = f"auth.revocations: {describe_error(error)}; credentials are refused until the file can be read"
-            if problem != self.revocations.problem:
-                log.error("%s", problem)
-            self.revocations.problem = problem
-            return
-        # `restore` returns the revocations that are new. Drop the cached results of those credentials.
-        for record in self.revocations.restore(lines):
-            self.verified.invalidate_tag(bytes.fromhex(record.mark))
-        if self.has_revocation_file:  # Otherwise the list is complete only once it has been loaded from Redis.
-            self.revocations.mark_loaded()
-        self.revocations.problem = None
-
-    def _retry_loading(self) -> None:
-        while self.revocations.problem:
-            gevent.sleep(RETRY_SECONDS)
-            self._load_revocations()
-        log.info("auth.revocations: the file has been read; credentials are accepted again")
-
-    def _time_left(self, token: bytes, now: float) -> float:
-        """Return how many seconds a revocation of `token` must last: until the token expires, or the maximum if
-        unknown.
-
-        The `exp` claim is read without checking the signature. That is safe, because it is not used to grant access.
-        """
-        jwts = [state.provider.jwt for state in self._providers.values()]
-        leeway = max((jwt.leeway / 1000 for jwt in jwts if jwt), default=0.0)
-        try:
-            expires = numeric_date(json_object(Token(token).payload), "exp")
-        except CredentialError:
-            expires = None
-        if expires is None:
-            return MAX_REVOCATION_SECONDS
-        return max(1.0, expires + leeway - now)
-
     # --- Verification ---
 
     def _run(self) -> None:
@@ -392,9 +249,7 @@ class AuthService:
         if state is None:
             self.authenticator.complete(key, engine.pack_auth_result("unavailable"))
             return
-        is_local = isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier)
-        # A provider with consumers looks keys up in the database, so it may have to wait.
-        if is_local and not state.provider.has_consumers:
+        if isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier):
             self._resolve(state, key, client)  # These never wait.
         else:
             gevent.spawn_raw(self._resolve, state, key, client)
@@ -437,10 +292,7 @@ class AuthService:
             assert provider.api_keys is not None
             if not provider.has_consumers:
                 return ApiKeyVerifier(provider.api_keys), None
-            if self.consumers is None:
-                self.consumers = ConsumerStore(self.verified, self.refused, is_replica=self._has_redis)
-                self._greenlets.append(background.spawn(self.consumers.run))
-            return ApiKeyVerifier(provider.api_keys, self.consumers.owner_of), None
+            return ApiKeyVerifier(provider.api_keys, self._replica.find_key), None
         if key_set is None:
             return JwtVerifier(provider.jwt, KeySet(static_keys(provider.jwt))), None
         remote = _remote_keys(name, provider.jwt, key_set)
@@ -462,19 +314,6 @@ def _remote_keys(name: str, jwt: Jwt, key_set: KeySetVersion) -> RemoteKeys:
         static=static_keys(jwt),
         on_fetch=key_set.update,
     )
-
-
-def _open_cache(region: Region, section: str, capacity: int, **options: int) -> SharedCache:
-    """Create or attach to a cache in shared memory. An existing cache keeps its size across reloads."""
-    options = {"tag_slots": TAG_SLOTS, **options}
-    try:
-        return SharedCache(region, section=section, capacity=capacity, **options)
-    except ValueError:
-        # If the section exists, it was created with other sizes, so attach to it as it is.
-        if section not in region.sections():
-            raise
-        log.warning("auth.memory: the auth caches keep their size until the next restart")
-        return SharedCache(region, section=section)
 
 
 def kind_of(provider: Provider) -> str:

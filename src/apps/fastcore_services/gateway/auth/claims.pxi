@@ -4,7 +4,7 @@ cdef enum:
     SUBJECT_BYTES_MAX = 256
     HEADER_BYTES_MAX = 16_384  # Maximum total size of the claim headers sent to the upstream.
 
-NEVER = float(1 << 40)  # Expiry time for API keys, which do not expire.
+NEVER = float(1 << 40)  # Expiry time for API keys that do not expire.
 
 
 @cython.final
@@ -14,7 +14,8 @@ cdef class Identity:
     `scopes` is a space-separated string, or a list or frozenset of strings. Other values name no scope.
 
     Attributes:
-        plan: The plan of a consumer.
+        plan: The plan of the consumer whose API key this is.
+        key_slot: That key's bit in the meter's masks, from 1.
         request_lines: Header lines for the upstream, in addition to those from claims.
     """
 
@@ -24,8 +25,10 @@ cdef class Identity:
     cdef readonly double expires
     cdef readonly object issued
     cdef readonly bytes request_lines
+    cdef readonly int key_slot
 
-    def __cinit__(self, subject, scopes, claims, expires, jti=None, issued=None, plan=None, request_lines=b""):
+    def __cinit__(self, subject, scopes, claims, expires, jti=None, issued=None, plan=None, request_lines=b"",
+                  key_slot=0):
         self.subject = subject
         self.scope_claim = scopes
         self.claims = claims
@@ -34,6 +37,7 @@ cdef class Identity:
         self.issued = issued
         self.plan = plan
         self.request_lines = request_lines
+        self.key_slot = key_slot
 
     @property
     def scopes(self):

@@ -3,11 +3,12 @@
 # Each entry is tagged with hashes of its token, token ID and subject. Invalidating a tag invalidates its entries.
 #
 # A token can be revoked while it is being verified, so the order of steps matters. Verification records the current
-# versions of the tags, checks the revocation table, and then stores the entry with those versions. Revocation updates
-# the table and then invalidates the tag. Either the check sees the revocation, or the entry has an outdated tag version.
+# versions of the tags, reads the revocations and the subject's consumer from the replica, and then stores the entry with
+# those versions. A change updates the replica and then invalidates the tag. Either verification sees the change, or the
+# entry has an outdated tag version.
 #
-# A consumer is read before its tags are known. A change of consumers therefore clears the table of rejections before it
-# invalidates tags, and a consumer's result is cached only if that table was not cleared during the verification.
+# The owner of an API key is read before its tags are known. A change therefore clears the table of rejections before it
+# invalidates tags, and a key's result is cached only if that table was not cleared during the verification.
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -23,18 +24,19 @@ cdef class CachingVerifier:
     Args:
         name: The provider's name.
         remote: The RemoteKeys that `verifier` uses, or None.
+        replica: The gateway's copy of the revocations and consumers.
         counter: Counts the accepted credentials.
     """
 
     cdef public object verified, refused, verifier, remote
-    cdef RevocationCheck revocations
-    cdef object counter
-    cdef str name, scope_claim
+    cdef object replica, counter
+    cdef const unsigned char[::1] has_revocations
+    cdef str name, scope_claim, plan_claim
     cdef dict headers, claims, scope_bits, logged
     cdef tuple rules, plans
     cdef bint forwards_credential, has_header_claims, needs_user_id
 
-    def __cinit__(self, name, provider, demands, verifier, *, remote, verified, refused, revocations, counter):
+    def __cinit__(self, name, provider, demands, verifier, *, remote, verified, refused, replica, counter):
         self.name = name
         self.verifier = verifier
         self.remote = remote
@@ -42,7 +44,9 @@ cdef class CachingVerifier:
         self.logged = {}
         self.verified = verified
         self.refused = refused
-        self.revocations = revocations
+        self.replica = replica
+        self.has_revocations = replica.has_revocations
+        self.plan_claim = provider.plan_claim if demands.plans and provider.plan_claim else None
         self.headers = provider.headers
         self.forwards_credential = provider.forward
         self.scope_claim = provider.jwt.scopes if provider.jwt else "scope"
@@ -81,23 +85,18 @@ cdef class CachingVerifier:
     cdef bytes accept(self, bytes key, bytes presented, Identity identity, double now, bytes refusals):
         """Check a verified identity for revocation and its plan. Return its packed auth result, and cache that."""
         subject = subject_bytes(identity.subject)
+        stamp = self.check_revocation(presented, identity)
+        plan_name, is_consumer = self.find_plan(identity)
         fields = header_lines(self.headers, identity.claims) + identity.request_lines
         claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
-        if self.revocations.problem:  # Without the revocations, no credential can be trusted.
-            raise CredentialError("unavailable")
-        stamp = self.check_revocation(presented, identity)
-        if identity.plan is not None and identity.plan not in self.plans:
-            self.report(logging.WARNING,
-                        f"consumers with the plan {identity.plan!r} receive 403, because `plans` does not list it", None)
-            raise CredentialError("plan")
         cdef long long expires = <long long>max(0.0, min(identity.expires, <double>NEVER))
         grants = self.grants(identity) if self.scope_bits or self.rules else b""
         user_id = self.user_id(identity, claims + fields, presented) if self.needs_user_id and subject else b""
-        plan = 0 if identity.plan is None else self.plans.index(identity.plan) + 1  # Plans are numbered from 1.
-        packed = pack_auth_result("ok", expires, subject, grants, claims, fields, user_id, plan)
+        plan = 0 if plan_name is None else self.plans.index(plan_name) + 1  # Plans are numbered from 1.
+        packed = pack_auth_result("ok", expires, subject, grants, claims, fields, user_id, plan, is_consumer,
+                                  identity.key_slot)
         cdef double seconds = min(<double>expires - now, VERIFIED_SECONDS)
-        # Only consumers have a plan. If the consumers have changed since `refusals` was stamped, the identity may be
-        # out of date, so do not cache it.
+        # If the consumers have changed since `refusals` was stamped, the owner of an API key may be out of date.
         if seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
             self.store(self.verified, key, packed, seconds, stamp)
         self.counter.inc()
@@ -111,9 +110,38 @@ cdef class CachingVerifier:
         cdef list subjects = [tag("sub", self.name, identity.subject), tag("sub", ALL_PROVIDERS, identity.subject)]
         # Take the stamp before the check. A revocation that the check misses then still invalidates the cache entry.
         stamp = self.verified.stamp(marks + subjects)
-        if self.revocations.covers(marks, subjects, identity.issued):
+        if self.has_revocations[0] and self.replica.is_revoked(marks, subjects, identity.issued):
             raise CredentialError("revoked")
         return stamp
+
+    cdef tuple find_plan(self, Identity identity):
+        """Return the identity's plan or None, and whether it is a consumer. Raises CredentialError to refuse it.
+
+        The consumer that the subject names wins over a claim, because a token can be older than a change of plans.
+        """
+        plan = identity.plan
+        if plan is None and self.plan_claim is not None and identity.subject:
+            consumer = self.replica.find_consumer(identity.subject)
+            if consumer is None:
+                return self.claimed_plan(get_claim(identity.claims, self.plan_claim)), False
+            if consumer.is_suspended:
+                raise CredentialError("suspended")
+            plan = consumer.plan
+            identity.claims = {**identity.claims, "plan": plan}
+        if plan is not None and plan not in self.plans:  # The gateway is not ready, and says why.
+            raise CredentialError("unavailable")
+        return plan, plan is not None
+
+    cdef claimed_plan(self, claim):
+        """Return the plan that a claim names, or the first configured one if it is a list. None names no plan."""
+        if claim is None:
+            return None
+        for name in claim if isinstance(claim, list) else [claim]:
+            if name in self.plans:
+                return name
+        self.report(logging.WARNING, f"auth provider {self.name}: credentials receive 403, because their claim "
+                                     f"{self.plan_claim!r} names none of the `plans`; see `plan_claim`", None)
+        raise CredentialError("plan")
 
     cdef bytes grants(self, Identity identity):
         """Return the bit mask of the routes' scopes and claim rules that the identity meets."""

@@ -1,7 +1,4 @@
-from collections.abc import Iterable
 from typing import Any, final
-
-from typing_extensions import disjoint_base
 
 from fastcore._internal.jwt import KeySet
 from fastcore.metrics import Counter
@@ -9,9 +6,8 @@ from fastcore.sharedcache import SharedCache
 from fastcore_services.common.jwt.jwks import RemoteKeys
 from fastcore_services.gateway.auth.authenticator import Verifier
 from fastcore_services.gateway.auth.demands import Accepted, Demands
-from fastcore_services.gateway.auth.revocation_file import RevocationRecord
-from fastcore_services.gateway.auth.revocations import Revocations
 from fastcore_services.gateway.config.auth import Jwt, Provider
+from fastcore_services.gateway.fleet.replica import Replica
 
 NEVER: float
 ALL_PROVIDERS: str
@@ -28,6 +24,7 @@ class Identity:
         issued: float | None = None,
         plan: str | None = None,
         request_lines: bytes = b"",
+        key_slot: int = 0,
     ) -> Identity: ...
     @property
     def subject(self) -> str: ...
@@ -45,6 +42,8 @@ class Identity:
     def plan(self) -> str | None: ...
     @property
     def request_lines(self) -> bytes: ...
+    @property
+    def key_slot(self) -> int: ...
 
 def check_token_parties(claims: dict[str, Any], issuers: tuple[str, ...], audiences: tuple[str, ...]) -> None: ...
 def check_token_claims(claims: dict[str, Any], required: dict[str, Accepted], allow_bound: bool) -> None: ...
@@ -63,13 +62,6 @@ class JwtVerifier:
 def tag(kind: str, provider: str, value: str | bytes) -> bytes: ...
 def token_tag(credential: bytes) -> bytes: ...
 
-@disjoint_base
-class RevocationCheck:
-    _saved: dict[bytes, RevocationRecord]
-    problem: str | None
-    def __init__(self, table: SharedCache) -> None: ...
-    def covers(self, marks: Iterable[bytes], subjects: Iterable[bytes], issued: float | None) -> bool: ...
-
 @final
 class CachingVerifier:
     verified: SharedCache
@@ -86,7 +78,7 @@ class CachingVerifier:
         remote: RemoteKeys | None,
         verified: SharedCache,
         refused: SharedCache,
-        revocations: Revocations,
+        replica: Replica,
         counter: Counter,
     ) -> CachingVerifier: ...
     def verify(self, key: bytes, presented: bytes, may_fetch: bool = True) -> bytes | None: ...

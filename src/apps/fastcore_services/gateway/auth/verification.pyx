@@ -11,17 +11,16 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.unicode cimport PyUnicode_AsEncodedString, PyUnicode_AsUTF8, PyUnicode_AsUTF8AndSize
 from libc.string cimport memcpy
 
-from fastcore._internal.cbase cimport fc_monotonic_ns, fc_slice, fc_wall_ns, slice_of
+from fastcore._internal.cbase cimport fc_slice, fc_wall_ns, slice_of
 from fastcore._internal.jwt cimport (
     Key, KeySet, Token, check_expiry, check_kind, check_parties, check_required_claims, claim_matches, get_claim,
     json_object, numeric_date, sha256,
 )
-from fastcore.sharedcache cimport SharedCache, fc_cache_stats, fc_cache_stats_get
 
 from fastcore._internal.jwt import CredentialError
 from fastcore._internal.proxy import pack_auth_result
 
 include "claims.pxi"
 include "jwt_verifier.pxi"
-include "revocation_check.pxi"
+include "tags.pxi"
 include "result_cache.pxi"

@@ -4,7 +4,7 @@ Key material is read once, when the settings are loaded, so workers need no acce
 """
 
 import re
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
@@ -151,6 +151,10 @@ class Provider(Section):
     issuer, serial and fingerprint. Basic auth has sub, and forward auth has sub and its service's response headers.
     Client-supplied headers with these names are removed on every route.
     """
+    plan_claim: Literal[False] | Claim = "plan"
+    """If there are `plans`, a subject that is the name of a consumer counts as that consumer. Any other gets the plan
+    that this claim names, if it has the claim. `false` keeps this provider's users apart from consumers and plans.
+    """
 
     @property
     def has_consumers(self) -> bool:
@@ -184,15 +188,16 @@ class Provider(Section):
 
 
 class Auth(Section):
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {
+        "revocations": "revocations are now kept in the `store`; `fastcore gateway import` copies those in this file",
+    }
+
     providers: Annotated[dict[Name, Provider], Field(max_length=1000)] = {}
     """Authentication providers by name. A route selects providers with its `auth` key."""
     memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
     """Shared memory for cached auth results, which take at least 256 bytes each. When it is full, entries that were not
     used recently are evicted. Changing it requires a restart.
     """
-    revocations: str | None = None
-    """File that persists revocations across restarts. By default, they are kept in `redis` if that is set, and
-    otherwise in the file `revocations` in `$STATE_DIRECTORY` or `var/gateway`."""
     # Maximum credentials per worker that await verification. A client or provider beyond its share receives 503.
     PENDING_MAX: ClassVar[int] = 2048
 

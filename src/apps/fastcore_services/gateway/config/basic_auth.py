@@ -22,7 +22,7 @@ def _realm(value: str) -> str:
 
 class BasicAuth(Section):
     file: str | None = None
-    """An htpasswd file with bcrypt, apr1, MD5-crypt, SHA-crypt or SHA-1 hashes. With `reload.watch`, edits apply
+    """An htpasswd file with bcrypt, apr1, MD5-crypt, SHA-crypt or SHA-1 hashes. With `watch_files`, edits apply
     without a reload.
     """
     users: dict[str, Annotated[str, masking.Secret]] = {}

@@ -1,7 +1,7 @@
 """Settings and validation of `rate_limits`. Limits on the size of a request are in the `limits` section."""
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import AfterValidator, Field
 
@@ -14,7 +14,6 @@ from fastcore._internal.proxy.limits import (
     SOURCES,
     Limit,
 )
-from fastcore.limiter.quota import Quota
 from fastcore_services.common.config.base import Finding, Listed, Section, did_you_mean, field_token
 from fastcore_services.common.config.units import Duration, Whole
 from fastcore_services.common.config.yaml_source import Path
@@ -41,18 +40,32 @@ Source = Annotated[str, AfterValidator(_source)]
 Names = Annotated[tuple[str, ...], Listed, Field(max_length=LIMITS_MAX)]
 
 
+DAY_MS = 86_400_000
+USE_A_QUOTA = (
+    "give the plan a `quota` instead, such as `quota: 10000/month`, which is counted in the store; `fastcore gateway "
+    "import` copies the usage that version 0.1 has counted"
+)
+
+
+def _short_period(milliseconds: int) -> int:
+    if milliseconds > DAY_MS:
+        raise ValueError(f"the period must be at most a day, because a rate limit's count can be lost; {USE_A_QUOTA}")
+    return milliseconds
+
+
 class RateLimit(Section):
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {"cost": "divide `rate` and `burst` by the cost"}
+
     rate: Annotated[float, Field(gt=0, le=1e9)] | None = None
-    """Requests (or units of `cost`) allowed per `period`. Without `burst`, no interval of that length admits more, and
+    """Requests allowed per `period`. Without `burst`, no interval of that length admits more, and
     a fractional rate above 1 is rounded down.
     """
-    period: Annotated[Duration, Field(ge=1, le=366 * 86_400_000)] = 1000
-    """The period to which `rate` applies. At most one year. A limit with a period of a day or more is a quota: its
-    usage survives restarts and changes of `rate`.
+    period: Annotated[Duration, Field(ge=1), AfterValidator(_short_period)] = 1000
+    """The period to which `rate` applies. At most a day. A restart forgets the count, unlike that of a plan's `quota`.
     """
     burst: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] | None = None
     """Selects a token bucket (GCRA) of this size instead of a sliding window. Any interval t then admits at most
-    burst + t * rate / period units.
+    burst + t * rate / period requests.
     """
     concurrent: Annotated[int, Field(ge=1, le=CONCURRENT_MAX), Whole] | None = None
     """Maximum number of requests in flight. Use it instead of `rate`."""
@@ -64,8 +77,6 @@ class RateLimit(Section):
     """
     ipv6_prefix: Annotated[int, Field(ge=0, le=128), Whole] = 64
     """Prefix length by which `ip` groups IPv6 addresses. One client usually controls a whole /64."""
-    cost: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 1
-    """How much of the quota (`rate` and `burst`) each request consumes."""
     dry_run: bool = False
     """Count and log the requests that exceed the limit, but do not reject them."""
     send_headers: Literal["refused", "always"] = "refused"
@@ -75,16 +86,27 @@ class RateLimit(Section):
     `admit`, and evicts a little-used key to count the new one. A limit with `concurrent` cannot count such a request,
     so it defaults to `refuse`.
     """
-    shared: bool = False
+    shared: bool | None = None
     """Enforce the rate across all gateways that use the same `redis`. With `burst`, workers reserve quota from Redis in
     batches, and `burst` is reduced by what refills in 100ms (at most by half). Without it, Redis counts every request.
+    With `redis`, the limits of plans are shared by default.
     """
     on_redis_error: Literal["local", "admit", "refuse"] = "local"
     """With `shared`: the policy while Redis is unreachable. `local` enforces the limit on each machine separately,
     `admit` allows all requests, and `refuse` rejects them.
     """
 
-    def limit(self, name: str) -> Limit:
+    def is_shared(self, *, by_default: bool) -> bool:
+        """Return whether Redis counts this limit. `by_default` decides that if `shared` is not set and it can."""
+        if self.shared is None:
+            return by_default and self.rate is not None and not self.is_too_fast_to_share
+        return self.shared
+
+    @property
+    def is_too_fast_to_share(self) -> bool:
+        return (self.rate or 0) * 1000 > SHARED_RATE_MAX * self.period  # `period` is in milliseconds.
+
+    def limit(self, name: str, *, shared: bool = False) -> Limit:
         """Return these rate limit settings as the `Limit` object that the proxy engine enforces, named `name`."""
         return Limit(
             name=name,
@@ -96,20 +118,20 @@ class RateLimit(Section):
             ipv6_prefix=self.ipv6_prefix,
             dry_run=self.dry_run,
             send_headers=self.send_headers == "always",
-            cost=self.cost,
             # A rate limit can evict a little-used key to count a new one. A concurrency limit cannot, so it refuses.
             on_table_full=self.on_table_full or ("refuse" if self.concurrent else "admit"),
-            shared=self.shared,
+            shared=shared,
             on_redis_error=self.on_redis_error,
         )
 
 
 TableKeys = Annotated[int, Field(ge=1024, le=CAPACITY_MAX), Whole]
 DEFAULT_KEYS = 262_144  # Enough for 100,000 consumers with two limits each. Untouched pages use no memory.
+ACCOUNTS_PER_LIMIT_KEY = 4  # The room of the usage meter. An account lasts for a month, and a key only for its period.
 
 
-def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Finding]:
-    """Yield an error if a rate limit's settings contradict each other or would reject every request."""
+def check_limit(name: str, limit: RateLimit, *, has_redis: bool, is_in_plan: bool) -> Iterator[Finding]:
+    """Yield an error if a rate limit's settings contradict each other."""
     at = ("rate_limits", name)
     given = limit.model_fields_set
     repeated = {source for source in limit.by if limit.by.count(source) > 1}
@@ -117,7 +139,7 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
         yield (*at, "by"), f"{source} is listed twice"
     if "ipv6_prefix" in given and "ip" not in limit.by:
         yield (*at, "ipv6_prefix"), "ipv6_prefix has no effect without `by: [ip]`"
-    if "on_redis_error" in given and not limit.shared:
+    if "on_redis_error" in given and not limit.is_shared(by_default=has_redis and is_in_plan):
         yield (*at, "on_redis_error"), "on_redis_error has no effect without `shared: true`"
     if limit.shared and not has_redis:
         yield (*at, "shared"), "a shared limit requires Redis; set `redis: {url: ...}`"
@@ -125,17 +147,12 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
         yield at, "a limit must have either rate or concurrent, but not both"
         return
     if limit.concurrent is not None:
-        for key in ("period", "burst", "cost", "shared"):
+        for key in ("period", "burst", "shared"):
             if key in given:
                 yield (*at, key), f"{key} has no effect with concurrent"
         return
-    assert limit.rate is not None
-    if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:  # `period` is in milliseconds.
+    if limit.shared and limit.is_too_fast_to_share:
         yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
-    capacity = Quota(limit.rate, limit.period / 1000, limit.burst or 0).limit
-    if limit.cost > capacity:
-        bound = "burst" if limit.burst else "limit"
-        yield (*at, "cost"), f"cost {limit.cost} must not exceed the {bound} of {capacity}"
 
 
 def check_limit_names(at: Path, names: Sequence[str], known: Collection[str]) -> Iterator[Finding]:

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from pathlib import Path as FilePath
 from typing import Any, TypeVar
 
 from pydantic import ValidationError
@@ -11,12 +10,10 @@ from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.config.addresses import check_addresses
 from fastcore_services.common.config.base import Finding, Section, listed
 from fastcore_services.common.config.loader import Loaded
-from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.tracing import check_tracing
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.common.process.privileges import can_write
 from fastcore_services.gateway.config import provider_keys, validation
 from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider
@@ -29,10 +26,12 @@ from fastcore_services.gateway.config.hooks import check_hooks, check_imports
 from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
+from fastcore_services.gateway.config.plans import Plan
 from fastcore_services.gateway.config.redis import check_redis
 from fastcore_services.gateway.config.route_claims import check_route_claims
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
+from fastcore_services.gateway.config.store import check_store
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
 
 Kind = TypeVar("Kind", bound=Section)
@@ -122,18 +121,13 @@ def _findings(
         has_token = data.get("control_token") is not None
         yield from check_addresses(listen, tuple(listener.address for listener in tls.listen), control, has_token)
     yield from check_gateway_tls(tls)
-    revocations = settings.auth.revocations if settings else None
-    # `root_reader` is set while root acts as the workers' user, so `can_write` then tests that user's rights.
-    if settings and revocations and root_reader.get():
-        file = FilePath(revocations)
-        if not (can_write(file) and can_write(file.parent)):
-            yield ("auth", "revocations"), f"{settings.user} must be able to write {revocations} and its directory"
     if tls.acme is not None:
         yield from check_acme(tls.acme, bool(listen))
     if settings:
         yield from check_control_tls(settings.control_tls, settings.control)
         yield from provider_keys.check_forward_auth_routes(settings)
-        yield from check_route_claims(settings)
+        yield from check_route_claims(settings, warn)
+        yield from check_store(settings)
         yield from check_header_policies(settings)
         yield from check_tracing(settings.tracing)
         yield from check_listeners(settings)
@@ -181,8 +175,11 @@ def _auth_findings(
 def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Iterator[Finding]:
     """Yield the errors in the rate limits, and in the references to them from `defaults` and the routes."""
     known = _as_dict(loaded.data.get("rate_limits"))
+    has_redis = loaded.data.get("redis") is not None
+    plans = _valid_sections(Plan, _as_dict(loaded.data.get("plans")).items())
+    of_plans = {name for plan in plans.values() for name in plan.rate_limits}
     for name, limit in _valid_sections(RateLimit, known.items()).items():
-        yield from check_limit(name, limit, has_redis=loaded.data.get("redis") is not None)
+        yield from check_limit(name, limit, has_redis=has_redis, is_in_plan=name in of_plans)
     defaults = _as_dict(loaded.data.get("defaults"))
     default_limits = _as_list(listed(defaults.get("rate_limits")))
     yield from check_limit_names(("defaults", "rate_limits"), [str(name) for name in default_limits], known)
@@ -230,6 +227,8 @@ def _address(value: Any) -> Address | None:
         return None
 
 
-_settings = ServiceSettings(Gateway, PREFIX, partial_findings=_located_findings, layout=RouteTree)
+_settings = ServiceSettings(
+    Gateway, PREFIX, scoped_tokens=("consumers_token",), partial_findings=_located_findings, layout=RouteTree
+)
 load_settings = _settings.load
 checked = _settings.checked

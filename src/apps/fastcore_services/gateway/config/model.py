@@ -6,14 +6,15 @@ are in `validation`.
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, GetJsonSchemaHandler
+from pydantic import AfterValidator, BeforeValidator, Field, GetJsonSchemaHandler, SecretStr
 
 from fastcore_client._shared.units import Address, is_host_name
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import AutoAsZero, FieldToken, Listed, Name, Section, field_token, short_for
 from fastcore_services.common.config.networks import NetworkText
+from fastcore_services.common.config.postgres import PostgresUrl
 from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.config.tls import ClientTlsOrTrue
 from fastcore_services.common.config.units import Duration, Size, SocketAddress, Timeout, Whole
@@ -48,9 +49,8 @@ from fastcore_services.gateway.config.patterns import (
     rewrite_parameters,
     template_parameters,
 )
-from fastcore_services.gateway.config.plans import Plan
+from fastcore_services.gateway.config.plans import Cost, Plan
 from fastcore_services.gateway.config.redis import Redis
-from fastcore_services.gateway.config.reload import Reload
 from fastcore_services.gateway.config.static import StaticOrPath
 from fastcore_services.gateway.config.tls import GatewayTls
 from fastcore_services.gateway.config.tracing import Tracing
@@ -423,6 +423,10 @@ class Route(Section):
     """Limits on the size of requests."""
     rate_limits: Names = ()
     """Names of the rate limits that every request must pass."""
+    cost: Cost = 1
+    """The units of [usage](usage.md) that a request costs a consumer: a number, or `header:NAME` for the number in that
+    response header. A response without that header costs 1.
+    """
     ip_filter: IpFilter | None = None
     """Client addresses that may use this route. Clients must also pass the top-level `ip_filter`."""
     auth: RouteAuthOrName | None = None
@@ -459,6 +463,10 @@ class Route(Section):
 class Gateway(ProcessSettings):
     """All settings of `fastcore gateway`."""
 
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {
+        "reload": "write `watch_files` instead of `reload.watch`; earlier configurations are now kept in the `store`",
+    }
+
     listen: Listeners = (Listener(address=Address("127.0.0.1", 8080)),)
     """Cleartext addresses of the data plane: `host:port`, `[ipv6]:port`, `:port` (all of IPv4) or `unix:/path`. Use
     `[]` to serve only TLS.
@@ -472,6 +480,15 @@ class Gateway(ProcessSettings):
     control: SocketAddress = Address("127.0.0.1", 8081)
     """Address of the control plane: health, metrics, status page."""
     control_hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
+    consumers_token: SecretStr | None = None
+    """Bearer token that authorizes only managing the consumers and reading their usage, for a sign-up backend. It
+    requires `control_token`, and must differ from the other tokens.
+    """
+    store: Annotated[PostgresUrl, Field(min_length=1)] | None = None
+    """The database of the consumers, their usage, the revocations and the applied configurations: a `postgresql://` URL
+    for [several gateways](fleet.md), or the path of an SQLite file. The default is `gateway.db` in `$STATE_DIRECTORY`
+    or `var/gateway`, which is created when it is needed.
+    """
     workers: Annotated[int, Field(ge=0, le=1024), Whole, AutoAsZero] = 0
     """Number of worker processes. 0 or `auto` starts one per available CPU, considering CPU affinity and cgroup
     quotas.
@@ -500,12 +517,13 @@ class Gateway(ProcessSettings):
     rate_limits: Annotated[dict[Name, RateLimit], Field(max_length=1000)] = {}
     """Rate and concurrency limits by name. A route selects limits with its `rate_limits` key."""
     plans: Annotated[dict[Name, Plan], Field(max_length=1000)] = {}
-    """The plans that consumers can have, by name. A consumer whose plan is not listed here receives 403."""
+    """The plans that consumers can have, by name. A plan cannot be removed while a consumer has it."""
     redis: Annotated[Redis, short_for("url")] | None = None
-    """The Redis through which gateways share purges, revocations, consumers, and `shared` limits and caches."""
+    """The Redis through which gateways share what may be lost: purges, and `shared` limits and caches."""
     rate_limit_keys: TableKeys = DEFAULT_KEYS
     """Maximum number of keys, such as client addresses or users, that the rate limits of each algorithm can track. A
-    key with its full quota available needs no entry. Changing it requires a restart.
+    key with its full quota available needs no entry. The usage meter has room for four times as many consumers in a
+    month. Changing it requires a restart.
     """
     metric_series: Annotated[int, Field(ge=4096, le=32_768), Whole] = 4096
     """Maximum number of metric series. The default is enough for about 500 routes or 400 targets.
@@ -519,8 +537,8 @@ class Gateway(ProcessSettings):
     """Storage of the response cache. It is used only by routes that set `cache`."""
     tracing: Tracing | None = None
     """Distributed tracing (W3C Trace Context). By default, `traceparent` and `tracestate` are forwarded unchanged."""
-    reload: Reload = Reload()
-    """Live reload and configuration history."""
+    watch_files: bool = True
+    """Watch the config file and htpasswd files, and apply changes. If false, only HUP applies them."""
     hooks: HookSettings = HookSettings()
     """Module directory and concurrency limit for Python hooks."""
     upstreams: Annotated[dict[Name, Upstream], Field(max_length=10_000)] = {}
@@ -533,3 +551,13 @@ class Gateway(ProcessSettings):
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""
         return (*(listener.address for listener in (*self.listen, *self.tls.listen)), self.control)
+
+    def shared_limits(self) -> frozenset[str]:
+        """Return the names of the rate limits that Redis counts."""
+        of_plans = {name for plan in self.plans.values() for name in plan.rate_limits}
+        has_redis = self.redis is not None
+        return frozenset(
+            name
+            for name, limit in self.rate_limits.items()
+            if limit.is_shared(by_default=has_redis and name in of_plans)
+        )

@@ -15,15 +15,13 @@ PENDING_MAX = 4096
 
 
 class Redis(RedisConnection):
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {"wait_for_revocations": "revocations are now kept in the `store`"}
+
     timeout: Annotated[Duration, Field(ge=5, le=10_000)] = 100
     """Time to wait for a reply before Redis is considered unreachable, from 5ms to 10s. This also limits the delay of
     requests.
     """
     RETRY_SECONDS: ClassVar[float] = 1.0  # Between the reconnection attempts of rate limits and the shared cache.
-    wait_for_revocations: bool = True
-    """Refuse credentials after a start until the revocations have been loaded, from Redis or from `auth.revocations`.
-    If false, a gateway that starts during an outage without that file accepts revoked credentials until Redis returns.
-    """
 
 
 def check_redis(redis: Redis | None, *, shares_cache: bool) -> Iterator[Finding]:

@@ -17,6 +17,7 @@ LIVE = frozenset(
         "control_token",
         "control_token_alternate",
         "metrics_token",
+        "consumers_token",
         "control_hosts",
         "console",
         "audit_log",
@@ -34,9 +35,8 @@ LIVE = frozenset(
         "tls.client_certificates",
     }
 )
-# Settings that need a full restart: the sizes of the shared-memory tables, the location of the config history, and the
-# workers' account.
-RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "metric_series", "reload.directory", "user", "group")
+# Settings that need a full restart: the sizes of the shared-memory tables, and the workers' account.
+RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "metric_series", "user", "group")
 
 
 def changes_needing_new_workers(old: Gateway, new: Gateway) -> list[str]:

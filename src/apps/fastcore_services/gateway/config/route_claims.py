@@ -1,9 +1,10 @@
 """The claims that a route names in its rules, templates and rate limits, and their validation."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from fastcore._internal.proxy.limits import LIMITS_MAX
 from fastcore_services.common.config.base import Finding
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.plans import Plan, check_plans
 from fastcore_services.gateway.config.transforms import parse_template
@@ -15,13 +16,13 @@ def plans_of(settings: Gateway, route: Route) -> Iterable[Plan]:
     names = route.auth.providers if route.auth else ()
     for name in names:
         provider = settings.auth.providers.get(name)
-        if provider and provider.has_consumers:
+        if provider and (provider.has_consumers or provider.plan_claim):
             return settings.plans.values()
     return ()
 
 
-def claims_read(settings: Gateway, route: Route) -> set[str]:
-    """Return the claims whose values the route's templates and rate limits use."""
+def claims_read(settings: Gateway, route: Route, *, with_plans: bool = True) -> set[str]:
+    """Return the claims whose values the route's templates and rate limits use, and `with_plans` those of the plans."""
     parts = list(parse_template(route.redirect.to)) if route.redirect else []
     for transforms in (route.request_headers, route.request_query, route.response_headers):
         if transforms:
@@ -29,7 +30,7 @@ def claims_read(settings: Gateway, route: Route) -> set[str]:
                 parts += edit.value
     claims = {part.text for part in parts if part.kind == "claim"}
     limits = set(route.rate_limits)
-    for plan in plans_of(settings, route):
+    for plan in plans_of(settings, route) if with_plans else ():
         limits.update(plan.rate_limits)
     for _, source in _limit_sources(settings, limits):
         kind, _, name = source.partition(":")
@@ -38,12 +39,13 @@ def claims_read(settings: Gateway, route: Route) -> set[str]:
     return claims
 
 
-def check_route_claims(settings: Gateway) -> Iterator[Finding]:
+def check_route_claims(settings: Gateway, warn: Callable[[Path, str], None]) -> Iterator[Finding]:
     """Yield errors for routes that depend on a user or a claim that they cannot have, and for plans."""
     yield from check_plans(settings.plans, settings.rate_limits)
     for name, provider in settings.auth.providers.items():
         if provider.has_consumers and not settings.plans:
             yield ("auth", "providers", name), "consumers require at least one plan, such as `plans: {unlimited: {}}`"
+    _warn_about_shared_subjects(settings, warn)
     for index, route in enumerate(settings.routes):
         at = ("routes", index)
         if route.auth is None:
@@ -57,19 +59,36 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
         plans = plans_of(settings, route)
         if any(len({*route.rate_limits, *plan.rate_limits}) > LIMITS_MAX for plan in plans):
             yield at, f"this route and a plan must have at most {LIMITS_MAX} rate limits together"
-        # With several providers, the claim `plan` could also come from one whose plans are not listed here.
-        if plans and len(route.auth.providers) == 1:
+        providers = settings.auth.providers
+        # With any other provider, the claim `plan` can have values that are not listed here.
+        if all(name in providers and providers[name].has_consumers for name in route.auth.providers):
             for plan in route.auth.claims.get("plan", ()):
                 if plan not in settings.plans:
                     yield (*at, "auth", "claims", "plan"), f"unknown plan {plan!r}"
-        providers = settings.auth.providers
         claims_per_provider = [providers[name].claims for name in route.auth.providers if name in providers]
         # A provider with no list of claims can have any claim.
         if claims_per_provider and all(claims_per_provider):
             known = set().union(*claims_per_provider)
-            needed = {*route.auth.claims, *claims_read(settings, route)}
+            if plans:
+                known.add("plan")
+            needed = {*route.auth.claims, *claims_read(settings, route, with_plans=False)}
             for claim in sorted(needed - known):
                 yield at, f"no provider of this route has the claim {claim!r}; they have {', '.join(sorted(known))}"
+
+
+def _warn_about_shared_subjects(settings: Gateway, warn: Callable[[Path, str], None]) -> None:
+    """Warn if, by default, the users of different issuers who have the same name count as the same consumer."""
+    providers = settings.auth.providers
+    if not any(provider.has_consumers for provider in providers.values()):
+        return
+    linked = [name for name, provider in providers.items() if provider.plan_claim and not provider.api_keys]
+    for name in linked if len(linked) > 1 else ():
+        if "plan_claim" not in providers[name].model_fields_set:
+            warn(
+                ("auth", "providers", name),
+                f"a user of any of {', '.join(linked)} counts as the consumer with the same name; write `plan_claim: "
+                "false` if this provider's users are not consumers, or `plan_claim: plan` if they are",
+            )
 
 
 def _limit_sources(settings: Gateway, names: Iterable[str]) -> list[tuple[str, str]]:

@@ -1,1 +1,1 @@
-"""Consumers: their API keys and plans, stored in SQLite."""
+"""The documents of the consumer API, and the rules by which they change the consumers in the store."""

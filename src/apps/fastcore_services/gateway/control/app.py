@@ -13,18 +13,22 @@ from typing import Any, Protocol
 import falcon
 import msgspec
 
+from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control.app import Plane, create_control_app
 from fastcore_services.common.control.audit import AuditTrail, details
+from fastcore_services.common.control.guard import ScopedToken
 from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.ui import pages
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.auth import AuthViews, Revoker
 from fastcore_services.gateway.control.cache import CacheService, CacheViews
-from fastcore_services.gateway.control.config import Configuration, ConfigViews
-from fastcore_services.gateway.control.consumers import ConsumerService, ConsumerViews
+from fastcore_services.gateway.control.config import ConfigViews
+from fastcore_services.gateway.control.consumers import ConsumerViews, is_for_consumers
 from fastcore_services.gateway.control.explain import explain_endpoint
 from fastcore_services.gateway.control.statistics import StatisticsService, StatisticsViews
+from fastcore_services.gateway.control.usage import UsageViews
+from fastcore_services.gateway.reload.rollouts import Rollouts
 
 
 class Reset(msgspec.Struct, forbid_unknown_fields=True):
@@ -44,7 +48,7 @@ class Drain(msgspec.Struct, forbid_unknown_fields=True):
     on: bool = True
 
 
-class Service(Plane, Revoker, CacheService, ConsumerService, StatisticsService, Protocol):
+class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
     """The control plane's view of the data plane. Methods run on the worker's event loop and must not block it."""
 
     @property
@@ -85,23 +89,24 @@ class Service(Plane, Revoker, CacheService, ConsumerService, StatisticsService, 
         ...
 
 
-def create_app(service: Service, configuration: Configuration) -> "falcon.App[Any, Any]":
+def create_app(service: Service, rollouts: Rollouts) -> "falcon.App[Any, Any]":
     """Create the control plane's WSGI application."""
     return create_control_app(
         "gateway",
-        DrainableService(service, configuration),
-        _Control(service, configuration).endpoints,
+        DrainableService(service, rollouts),
+        _Control(service, rollouts).endpoints,
         outer=[AuditTrail(service.settings.audit_log)],
         degraded=service.degraded,
+        scoped_tokens=[ScopedToken(accepted_values(service.settings, "consumers_token"), is_for_consumers)],
     )
 
 
 class DrainableService:
     """Adapts a `Service` for the common control endpoints, and reports it as not ready after POST /drain."""
 
-    def __init__(self, service: Service, configuration: Configuration):
+    def __init__(self, service: Service, rollouts: Rollouts):
         self._service = service
-        self._configuration = configuration
+        self._reloader = rollouts.reloader
         self.settings = service.settings
         self.started = service.started
         self.exposition = service.exposition
@@ -113,7 +118,7 @@ class DrainableService:
         return status
 
     def not_ready(self) -> list[str]:
-        reasons = ["draining: requested by POST /drain"] if self._configuration.draining else []
+        reasons = ["draining: requested by POST /drain"] if self._reloader.draining else []
         return [*reasons, *self._service.not_ready()]
 
 
@@ -128,9 +133,9 @@ def _supervised_processes() -> list[dict[str, Any]]:
 
 
 class _Control:
-    def __init__(self, service: Service, configuration: Configuration):
+    def __init__(self, service: Service, rollouts: Rollouts):
         self._service = service
-        self._configuration = configuration
+        self._reloader = rollouts.reloader
         self.endpoints = (
             Endpoint("/routes", "List the routes.", self.routes, schema={"type": "array"}),
             Endpoint("/upstreams", "List upstreams and target health.", self.upstreams, schema={"type": "array"}),
@@ -148,11 +153,12 @@ class _Control:
                 body=Reset,
             ),
             *StatisticsViews(service).endpoints,
-            explain_endpoint(lambda: service.settings, configuration.explain),
+            explain_endpoint(lambda: service.settings, rollouts.reloader.explain),
             *AuthViews(service).endpoints,
             *ConsumerViews(service).endpoints,
+            *UsageViews(service).endpoints,
             *CacheViews(service).endpoints,
-            *ConfigViews(configuration).endpoints,
+            *ConfigViews(rollouts).endpoints,
             Endpoint(
                 "/drain",
                 "Start or stop draining. While draining, /readyz fails but requests are still served.",
@@ -203,5 +209,5 @@ class _Control:
     def drain(self, req: falcon.Request, resp: falcon.Response) -> None:
         on = decode_body(req, Drain).on
         details(req)["on"] = on
-        self._configuration.drain(on)
-        resp.media = {"draining": self._configuration.draining}
+        self._reloader.drain(on)
+        resp.media = {"draining": self._reloader.draining}

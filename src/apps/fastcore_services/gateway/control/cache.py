@@ -9,8 +9,8 @@ from msgspec import UNSET, UnsetType
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.inputs import decode_body, one_of
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.gateway.control.sharing import NOT_SHARED, Sharer, share_and_report
 
+NOT_SHARED = "purged on this gateway only; the others follow when Redis is available, unless this one stops before"
 PURGE_USAGE = "the body must have exactly one of url, prefix, tag, all, and optionally soft"
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 
@@ -28,7 +28,7 @@ class Purge(msgspec.Struct, forbid_unknown_fields=True):
     soft: bool = False
 
 
-class CacheService(Sharer, Protocol):
+class CacheService(Protocol):
     """The data plane operations that the cache endpoints need."""
 
     def cache_statistics(self) -> dict[str, Any] | None:
@@ -44,6 +44,10 @@ class CacheService(Sharer, Protocol):
         Raises:
             ValueError: The selector is invalid.
         """
+        ...
+
+    def share_purges(self) -> str | None:
+        """Send the pending purges to Redis. Return "" on success, the reason for a failure, or None without Redis."""
         ...
 
 
@@ -84,4 +88,10 @@ class CacheViews:
         if not has_cache:
             raise falcon.HTTPConflict(description="cannot purge: no route has a cache")
         resp.media = {"purged": kind, "soft": soft}
-        share_and_report(self._service, "purges", req, resp)
+        error = self._service.share_purges()
+        if error is not None:  # Without Redis, there are no other gateways to tell.
+            resp.media["shared"] = not error
+            details(req)["shared"] = not error
+        if error:
+            resp.status = falcon.HTTP_202
+            resp.media["detail"] = f"{NOT_SHARED}: {error}"

@@ -41,5 +41,6 @@ def table_options(settings: Gateway) -> dict[str, Any]:
         "identity_headers": sorted(identity_headers),
         "secret_parameters": [*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
         "https_redirect": https_redirect_of(settings),
+        "quotas": [settings.plans[name].units_per_period() for name in sorted(settings.plans)],
         "ip_filter": settings.ip_filter.table if settings.ip_filter else b"",
     }

@@ -27,12 +27,12 @@ from fastcore_services.common.tracing.tracer import Tracer
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import route_name, router_of
-from fastcore_services.gateway.consumers.store import ConsumerStore
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
 from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.hooks import HookRunner
 from fastcore_services.gateway.data.routing import RouteSource, describe_routes
 from fastcore_services.gateway.data.tls import ListenerTls
+from fastcore_services.gateway.fleet.member import FleetMember
 from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
@@ -64,6 +64,8 @@ class DataPlane:
     """
 
     exclusive = False
+    fleet: FleetMember
+    """The access to the store. It must be set before `start`."""
 
     def __init__(self, settings: Gateway):
         self.settings = settings
@@ -94,6 +96,7 @@ class DataPlane:
         self._reactor = reactor
         self.proxy = create_proxy(reactor, settings)
         self.proxy.use_metrics(self.metrics_registry, PREFIX)
+        self.proxy.use_meter(self.fleet.meter)
         if settings.tracing is not None:
             exporter = "fastcore_services.gateway.telemetry.span_exporter"
             self._tracer = Tracer(settings.tracing, self._region, self.metrics_registry, PREFIX, exporter)
@@ -147,7 +150,6 @@ class DataPlane:
         self._follow_routes()
         self.history.start()
         self._publisher = background.spawn(self._publish_forever)
-        self._quota_saver = background.spawn(self._save_quotas_forever)
         self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
         return data_listeners
 
@@ -174,6 +176,11 @@ class DataPlane:
         if settings.access_log.path != before.access_log.path:
             self._move_log(settings.access_log.path)
 
+    def verify(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
+        """Raise ValueError or RegionError if `settings` do not fit the tables that exist in shared memory."""
+        open_cache(settings, self._region, maybe_yield)
+        self._limits.with_settings(settings)
+
     def drain(self) -> None:
         """Stop accepting connections and running health checks. In-flight requests continue."""
         self.metrics_registry.resign()
@@ -193,8 +200,6 @@ class DataPlane:
             if component is not None:
                 component.stop()
         self.proxy.stop()
-        self._quota_saver.kill(block=False)
-        self._limits.save_quotas(periodic=False)
         if self._tracer is not None:
             self._tracer.stop()
         self._statsd.stop()
@@ -219,29 +224,23 @@ class DataPlane:
         An unhealthy upstream is not such a reason, because routes to other upstreams still work.
         """
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
-        # `self.auth` also exists while a reload is still adding `auth`, and after one has removed it.
-        uses_auth = self.settings.auth.providers or self.settings.auth.revocations
-        if uses_auth and self.auth is not None and self.auth.revocations.problem:
-            reasons.append(self.auth.revocations.problem)
-        store = self.consumers()
-        if store and store.problem:
-            reasons.append(store.problem)
-        return reasons + self._pending_first_checks()
+        return reasons + self.fleet.not_ready() + self._pending_first_checks()
 
     def degraded(self) -> list[str]:
         """Return the problems with which the gateway still serves traffic."""
         features = self._sharing.unavailable() if self._sharing else []
         if self._quotas is not None and self._quotas.queue.unreachable:
             features.append("rate limits")
-        return [f"Redis is unavailable for {feature}" for feature in features]
+        return [*self.fleet.degraded(), *(f"Redis is unavailable for {feature}" for feature in features)]
 
-    def share(self, feature: str) -> str | None:
-        return self._sharing.flush(feature) if self._sharing else None
+    def share_purges(self) -> str | None:
+        return self._sharing.flush_purges() if self._sharing else None
 
     def status(self) -> dict[str, Any]:
         self._publish()
         return {
             "pid": os.getpid(),
+            **self.fleet.status(),
             "workers": [report.status for report in self._workers.read()],
             "connections": self._engine_metrics.gauges["connections"].value,
             "active_requests": self._engine_metrics.gauges["active_requests"].value,
@@ -293,13 +292,6 @@ class DataPlane:
     def auth_providers(self) -> list[dict[str, Any]]:
         return self.auth.status() if self.auth else []
 
-    def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
-        return self.auth.revoke(**selector, seconds=seconds) if self.auth else None
-
-    def consumers(self) -> ConsumerStore | None:
-        is_used = any(provider.has_consumers for provider in self.settings.auth.providers.values())
-        return self.auth.consumers if self.auth and is_used else None
-
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._publish()
         return self.metrics_registry.exposition(accept)
@@ -339,7 +331,7 @@ class DataPlane:
         limits = self._limits.with_settings(settings)
         if limits.shared:
             self._start_quota_client(settings)
-        if settings.auth.providers or settings.auth.revocations or self.auth:
+        if settings.auth.providers or self.auth:
             self._prepare_auth(settings)
         members = self._upstreams.prepare(settings, maybe_yield)
         try:
@@ -394,16 +386,12 @@ class DataPlane:
             )
 
     def _prepare_auth(self, settings: Gateway) -> None:
-        """Start the auth service, or prepare the running one for `settings`. Connect it to Redis if there is one."""
+        """Start the auth service, or prepare the running one for `settings`."""
         if self.auth is not None:
             self.auth.prepare(settings)
         else:
-            self.auth = AuthService(settings, self._region, self.metrics_registry, PREFIX)
+            self.auth = AuthService(settings, self._region, self.fleet.replica, self.metrics_registry, PREFIX)
             self.auth.start(self._reactor, self.proxy)
-            if self._sharing is not None:
-                self._sharing.share_revocations(self.auth)
-        if self._sharing is not None and self.auth.consumers is not None:
-            self._sharing.share_consumers(self.auth.consumers)
 
     def _hook_runner(self, settings: Gateway) -> HookRunner:
         """Return the hook runner, starting it on first use. It runs until the worker exits."""
@@ -424,12 +412,6 @@ class DataPlane:
                 path,
                 error.strerror,
             )
-
-    def _save_quotas_forever(self) -> None:
-        while True:
-            seconds = PUBLISH_SECONDS / 2 if self._limits.has_quotas else PUBLISH_SECONDS
-            background.wait_for_tick(seconds)
-            self._limits.save_quotas(periodic=True)
 
     def _publish_forever(self) -> None:
         """Do the worker's periodic housekeeping and publish its metrics, once per second."""
@@ -454,6 +436,7 @@ class DataPlane:
     def _publish(self) -> None:
         """Copy the proxy engine's statistics to this worker's shared metrics."""
         self._limits.publish()
+        self.fleet.publish()
         self._spool.publish()
         if self._tls is not None:
             self._tls.publish()

@@ -1,7 +1,7 @@
 """Sets up one worker's rate limits in shared memory and reports their state.
 
 The proxy engine enforces the limits. Their counters are in shared memory, so a limit whose settings are unchanged keeps
-its counts across configuration reloads and live upgrades. Quotas also keep them across restarts.
+its counts across configuration reloads and live upgrades.
 """
 
 import logging
@@ -14,18 +14,14 @@ from fastcore.hooks import fold_header_name
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
 from fastcore_services.common.config import masking
-from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_claims import plans_of
 from fastcore_services.gateway.config.route_table import route_limit_key, route_name
-from fastcore_services.gateway.ratelimit.quota_file import QuotaFile
 
 log = logging.getLogger("fastcore.gateway")
 
 FULL_WARNING_SECONDS = 60.0
-# This section of the region exists once the saved usage is in the tables. It holds the time of the next snapshot.
-RESTORED = "limits.restored"
 
 
 def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
@@ -38,8 +34,9 @@ def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
         for name in names:
             routes[name].append(route_name(index, route))
         checkpoint()
+    shared = {name: {"shared": True} for name in settings.shared_limits()}  # This may be so by default.
     return [
-        {"name": name, **masking.dump(limit, exclude_defaults=True), "routes": routes[name]}
+        {"name": name, **masking.dump(limit, exclude_defaults=True), **shared.get(name, {}), "routes": routes[name]}
         for name, limit in settings.rate_limits.items()
     ]
 
@@ -64,7 +61,6 @@ class RouteLimits:
         self._prefix = prefix
         self._seen_full = 0
         self._next_warning: float = previous._next_warning if previous else 0.0
-        self._file: QuotaFile = previous._file if previous else QuotaFile()
         self.engine: Limits | None = None
         if not settings.rate_limits:
             return
@@ -76,25 +72,12 @@ class RouteLimits:
             self.engine = previous.engine
             self._seen_full = previous._seen_full
         if self.engine is None:
-            specs = [limit.limit(name) for name, limit in settings.rate_limits.items()]
+            shared = settings.shared_limits()
+            specs = [limit.limit(name, shared=name in shared) for name, limit in settings.rate_limits.items()]
             plans = [settings.plans[name].rate_limits for name in sorted(settings.plans)]
-            # Only the first worker loads the saved usage. Later ones find it in shared memory.
-            is_restored = RESTORED in region.sections()
-            nothing_to_restore = (None, b"", 0)
-            hash_key, usage, clock_shift = nothing_to_restore if is_restored else in_thread(self._file.load)
             self.engine = Limits(
-                region,
-                specs,
-                plans=plans,
-                hash_key=hash_key,
-                capacity=settings.rate_limit_keys,
-                metrics=metrics,
-                prefix=prefix,
+                region, specs, plans=plans, capacity=settings.rate_limit_keys, metrics=metrics, prefix=prefix
             )
-            if usage:
-                in_thread(self.engine.import_usage, usage, clock_shift)
-            # Creating the section marks the usage as restored. Its 8 bytes hold the time of the next snapshot.
-            region.section(RESTORED, 8).release()
         if self.engine.capacity < settings.rate_limit_keys:
             log.warning(
                 "rate_limit_keys: the table's capacity stays at %d keys until the next restart", self.engine.capacity
@@ -120,25 +103,7 @@ class RouteLimits:
     @property
     def shared(self) -> bool:
         """Whether any limit is shared through Redis."""
-        return self.engine is not None and any(limit.shared for limit in self._settings.rate_limits.values())
-
-    @property
-    def has_quotas(self) -> bool:
-        """Whether `save_quotas` has anything to write."""
-        return self.engine is not None and self.engine.has_quotas
-
-    def save_quotas(self, *, periodic: bool) -> None:
-        """Write the usage to disk if there are quotas. A periodic snapshot is written by the first worker that asks."""
-        if self.engine is None or not self.engine.has_quotas:
-            return
-        # The existence of this section means that the saved usage has been restored. Its content is one double that
-        # all workers share: the monotonic time of the next snapshot.
-        with self._region.section(RESTORED) as section, section.cast("d") as next_snapshot:
-            started = time.monotonic()
-            if started >= next_snapshot[0] or not periodic:
-                next_snapshot[0] = started + 1  # This keeps the other workers from saving at the same time.
-                interval = in_thread(self._file.save, self.engine)
-                next_snapshot[0] = started + interval
+        return bool(self._settings.shared_limits())
 
     def reclaim(self) -> None:
         """Release the concurrency permits held by dead workers."""
@@ -224,7 +189,7 @@ class RouteLimits:
         # The engine puts the provider's name and the byte 3 before each identity value, except for consumers. See
         # identity_value in cext/proxy/limits/rate_limit.c.
         prefixes = [f"{name}\3" for name in names]
-        if not names or any(providers[name].has_consumers for name in names):
+        if not names or self._settings.plans:
             prefixes.append("")
         keys = []
         for prefix in prefixes:

@@ -9,16 +9,18 @@ import hashlib
 import os
 import pickle
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import syncing_reads
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.gateway.auth.revocation_file import RevocationFile
+from fastcore_services.common.config.yaml_source import Document
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.groups import RouteTree
 from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.stored import hash_settings, hash_stored_settings, overlay
+from fastcore_services.gateway.store.records import Version
 
 PROTOCOL = 5
 
@@ -39,6 +41,8 @@ class Compiled:
         general: The pickled settings, without routes.
         routes: The individually pickled routes.
         digest: A hash of the settings that does not depend on the formatting of `text`.
+        hash, stored_hash: The results of `hash_settings` and `hash_stored_settings`.
+        version: The store's version whose settings have replaced those of `text`.
         included, versions: The included files, as in `Loaded`.
         origins: The pickled result of `RouteTree.origins`.
     """
@@ -47,10 +51,16 @@ class Compiled:
     general: bytes
     routes: tuple[bytes, ...]
     digest: str
+    hash: str = ""
+    stored_hash: str = ""
+    version: Version = field(default_factory=Version)
     warnings: tuple[str, ...] = ()
     included: dict[str, bytes] = field(default_factory=dict)
     versions: dict[str, str] = field(default_factory=dict)
     origins: bytes = b""
+
+    def with_version(self, version: Version) -> "Compiled":
+        return replace(self, version=version)
 
     def files(self, file: str) -> dict[str, bytes]:
         """Return the contents of the config file, which is named `file`, and of what it includes."""
@@ -90,24 +100,24 @@ def _unpickle_general(data: bytes) -> Gateway:
 
 
 @syncing_reads()
-def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Compiled:
+def compile_text(text: str, file: str | None, flags: Flags | None = None, stored: Document | None = None) -> Compiled:
     """Validate and serialize the settings in `text`, with `flags` and the environment applied.
 
     Args:
         file: The file name to show in error messages.
+        stored: Its settings replace those of `text`; see `config.stored`.
 
     Raises:
         InvalidSettingsError: The settings are invalid or refer to files that cannot be used.
     """
-    loaded = load_settings(file, text=text, flags=flags)
+    edit = functools.partial(overlay, stored=stored) if stored else None
+    loaded = load_settings(file, text=text, flags=flags, edit=edit)
     if loaded.problems:
         error = InvalidSettingsError.of(loaded.problems)
         error.versions = loaded.versions
         raise error
     assert loaded.settings is not None
     _check_access_log(loaded.settings.access_log.path)
-    if loaded.settings.auth.revocations:
-        _check_revocations(loaded.settings.auth.revocations, loaded.settings.reload.directory)
     general = pickle.dumps(loaded.settings.model_copy(update={"routes": ()}), PROTOCOL)
     routes = tuple(pickle.dumps(route, PROTOCOL) for route in loaded.settings.routes)
     digest = hashlib.sha256(general)
@@ -116,46 +126,17 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
     assert isinstance(loaded.layout, RouteTree)
     origins = pickle.dumps(loaded.layout.origins(), PROTOCOL)
     return Compiled(
-        text, general, routes, digest.hexdigest(), tuple(loaded.warnings), loaded.included, loaded.versions, origins
+        text=text,
+        general=general,
+        routes=routes,
+        digest=digest.hexdigest(),
+        hash=hash_settings(loaded.data),
+        stored_hash=hash_stored_settings(loaded.data),
+        warnings=tuple(loaded.warnings),
+        included=loaded.included,
+        versions=loaded.versions,
+        origins=origins,
     )
-
-
-def _check_revocations(path: str, history: str | None) -> None:
-    """Raise InvalidSettingsError if the revocation file at `path` is unreadable or its directory is missing.
-
-    A missing directory is allowed if the gateway will create it along with `history`, the config history directory.
-    """
-    try:
-        RevocationFile(path).check()
-    except OSError as error:
-        is_missing = isinstance(error, FileNotFoundError)
-        if is_missing and history and Path(history).resolve().is_relative_to(Path(error.filename).resolve()):
-            # Accept the missing directory. It is `reload.directory` or one of its parents, so the gateway will create
-            # it before the workers start.
-            return
-        raise InvalidSettingsError(
-            f"auth.revocations: cannot read {error.filename or path}: {error.strerror}"
-        ) from None
-
-
-def verify_revocations_move(old: Gateway, new: Gateway) -> None:
-    """Check that a reload may change `auth.revocations`, the path of the file that lists revoked credentials.
-
-    Raises InvalidSettingsError if `old` and `new` name different files, or if a newly set path is not writable.
-    """
-    path = new.auth.revocations
-    if path and path != old.auth.revocations:
-        # A reload must not change the path of the revocation file, because the old workers would keep writing to the
-        # old path.
-        if old.auth.revocations and os.path.realpath(old.auth.revocations) != os.path.realpath(path):
-            raise InvalidSettingsError(
-                f"auth.revocations: a reload cannot move the file; stop the gateway, copy {old.auth.revocations} "
-                f"to {path}, and start it again"
-            )
-        try:
-            RevocationFile(path).check_writable()
-        except OSError as error:
-            raise InvalidSettingsError(f"auth.revocations: cannot write {path}: {error.strerror}") from None
 
 
 def _check_access_log(path: str) -> None:

@@ -5,35 +5,30 @@ responses to standard output. It exits when its input closes, so it never outliv
 """
 
 import contextlib
-import dataclasses
 import os
 import pickle
 import sys
 import time
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any
 
 import gevent
 import gevent.event
 import gevent.lock
 from gevent import subprocess
 
-from fastcore_services.common.config.damage import is_empty
-from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, describe_settings
-from fastcore_services.common.config.referenced_files import reading_from, root_only_files
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.referenced_files import root_only_files
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.process.helper_process import (
-    HelperProcess,
-    configure_helper_logging,
-)
-from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.exposure import find_exposures
-from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.common.process.helper_process import HelperProcess, configure_helper_logging
+from fastcore_services.gateway.config.stored import Upload
 from fastcore_services.gateway.explain.request import Request
-from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text, no_yield
-from fastcore_services.gateway.reload.editable import hide_secrets, restore_secrets
-from fastcore_services.gateway.reload.history import History
+from fastcore_services.gateway.reload import operations
+from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled
 from fastcore_services.gateway.reload.idle_priority import StarvedError, idle_priority
+from fastcore_services.gateway.reload.operations import Comparison, Launch
+from fastcore_services.gateway.reload.shared_directory import SharedDirectory
+from fastcore_services.gateway.store.records import Version
 
 TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 30.0
@@ -55,45 +50,47 @@ class Compiler:
         self._idle_timer: Any = None
         self._normal_priority_until = 0.0
 
-    def compile(self, text: str, included: Mapping[str, bytes] | None = None) -> Compiled:
-        """Validate and serialize the settings in `text`. The `included` contents take the place of the files.
+    def compile(self, text: str) -> Compiled:
+        """Validate and serialize the settings in `text`, the gateway's own config file.
 
         Raises:
             InvalidSettingsError: The settings are invalid.
             OSError: The helper process died or timed out.
         """
-        compiled: Compiled = self._call(_compile, text, included)
+        compiled: Compiled = self._call(operations.compile_file, text)
         return compiled
 
+    def overlay(self, own: Compiled, version: Version) -> Compiled:
+        """Compile the settings of `version` together with the gateway's `own` ones. Raises like `compile`."""
+        compiled: Compiled = self._call(operations.compile_version, own, version)
+        return compiled
+
+    def check_upload(self, own: Compiled, upload: Upload) -> tuple[Compiled, str]:
+        """Compile an upload like a version, and also return the document for the store. Raises like `compile`."""
+        checked: tuple[Compiled, str] = self._call(operations.check_upload, own, upload)
+        return checked
+
     def describe(self, compiled: Compiled) -> dict[str, Any]:
-        """Return the value and source of each setting, with secrets masked. Raises the same errors as `compile`."""
-        description: dict[str, Any] = self._call(_describe, compiled)
+        """Return the value and source of each setting, with secrets masked. Raises like `compile`."""
+        description: dict[str, Any] = self._call(operations.describe, compiled)
         return description
 
-    def compare(self, before: Compiled, after: Compiled) -> dict[str, dict[str, Any]]:
-        """Return the settings that differ, with secrets masked. Raises the same errors as `compile`."""
-        changes: dict[str, dict[str, Any]] = self._call(_compare, before, after)
-        return changes
+    def compare(self, before: Compiled, after: Compiled) -> Comparison:
+        """Return how the stored settings differ. Raises OSError if the helper process died or timed out."""
+        comparison: Comparison = self._call(operations.compare, before, after)
+        return comparison
 
-    def find_exposures(self, history: History, before: int, after: int) -> list[str]:
-        """Return the routes that configuration `after` opens to clients without credentials, compared with `before`.
+    def find_exposures(self, directory: SharedDirectory, before: int, after: int) -> list[str]:
+        """Return the routes that the file's configuration `after` opens to clients without credentials.
 
         Raises OSError if the helper process died or timed out.
         """
-        exposures: list[str] = self._call(_find_exposures, history, before, after)
+        exposures: list[str] = self._call(operations.find_new_exposures, directory, before, after)
         return exposures
-
-    def editable(self, compiled: Compiled) -> Any:
-        """Return the data of the config file, with placeholders for secrets. Raises the same errors as `compile`."""
-        return self._call(_editable, compiled)
-
-    def restore_secrets(self, text: str, active: Compiled) -> str:
-        """Undo `editable` in a modified copy of its result. Raises the same errors as `compile`."""
-        return str(self._call(_restore_secrets, text, active))
 
     def explain(self, compiled: Compiled, request: Request) -> dict[str, Any]:
         """Return how `compiled` would handle `request`. Raises OSError if the helper process died or timed out."""
-        explanation: dict[str, Any] = self._call(_explain, compiled, request)
+        explanation: dict[str, Any] = self._call(operations.explain, compiled, request)
         return explanation
 
     def stop(self) -> None:
@@ -111,7 +108,7 @@ class Compiler:
             timeout_error = TimeoutError(f"config validation timed out after {TIMEOUT_SECONDS:g} s")
             try:
                 with gevent.Timeout(TIMEOUT_SECONDS, timeout_error):
-                    response = self._execute((operation, _Launch(self._file, self._flags), *arguments))
+                    response = self._execute((operation, Launch(self._file, self._flags), *arguments))
             except BaseException:
                 # Kill the validation process, because the next call could otherwise read the rest of this call's
                 # response.
@@ -165,65 +162,6 @@ class Compiler:
 def _stop(process: HelperProcess) -> None:
     process.stop()
     process.stdout.close()
-
-
-class _Launch(NamedTuple):
-    file: str | None
-    flags: Flags | None
-
-    def load(self, compiled: Compiled) -> Loaded[Gateway]:
-        # If the gateway started without a config file, the text is empty, which means the default settings.
-        text = "{}" if is_empty(compiled.text) else compiled.text
-        with reading_from(compiled.included):
-            loaded = load_settings(self.file, text=text, flags=self.flags)
-        if loaded.settings is None:
-            raise InvalidSettingsError.of(loaded.problems)
-        return loaded
-
-
-def _compile(launch: _Launch, text: str, included: Mapping[str, bytes] | None) -> Compiled:
-    with reading_from(included):
-        return compile_text(text, *launch)
-
-
-def _describe(launch: _Launch, compiled: Compiled) -> dict[str, Any]:
-    return describe_settings(launch.load(compiled))
-
-
-def _compare(launch: _Launch, before: Compiled, after: Compiled) -> dict[str, dict[str, Any]]:
-    """Return {"from": old value, "to": new value} for each setting that differs. An absent one is None."""
-    old = _describe(launch, before)
-    new = _describe(launch, after)
-    absent: dict[str, Any] = {"value": None}
-    changes = {
-        path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]} for path in {**old, **new}
-    }
-    return {path: change for path, change in changes.items() if change["from"] != change["to"]}
-
-
-def _find_exposures(launch: _Launch, history: History, before: int, after: int) -> list[str]:
-    try:
-        old, routes = history.load(before).settings({}, no_yield)
-        new, _ = history.load(after).settings(routes, no_yield)
-    except KeyError:  # The history no longer has the configuration, or another version of fastcore wrote it.
-        return []
-    return find_exposures(old, new)
-
-
-def _editable(launch: _Launch, compiled: Compiled) -> Any:
-    return hide_secrets(launch.load(compiled), compiled.text, compiled.digest)
-
-
-def _restore_secrets(launch: _Launch, text: str, active: Compiled) -> str:
-    return restore_secrets(text, active.text, active.digest)
-
-
-def _explain(launch: _Launch, compiled: Compiled, request: Request) -> dict[str, Any]:
-    # Imported lazily, because validation does not need the proxy engine.
-    from fastcore_services.gateway.explain.report import explain_active
-
-    origins = pickle.loads(compiled.origins)  # noqa: S301
-    return dataclasses.asdict(explain_active(compiled.settings({}, no_yield)[0], request, origins))
 
 
 def main() -> None:

@@ -1,6 +1,6 @@
 """Logs a warning when a new configuration makes more routes reachable without credentials.
 
-Every kind of reload ends with an entry in the history, so the audit compares consecutive entries. One worker does
+Every kind of reload ends with an entry in the shared directory, so the audit compares consecutive entries. One worker does
 that for all, and records its progress only after it has logged the result, because a reload may stop it at any time.
 """
 
@@ -11,7 +11,7 @@ import gevent.event
 
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.reload.compiler import Compiler
-from fastcore_services.gateway.reload.history import History
+from fastcore_services.gateway.reload.shared_directory import SharedDirectory
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -21,10 +21,10 @@ RETRY_SECONDS = 10.0
 
 
 class ExposureAudit:
-    """Audits the entries of `history`. `run` is the body of a greenlet."""
+    """Audits the entries of `directory`. `run` is the body of a greenlet."""
 
-    def __init__(self, history: History, compiler: Compiler):
-        self._history = history
+    def __init__(self, directory: SharedDirectory, compiler: Compiler):
+        self._directory = directory
         self._compiler = compiler
         self._wanted = gevent.event.Event()
 
@@ -49,23 +49,27 @@ class ExposureAudit:
         """Audit the pending entries. Return False if another worker is doing so."""
         if not in_thread(self._pending):
             return True
-        lock = in_thread(self._history.lock_audit)
+        lock = in_thread(self._directory.lock_audit)
         if lock is None:
             return False
         with lock:
             for number in in_thread(self._pending):
-                exposed_routes = self._compiler.find_exposures(self._history, number - 1, number)
-                _report(number, exposed_routes)
-                in_thread(self._history.record_audited, number)
+                version = self._directory.version()
+                # The routes of the config file have no effect while the store has some.
+                if version is None or version.document is None:
+                    exposed_routes = self._compiler.find_exposures(self._directory, number - 1, number)
+                    report_exposures(f"configuration {number}", exposed_routes)
+                in_thread(self._directory.record_audited, number)
         return True
 
     def _pending(self) -> list[int]:
-        audited = self._history.last_audited()
-        return [entry.number for entry in self._history.entries() if entry.number > audited]
+        audited = self._directory.last_audited()
+        return [entry.number for entry in self._directory.entries() if entry.number > audited]
 
 
-def _report(number: int, routes: list[str]) -> None:
+def report_exposures(change: str, routes: list[str]) -> None:
+    """Log the routes that `change` has opened, if there are any."""
     if routes:
         more = f"; and {len(routes) - SHOWN_MAX} more" if len(routes) > SHOWN_MAX else ""
         shown = "; ".join(routes[:SHOWN_MAX])
-        log.warning("settings: configuration %d makes more reachable without credentials: %s%s", number, shown, more)
+        log.warning("settings: %s makes more reachable without credentials: %s%s", change, shown, more)

@@ -14,7 +14,7 @@ log = logging.getLogger("fastcore.gateway")
 
 def find_changed_files(settings: Gateway) -> dict[str, str]:
     """Return the htpasswd files that must be read again, by provider name."""
-    if not settings.reload.watch:
+    if not settings.watch_files:
         return {}
     changed = {}
     for name, provider in settings.auth.providers.items():

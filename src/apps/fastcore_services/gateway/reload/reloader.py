@@ -1,24 +1,27 @@
-"""Applies configuration changes in one worker. They come from the config file, the control plane or the history.
+"""Applies configuration changes in one worker. They come from the config file or from the store.
 
-The worker that receives a change validates it in a helper process (`compiler`), applies it to itself, and only then
-adds it to the history, from which the other workers take it. For a change that needs new workers it sends HUP to the
-master, which reads the config file and either adds the entry or records why it refused.
+A worker serves its gateway's config file, overlaid with the store's version if there is one. Both reach it through the
+shared directory. One worker validates an edit of the file in a helper process (`compiler`), applies it to itself, and
+only then passes it to the others. For an edit that needs new workers it sends HUP to the master instead. A version
+arrives from `fleet.change_follower`, and the first worker to see it compiles it for all.
 """
 
 import contextlib
 import errno
 import gc
+import hashlib
 import logging
 import os
 import signal
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 import gevent
 import gevent.lock
 from gevent.socket import wait_read
+from msgspec.structs import replace
 
 from fastcore._internal.filewatch import DirectoryWatch
 from fastcore.metrics import Metrics
@@ -33,28 +36,26 @@ from fastcore_services.common.process.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.file_watch import WriterCheck
 from fastcore_services.common.runtime.threads import in_thread
-from fastcore_services.gateway.config.model import Route
+from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.explain.request import Request
-from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
+from fastcore_services.gateway.fleet.reports import find_lockout, report_of
+from fastcore_services.gateway.reload.compiled import Compiled, no_yield
 from fastcore_services.gateway.reload.compiler import Compiler
-from fastcore_services.gateway.reload.editable import PLACEHOLDER
 from fastcore_services.gateway.reload.exposure_audit import ExposureAudit
-from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError, TokenRequiredError
 from fastcore_services.gateway.reload.htpasswd import find_changed_files, refresh_users
-from fastcore_services.gateway.reload.saving import contents_to_save, read_if_exists, write_changed
+from fastcore_services.gateway.reload.shared_directory import Entry
 from fastcore_services.gateway.reload.source import ConfigSource
+from fastcore_services.gateway.store.instances import Report
+from fastcore_services.gateway.store.records import Version
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
 
-# How long an admin request that changes the configuration waits for all workers to apply the change.
-PROPAGATION_SECONDS = 5.0
-# How long an admin request that changes the configuration waits for the master process to accept or refuse the reload.
-RELOAD_SECONDS = 60.0
 POLL_SECONDS = 5.0  # Polling interval for file systems without change notifications, such as NFS.
 RETRY_SECONDS = 1.0
+VERSION_RETRY_SECONDS = 10.0  # A version that cannot be applied may only lack a file that appears later.
 HTPASSWD_POLL_SECONDS = 1.0
 INCLUDE_POLL_SECONDS = 0.5
 WRITER_POLL_SECONDS = 0.1
@@ -63,12 +64,12 @@ CONTROL_SETTINGS = (
     "control_token",
     "control_token_alternate",
     "metrics_token",
+    "consumers_token",
     "control_hosts",
     "console",
     "audit_log",
 )
 TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-WORKER_POLL_SECONDS = 0.005
 # A reload yields to the event loop after this much work, so that requests are still served. A proxied request waits for
 # at least two slices, so they must be much shorter than its normal latency of about 0.2 ms.
 TIME_SLICE_SECONDS = 0.00002
@@ -80,6 +81,11 @@ class Reloader:
 
     Args:
         on_control_change: Called after a change to the control plane's settings has been applied.
+
+    Attributes:
+        own: The configuration from the gateway's own file.
+        active: What this worker serves: `own` with the store's version. It is None until a version is known and has
+            been applied, and the worker answers all requests with 503 meanwhile.
     """
 
     def __init__(
@@ -87,40 +93,65 @@ class Reloader:
     ):
         self._config_source = config_source
         self._plane = plane
-        self._metrics = metrics
         self._on_control_change = on_control_change
-        self._history = config_source.history
-        self._compiler = Compiler(config_source.file, config_source.flags)
-        self._audit = ExposureAudit(self._history, self._compiler)
-        self.number = config_source.entry.number
-        self._last_attempted = self.number  # The newest configuration that this worker has applied or failed to apply.
+        self._directory = config_source.directory
+        self.compiler = Compiler(config_source.file, config_source.flags)
+        self._audit = ExposureAudit(self._directory, self.compiler)
+        self.own = config_source.compiled
+        self.active: Compiled | None = None
+        self._own_number = config_source.entry.number
+        self._last_attempted = self._own_number  # The newest entry that this worker has applied or failed to apply.
+        self._failed_version: Version | None = None
+        self._failure = ""
+        self._retry_at = 0.0
         self._route_cache: dict[bytes, Route] = config_source.route_cache
-        self._loaded: tuple[Entry, Compiled] | None = None
         self._greenlets: list[Any] = []
         self._writers = WriterCheck()
         self._applying = gevent.lock.RLock()
         self._is_following = False
         self._changes = metrics.counter(f"{PREFIX}_config_changes", "Configuration changes applied by workers")
         self._failures = metrics.counter(f"{PREFIX}_config_failures", "Configurations that a worker failed to apply")
-        self._rejected = metrics.counter(f"{PREFIX}_config_rejected", "Configurations rejected as invalid")
-        self._number = metrics.gauge(f"{PREFIX}_config_number", "Number of the leader worker's active configuration")
+        self.rejected = metrics.counter(f"{PREFIX}_config_rejected", "Configurations rejected as invalid")
+
+    # --- Lifecycle ---
+
+    def initial_settings(self, *, can_refuse: bool) -> Gateway:
+        """Return the settings with which the worker starts.
+
+        With `can_refuse`, the worker is part of a reload. This then raises InvalidSettingsError if the new config file
+        does not go with the store's version or consumers.
+        """
+        version = self._directory.version()
+        if version is None:
+            return _closed(self._config_source.settings)
+        try:
+            compiled = self.overlay(self.own, version)
+        except (InvalidSettingsError, OSError) as error:
+            if can_refuse:
+                raise InvalidSettingsError(str(error)) from None
+            self._record_failure(version, error)
+            return _closed(self._config_source.settings)
+        for running in self._directory.reports().values() if can_refuse else ():
+            if running.version == version.number:
+                self._verify_no_lockout(running, compiled)
+        self.active = compiled
+        settings, self._route_cache = compiled.settings(self._route_cache, no_yield)
+        return settings
 
     def start(self) -> None:
-        """Start watching for configurations that other workers activate, and for file edits if `reload.watch` is
-        set.
-        """
-        watch = DirectoryWatch(self._history.directory)
-        self._history.record_running(self.number)
+        """Start watching the shared directory, and the config file if `watch_files` is set."""
+        watch = DirectoryWatch(self._directory.path)
         _freeze_gc()
         self._is_following = True
+        self._report()
         self._greenlets = [
-            background.spawn(self._watch_history, watch),
+            background.spawn(self._watch_directory, watch),
             background.spawn(self._watch_htpasswd),
             background.spawn(self._audit.run),
         ]
         source = self._config_source
         # If the workers have dropped root, the master watches the file instead.
-        if source.file is not None and self._plane.settings.reload.watch and not source.drops_root:
+        if source.file is not None and self._plane.settings.watch_files and not source.drops_root:
             self._greenlets.append(background.spawn(self._watch_file, Path(source.file)))
 
     def stop_following(self) -> None:
@@ -131,179 +162,72 @@ class Reloader:
         self._is_following = False
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
-        self._history.record_stopped()
+        self._directory.record_stopped()
 
     def stop(self) -> None:
         self.stop_following()
-        self._compiler.stop()
+        self.compiler.stop()
 
     # --- Control plane ---
 
-    def put(self, text: str, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
-        """Validate the settings in `text` and apply them in all workers. After an error, nothing has changed.
-
-        Args:
-            by: The client's address, for the history.
-            save: Also write `text` to the config file.
-            expect: Apply the change only if this configuration number is active.
-
-        Raises:
-            InvalidSettingsError: The settings are invalid.
-            ConfigConflictError: The active configuration is not `expect`.
-            NeedsReloadError: The change needs new workers, which cannot be started.
-            OSError: A write or the validation process failed.
-        """
-        # PLACEHOLDER stands for a masked secret. Without a token, skip restoring them, because `_change` refuses the
-        # request.
-        if PLACEHOLDER in text and self._plane.settings.control_token is not None:
-            text = self._compiler.restore_secrets(text, self._active())
-        return self._change(text, included={}, source="put", by=by, save=save, expect=expect)
-
-    def roll_back(self, number: int, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
-        """Apply the earlier configuration `number` in all workers. Raises KeyError if it is not in the history.
-
-        Args:
-            by: The address of the requesting client, which is recorded in the history.
-            save: Also write the restored configuration to the config file and to the files that it includes.
-            expect: Apply the change only if this configuration number is active.
-        """
-        compiled = in_thread(self._history.load, number)
-        # An empty text means that the gateway started without a config file, so restore the default settings.
-        text = "{}\n" if is_empty(compiled.text) else compiled.text
-        return self._change(text, compiled.included, f"rollback to {number}", by, save, expect)
-
-    def entries(self) -> list[Entry]:
-        return in_thread(self._history.entries)
-
-    def running(self) -> dict[int, int]:
-        return in_thread(self._history.running)
+    @property
+    def file(self) -> str | None:
+        return self._config_source.file
 
     @property
     def draining(self) -> bool:
-        return self._history.draining
+        return self._directory.draining
 
     def drain(self, on: bool) -> None:
-        in_thread(self._history.drain, on)
-
-    def describe(self, number: int | None = None) -> dict[str, Any]:
-        """Return the value and source of each setting, with secrets masked.
-
-        `number` defaults to this worker's configuration. Raises KeyError if it is not in the history.
-        """
-        if number is None:
-            number = self.number
-        compiled = in_thread(self._history.load, number)
-        return self._compiler.describe(compiled)
-
-    def editable(self, number: int) -> Any:
-        """Return the config file of configuration `number` in the form that `put` accepts. Raises KeyError."""
-        return self._compiler.editable(in_thread(self._history.load, number))
-
-    def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
-        """Return the settings that differ between the configurations numbered `before` and `after`.
-
-        The result is {setting path: {"from": old value, "to": new value}}. An absent setting has the value None.
-
-        Raises KeyError if either configuration is not in the history.
-        """
-        return self._compiler.compare(*(in_thread(self._history.load, number) for number in (before, after)))
+        in_thread(self._directory.drain, on)
 
     def explain(self, request: Request) -> dict[str, Any]:
         """Return how the active configuration would handle `request`. Raises OSError if the helper process fails."""
-        return self._compiler.explain(self._active(), request)
+        return self.compiler.explain(self.active or self.own, request)
 
-    # --- Making changes ---
-
-    def _change(
-        self, text: str, included: dict[str, bytes], source: str, by: str, save: bool, expect: int | None
-    ) -> dict[str, Any]:
-        """Validate and activate the configuration `text`, and return the reply of the control plane.
-
-        With `save`, also write it to the config files. `expect` is the number of the configuration that it replaces.
-        """
-        # A configuration can read files and load code, so not every local user may change it.
-        if self._plane.settings.control_token is None:
-            raise TokenRequiredError(
-                "changing the configuration through the API requires a token; set control_token in the config file or "
-                "FASTCORE_GATEWAY_CONTROL_TOKEN, or edit the config file instead"
-            )
-        started = time.monotonic()
-        file = None
-        if save and self._config_source.file is not None:
-            file = Path(self._config_source.file).resolve()
-        if file is not None and self._config_source.drops_root:
-            raise NeedsReloadError("with `user`, workers cannot write the config file; edit it, or send save=false")
+    def verify(self, compiled: Compiled) -> None:
+        """Raise InvalidSettingsError if this worker could not apply `compiled`, although it is valid."""
+        maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
+        settings, _ = compiled.settings(self._route_cache, maybe_yield)
         try:
-            # Reject an empty config. It usually comes from a failed deployment script, and applying it would remove
-            # every route.
-            if is_empty(text):
-                raise InvalidSettingsError("the settings must not be empty; send {} to use the defaults")
-            compiled = self._compiler.compile(text, included)
-            with in_thread(self._history.lock_changes):
-                current = self._history.current()
-                if expect is not None and current and expect != current.number:
-                    raise ConfigConflictError(
-                        f"the change is based on configuration {expect}, but configuration {current.number} is "
-                        "active; fetch the active one with GET /config and retry"
+            self._plane.verify(settings, maybe_yield)
+        except (ValueError, RegionError) as error:
+            raise InvalidSettingsError(str(error)) from None
+
+    def overlay(self, own: Compiled, version: Version) -> Compiled:
+        """Return `own` with the settings of `version`. Raises InvalidSettingsError or OSError."""
+        if version.document is None:
+            return own.with_version(version)
+        inputs = (self._config_source.launch_id, own.digest, version.number, version.document)
+        key = hashlib.sha256(repr(inputs).encode()).hexdigest()
+        with in_thread(self._directory.lock, "overlay"):
+            compiled = in_thread(self._directory.load_overlay, key)
+            if compiled is None:
+                compiled = self.compiler.overlay(own, version)
+                in_thread(self._directory.save_overlay, key, compiled)
+                if own.stored_hash and own.stored_hash != compiled.stored_hash:
+                    log.warning(
+                        "settings: the routes, upstreams and access rules in %s are not used, because the store has "
+                        "version %d; `fastcore gateway apply` stores them, and `fastcore gateway rollback 0` returns "
+                        "to the config files",
+                        self._config_source.file or "the environment",
+                        version.number,
                     )
-                restart_keys = self._verify_change(compiled, has_file=file is not None)
-                contents = in_thread(contents_to_save, file, text, included) if file else {}
-                with self._saved(contents):
-                    if restart_keys:
-                        entry = self._reload_master(compiled, restart_keys)
-                    else:
-                        entry = self._apply(compiled, source, by)
-        except InvalidSettingsError:
-            self._rejected.inc()
-            raise
-        details: dict[str, Any] = {"saved": file is not None}
-        if restart_keys:
-            details["worker_restart_keys"] = restart_keys
-        if entry is None:  # The master has not finished the reload in time, so the outcome is unknown.
-            return {"active": False, **details}
-        committed = time.monotonic()
-        running = self._await_workers(entry.number)
-        return {
-            "active": all(number >= entry.number for number in running.values()),
-            "number": entry.number,
-            **details,
-            "workers": {str(pid): number for pid, number in running.items()},
-            "validation_ms": round((committed - started) * 1000, 1),
-            "propagation_ms": round((time.monotonic() - committed) * 1000, 1),
-        }
+        return compiled
 
-    def _active(self) -> Compiled:
-        """Return the newest configuration in the shared history, which this worker may not have applied yet."""
-        try:
-            return self._load(self._history.current() or self._config_source.entry)
-        except KeyError:  # The history entry is unreadable, for example because another fastcore version wrote it.
-            return self._config_source.compiled
+    # --- Edits of the config file ---
 
-    def _load(self, entry: Entry) -> Compiled:
-        """Return a configuration from the history, or raise KeyError. The last is kept, as unpickling holds the GIL."""
-        if self._loaded is None or self._loaded[0] != entry:
-            self._loaded = entry, in_thread(self._history.load, entry.number)
-        return self._loaded[1]
+    def _verify_change(self, compiled: Compiled) -> list[str]:
+        """Check that the config file `compiled` can be applied, and return the changed settings that need new workers.
 
-    def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
-        """Check that the configuration `compiled` can be applied, and return the changed settings that need new
-        workers.
-
-        Raises InvalidSettingsError or NeedsReloadError if it cannot. The master process repeats these checks, but
-        failing here avoids a refused reload, which can block the master for a long time when run by the `gunicorn`
-        command.
+        Raises InvalidSettingsError if it cannot. The master process repeats these checks, but failing here avoids a
+        refused reload, which can block the master for a long time when run by the `gunicorn` command.
         """
-        old = self._active().general_settings()
+        old = self.own.general_settings()
         new = compiled.general_settings()
         restart_keys = changes_needing_new_workers(old, new)
         if restart_keys:
             verify_unchanged(values_of(old, RESTART_ONLY), values_of(new, RESTART_ONLY))
-            in_thread(verify_revocations_move, old, new)
-            if not has_file:
-                raise NeedsReloadError(
-                    f"changing {', '.join(restart_keys)} needs new workers, but the change would not be saved to a "
-                    "file for them to read; run the gateway with a config file, and omit save=false from the request"
-                )
             _verify_master_can_be_signalled(restart_keys)
             try:
                 listeners.probe_added(new.addresses(), old.addresses())
@@ -311,98 +235,51 @@ class Reloader:
                 raise InvalidSettingsError(str(error)) from None
         return restart_keys
 
-    @contextlib.contextmanager
-    def _saved(self, contents: dict[Path, bytes | None]) -> Iterator[None]:
-        """Write `contents` to the config files, and restore the previous ones if the block fails."""
-        previous = {file: in_thread(read_if_exists, file) for file in contents}
-        try:
-            in_thread(write_changed, contents)
-            yield
-        except Exception:
-            if any(in_thread(read_if_exists, file) != data for file, data in previous.items()):
-                try:
-                    in_thread(write_changed, previous)
-                finally:
-                    # Restoring the files must not look like an edit, which would cause another reload.
-                    in_thread(self._record_current_versions, self._history.last_versions())
-            raise
+    def _verify_no_lockout(self, old: Report, new: Compiled) -> None:
+        consumers_by_plan = self._plane.fleet.replica.consumers_by_plan()
+        if reason := find_lockout(old, report_of(new.general_settings()), consumers_by_plan):
+            raise InvalidSettingsError(reason)
 
     def _record_current_versions(self, listings: Iterable[str]) -> None:
         if (file := self._config_source.file) is not None:
-            self._history.record_versions({each: file_version(each) for each in (file, *listings)})
+            self._directory.record_versions({each: file_version(each) for each in (file, *listings)})
 
-    def _apply(self, compiled: Compiled, source: str, by: str) -> Entry:
-        """Apply a change in this worker, and then publish it to the others. The caller holds the history's change lock.
+    def _apply(self, compiled: Compiled) -> None:
+        """Apply an edit in this worker, and then pass it to the others. The caller holds the directory's change lock.
 
         Raises:
-            InvalidSettingsError, OSError: The change cannot be applied or recorded. The old settings stay.
+            InvalidSettingsError, OSError: The edit cannot be applied or passed on. The old settings stay.
         """
         with self._applying:
-            previous = self._active()
+            self._follow_file()  # Otherwise an edit that undoes one that this worker has yet to see would be missed.
+            previous = self.own
+            is_changed = previous.digest != compiled.digest
             is_applied = False
-            if self._is_following and previous.digest != compiled.digest:
-                try:
-                    is_applied = self._switch_to(compiled)
-                except (ValueError, RegionError) as error:
-                    raise InvalidSettingsError(str(error)) from None
+            if self._is_following and is_changed:
+                if self.active is not None:
+                    overlaid = self.overlay(compiled, self.active.version)
+                    self._verify_no_lockout(report_of(self._plane.settings), overlaid)
+                is_applied = self._switch_own(compiled)
             try:
                 # Record the files' versions, so that the watcher does not take this change for another edit.
                 in_thread(self._record_current_versions, compiled.versions)
-                entry = in_thread(self._history.activate, compiled, source=source, by=by)
+                entry = in_thread(self._directory.activate, compiled, source="file")
             except OSError:
                 if is_applied:
-                    self._switch_to(previous)
+                    self._switch_own(previous)
                 raise
             # Keep a copy of the accepted files for a restart after a crash. A root master does that itself.
             if self._config_source.file is not None and not self._config_source.drops_root:
                 in_thread(accepted_files.save, compiled.files(self._config_source.file))
             if is_applied:
-                self._loaded = entry, compiled
-                self._record_applied(entry)
-        if previous.digest != compiled.digest:
+                self._record_entry(entry)
+        if is_changed:
             for warning in compiled.warnings:
                 log.warning("%s", warning)
-        return entry
 
     def _start_workers(self, restart_keys: list[str]) -> None:
         log.info("settings: starting new workers to apply %s", ", ".join(restart_keys))
         os.kill(os.getppid(), signal.SIGHUP)
-
-    def _reload_master(self, compiled: Compiled, restart_keys: list[str]) -> Entry | None:
-        """Send SIGHUP to the master process, so that it reloads the config file and starts new workers.
-
-        Returns the new config history entry, or None if the master has not finished within RELOAD_SECONDS.
-
-        Raises:
-            InvalidSettingsError: The master refused the reload.
-        """
-        last_seen_entry = self._history.current()
-        self._history.take_refusal()  # Discard the refusal of an earlier reload.
-        self._start_workers(restart_keys)
-        deadline = time.monotonic() + RELOAD_SECONDS
-        while time.monotonic() < deadline:
-            gevent.sleep(WORKER_POLL_SECONDS)
-            if (reason := self._history.take_refusal()) is not None:
-                raise InvalidSettingsError(reason)
-            if (entry := self._history.current()) != last_seen_entry:
-                last_seen_entry = entry
-                # A new configuration became active. Check that it is the one requested here, because the master may
-                # have been finishing an earlier reload.
-                if self._active().text == compiled.text:
-                    return entry
-        return None
-
-    def _await_workers(self, number: int) -> dict[int, int]:
-        """Wait up to PROPAGATION_SECONDS for all workers to apply configuration `number`.
-
-        Returns the number of each worker's active configuration, by process ID.
-        """
-        deadline = time.monotonic() + PROPAGATION_SECONDS
-        while True:
-            running = self._history.running()
-            if all(applied >= number for applied in running.values()) or time.monotonic() > deadline:
-                return running
-            gevent.sleep(WORKER_POLL_SECONDS)
 
     # --- Watching files ---
 
@@ -436,7 +313,7 @@ class Reloader:
                 while in_thread(self._is_edited) and self._handles_edits() and not self._check_file():
                     gevent.sleep(WRITER_POLL_SECONDS)
                 # Included files may be in other directories, which are not watched, so poll more often.
-                if len(self._history.last_versions()) > 1:
+                if len(self._directory.last_versions()) > 1:
                     seconds = INCLUDE_POLL_SECONDS
             except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
                 log.error("cannot watch the config file: %s", error)
@@ -449,28 +326,28 @@ class Reloader:
                     wait_read(watch.fileno(), timeout=seconds - time.time() % seconds)
 
     def _is_edited(self) -> bool:
-        versions = self._history.last_versions()
+        versions = self._directory.last_versions()
         return not versions or _differ(versions)
 
     def _handles_edits(self) -> bool:
         """Return whether this worker applies edits of the config file. The metrics leader may be draining."""
-        return min(self.running(), default=os.getpid()) == os.getpid()
+        return min(self._directory.reports(), default=os.getpid()) == os.getpid()
 
     def _check_file(self) -> bool:
         """Reload the config file if it or an included file has changed. Return False if one is still being written.
 
-        The files' last versions are stored in the history, so that another worker can take over watching them.
+        The files' last versions are stored in the shared directory, so that another worker can take over watching them.
         """
         file = self._config_source.file
         assert file is not None
-        with in_thread(self._history.lock_changes):
-            versions = {each: file_version(each) for each in (file, *self._history.last_versions())}
+        with in_thread(self._directory.lock_changes):
+            versions = {each: file_version(each) for each in (file, *self._directory.last_versions())}
             # The version of a missing file is empty.
-            if versions[file] and versions != self._history.last_versions():
+            if versions[file] and versions != self._directory.last_versions():
                 if self._writers.must_wait(versions):
                     return False
                 self._reload_file(file, versions)
-                in_thread(self._history.record_versions, versions)
+                in_thread(self._directory.record_versions, versions)
         return True
 
     def _reload_file(self, file: str, versions: dict[str, str]) -> None:
@@ -483,82 +360,79 @@ class Reloader:
                 log.error(REFUSAL_MESSAGE, f"{file}: {EMPTY_CONFIG}")
                 return
             in_thread(sync_files, [file])
-            compiled = self._compiler.compile(text)
+            compiled = self.compiler.compile(text)
             # Add the newly included files to `versions`. A known one with another version has been edited meanwhile.
             is_stale = any(versions.setdefault(key, version) != version for key, version in compiled.versions.items())
             # Forget the files that are no longer included.
             for key in versions.keys() - {file, *compiled.versions}:
                 del versions[key]
             # Skip these versions if a write has begun, or if the master has just loaded them after a SIGHUP.
-            if is_stale or self._history.last_versions() == versions:
+            if is_stale or self._directory.last_versions() == versions:
                 return
-            if restart_keys := self._verify_change(compiled, has_file=True):
+            if restart_keys := self._verify_change(compiled):
                 self._start_workers(restart_keys)
             else:
-                self._apply(compiled, source="file", by="")
-        except (InvalidSettingsError, FileError, NeedsReloadError) as error:
+                self._apply(compiled)
+        except (InvalidSettingsError, FileError) as error:
             # An InvalidSettingsError lists the files that were read. Watch them, so that a correction causes a reload.
             file_versions = getattr(error, "versions", {})
             for key, version in file_versions.items():
                 versions.setdefault(key, version)
-            self._rejected.inc()
+            self.rejected.inc()
             log.error(REFUSAL_MESSAGE, error)
         except OSError as error:
             log.error("cannot load the new settings: %s; keeping the active configuration", error)
 
-    # --- Applying changes from the history ---
+    # --- Following the shared directory ---
 
-    def _watch_history(self, watch: DirectoryWatch) -> None:
-        """Apply each configuration that another process adds to the history, until its directory is deleted."""
+    def _watch_directory(self, watch: DirectoryWatch) -> None:
+        """Apply each configuration and version that another process puts in force, until the directory is deleted."""
         while True:
             try:
                 with self._applying:
-                    if self._catch_up():
+                    if self._follow_file() or self._follow_store():
                         continue
                 # A root master validates edits of the config file itself. It has no metrics, so it leaves a refusal
                 # for a worker to count. It leaves an accepted edit, a proposal, for a worker to apply.
                 if self._config_source.drops_root:
-                    if self._history.take_refusal():
-                        self._rejected.inc()
-                    if self._history.has_proposal() and self._handles_edits():
+                    if self._directory.take_refusal():
+                        self.rejected.inc()
+                    if self._directory.has_proposal() and self._handles_edits():
                         self._apply_proposal()
             except OSError as error:
                 log.error("cannot reload the settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
                 continue
-            # Gauges are summed over the workers, so only the leader reports the `config_number` metric.
-            self._number.set(self.number if self._metrics.is_leader() else 0)
-            # Wait for a new configuration, but wake up periodically, because this worker may have become the leader.
+            # Wait for a new configuration, but wake up periodically to retry a version.
             with contextlib.suppress(TimeoutError):
                 wait_read(watch.fileno(), timeout=POLL_SECONDS - time.time() % POLL_SECONDS)
-            # Stop watching if the config history directory has been deleted, which happens during shutdown.
+            # Stop watching if the directory has been deleted, which happens during shutdown.
             if watch.read() is None:
                 return
 
     def _apply_proposal(self) -> None:
         """Apply or refuse the edit that a root master has passed on, and then remove it."""
-        with in_thread(self._history.lock_changes):
-            if not self._history.has_proposal():  # It was handled or withdrawn during the wait for the lock.
+        with in_thread(self._directory.lock_changes):
+            if not self._directory.has_proposal():  # It was handled or withdrawn during the wait for the lock.
                 return
             try:
-                self._apply(in_thread(self._history.load_proposal), source="file", by="")
+                self._apply(in_thread(self._directory.load_proposal))
             except InvalidSettingsError as error:
-                self._rejected.inc()
+                self.rejected.inc()
                 log.error(REFUSAL_MESSAGE, error)
-            self._history.remove_proposal()
+            self._directory.remove_proposal()
 
-    def _catch_up(self) -> bool:
-        """Try to apply the newest configuration in the shared history. Return False if this worker has already tried
-        it.
+    def _follow_file(self) -> bool:
+        """Try to apply the newest configuration from the config file. Return False if this worker has tried it before.
 
         A lack of memory or file descriptors raises OSError, so that the caller can retry. Other failures are logged.
         """
-        entry = self._history.current()
+        entry = self._directory.current()
         if entry is None or entry.number <= self._last_attempted:
             return False
         try:
-            if self._switch_to(self._load(entry)):
-                self._record_applied(entry)
+            if self._switch_own(in_thread(self._directory.load, entry.number)):
+                self._record_entry(entry)
             else:
                 log.info("settings: configuration %d needs new workers", entry.number)
         except Exception as error:
@@ -566,48 +440,118 @@ class Reloader:
                 raise
             self._failures.inc()
             log.exception(
-                "settings: failed to apply configuration %d; this worker still runs %d", entry.number, self.number
+                "settings: failed to apply configuration %d; this worker still runs %d", entry.number, self._own_number
             )
         self._last_attempted = entry.number
         return True
 
-    def _switch_to(self, compiled: Compiled) -> bool:
-        """Apply the configuration `compiled` in this worker. Return False, changing nothing, if it needs new
-        workers.
-        """
-        maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
-        settings, route_cache = compiled.settings(self._route_cache, maybe_yield)
-        before = self._plane.settings
-        if changes_needing_new_workers(before, settings):
+    def _follow_store(self) -> bool:
+        """Try to apply the store's version. Return False if there is nothing to try."""
+        version = self._directory.version()
+        if version is None:
             return False
-        # The htpasswd files may have changed since this configuration was compiled.
-        self._plane.reconfigure(in_thread(refresh_users, settings), maybe_yield)
-        self._route_cache = route_cache
-        _freeze_gc()
-        if any(getattr(before, name) != getattr(settings, name) for name in CONTROL_SETTINGS):
-            self._on_control_change()
+        if self.active is not None and version == self.active.version:
+            if self._failed_version is not None:  # A failover has lost the version that this worker could not apply.
+                self._failed_version = None
+                self._report()
+            return False
+        if version == self._failed_version and time.monotonic() < self._retry_at:
+            return False
+        try:
+            self._switch_to(self.overlay(self.own, version))
+        except (InvalidSettingsError, OSError) as error:
+            self._record_failure(version, error)
+        else:
+            self._failed_version = None
+            self._changes.inc()
+            log.info("settings: %s is active", f"version {version.number}" if version.document else "the config file")
+        self._report()
         return True
 
-    def _record_applied(self, entry: Entry) -> None:
-        """Note that this worker now runs `entry`, in its own state, the metrics and the shared history."""
-        self.number = entry.number
-        self._last_attempted = self.number
+    def _record_failure(self, version: Version, error: Exception) -> None:
+        if (version, str(error)) != (self._failed_version, self._failure):
+            self._failures.inc()
+            log.error("settings: cannot apply version %d, so this gateway is not ready:\n%s", version.number, error)
+        self._failed_version = version
+        self._failure = str(error)
+        self._retry_at = time.monotonic() + VERSION_RETRY_SECONDS
+
+    # --- Switching ---
+
+    def _switch_own(self, own: Compiled) -> bool:
+        """Apply the config file `own` in this worker. Return False, changing nothing, if it needs new workers."""
+        if changes_needing_new_workers(self._plane.settings, own.general_settings()):
+            return False
+        if self.active is None:
+            self._reconfigure(_closed(own.general_settings()), no_yield)
+        else:
+            self._switch_to(self.overlay(own, self.active.version))
+        self.own = own
+        self._retry_at = 0.0  # The edit may have added what a version lacks, such as a listener.
+        return True
+
+    def _switch_to(self, compiled: Compiled) -> None:
+        """Serve `compiled`. Raises InvalidSettingsError or OSError, and then nothing has changed."""
+        maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
+        settings, route_cache = compiled.settings(self._route_cache, maybe_yield)
+        self._reconfigure(settings, maybe_yield)
+        self.active = compiled
+        self._route_cache = route_cache
+        _freeze_gc()
+
+    def _reconfigure(self, settings: Gateway, maybe_yield: Callable[[], None]) -> None:
+        before = self._plane.settings
+        try:
+            # The htpasswd files may have changed since this configuration was compiled.
+            self._plane.reconfigure(in_thread(refresh_users, settings), maybe_yield)
+        except (ValueError, RegionError) as error:
+            raise InvalidSettingsError(str(error)) from None
+        if any(getattr(before, name) != getattr(settings, name) for name in CONTROL_SETTINGS):
+            self._on_control_change()
+
+    def _record_entry(self, entry: Entry) -> None:
+        """Note that this worker now runs the config file `entry`."""
+        self._own_number = entry.number
+        self._last_attempted = entry.number
         self._changes.inc()
         self._audit.request()
-        if self._is_following:  # A worker that is stopping must not return to the list of running workers.
-            self._history.record_running(entry.number)
+        self._report()
         log.info("settings: configuration %d is active (%s)", entry.number, entry.source)
+
+    def _report(self) -> None:
+        """Tell the other workers, and through the store the other gateways, what this worker serves."""
+        if not self._is_following:  # A worker that is stopping must not return to the list of running workers.
+            return
+        report = Report()
+        if self.active is not None:
+            report = report_of(self._plane.settings, self.active.version.number, self.active.hash)
+        if self._failed_version is not None:
+            report = replace(report, failed_version=self._failed_version.number, error=self._failure)
+        self._directory.record_running(report)
+        gevent.spawn(self._plane.fleet.catch_up, with_report=True)
 
 
 def _verify_master_can_be_signalled(restart_keys: list[str]) -> None:
-    """Raise NeedsReloadError if the master runs as another user, as it does under `gunicorn --user`."""
+    """Raise InvalidSettingsError if the master runs as another user, as it does under `gunicorn --user`."""
     try:
         os.kill(os.getppid(), 0)  # Signal 0 only checks the permission.
     except PermissionError:
-        raise NeedsReloadError(
+        raise InvalidSettingsError(
             f"changing {', '.join(restart_keys)} needs new workers, but this worker cannot request them because the "
-            f"master runs as another user; make the change in the config file and send HUP to process {os.getppid()}"
+            f"master runs as another user; send HUP to process {os.getppid()}"
         ) from None
+
+
+def _closed(settings: Gateway) -> Gateway:
+    """Return settings that answer every request with 503. The store may have stricter rules than the config file."""
+    body = "the gateway does not have its configuration yet\n"
+    route = {
+        "name": "not-ready",
+        "path": "/",
+        "respond": {"status": 503, "body": body},
+        "response_headers": {"set": {"Retry-After": "1"}},
+    }
+    return settings.model_copy(update={"routes": (Route.model_validate(route),)})
 
 
 def _freeze_gc() -> None:

@@ -1,12 +1,9 @@
-"""A bounded log in Redis, whose readers can tell whether they have missed a record.
+"""The bounded log of purges in Redis, whose readers can tell whether they have missed a record.
 
 The log is a sorted set that maps each record to the sequence number of its latest append, so it also tells whether a
 given record was appended after some position. The score of the empty member is the floor: records up to it have been
 discarded. A hash holds the latest sequence number and a random epoch. The log begins again with a new epoch if either
 key is missing, or if the server's replication ID has changed, because a restart or failover can lose writes.
-
-The hash also holds a heartbeat for each registered writer. A writer that disappears without unregistering may have had
-unsent records, so the next new writer, which is usually its replacement, truncates the log.
 """
 
 import os
@@ -19,8 +16,6 @@ from fastcore_services.common.config.redis import RedisConnection
 RECORDS_MAX = 100_000
 PAGE = 1000  # Maximum number of records that one call reads, and that it should append.
 ID_BYTES = 16
-HEARTBEAT_MS = 500
-HEARTBEAT_TIMEOUT_MS = 2000
 
 _OPEN = """
 local meta, log, server = KEYS[1], KEYS[2], ''
@@ -28,64 +23,51 @@ if ARGV[1] == '1' then server = string.match(redis.call('INFO', 'replication'), 
 local saved = redis.call('HMGET', meta, 'epoch', 'head', 'server', 'secret')
 local epoch, head, floor = saved[1], tonumber(saved[2]), tonumber(redis.call('ZSCORE', log, ''))
 local intact = epoch and #epoch == 16 and head and floor and saved[3] == server
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
 """
 
 # The first write changes nothing. It fails on a replica, and it exempts the rest of the script from `maxmemory`, so
-# that a Redis that is full of cached responses still carries purges and revocations.
+# that a Redis that is full of cached responses still carries purges.
 _EXCHANGE = f"""{_OPEN}
-local function is_older(heartbeat, ms) return math.abs(now - (tonumber(heartbeat) or 0)) > ms end
 local position, written_to, secret = tonumber(ARGV[3]), ARGV[4], saved[4]
 redis.call('HDEL', meta, '')
 if not secret or #secret ~= 16 then secret, intact = ARGV[6], false end
 if not intact or (epoch == ARGV[2] and position > head) then
   epoch, head = ARGV[5], math.max(head or 0, floor or 0)
-  if ARGV[7] ~= 'keep' or not tonumber(saved[2]) then redis.call('UNLINK', log) end
+  redis.call('UNLINK', log)
   floor = 0
   redis.call('ZADD', log, floor, '')
-  redis.call('HSET', meta, 'epoch', epoch, 'head', head, 'server', server, 'secret', secret, 'began', now)
+  redis.call('HSET', meta, 'epoch', epoch, 'head', head, 'server', server, 'secret', secret)
 end
 local missed = epoch ~= ARGV[2] or position < floor
-if missed then position = ARGV[7] == 'keep' and floor or head end
+if missed then position = head end
 local records = redis.call('ZRANGEBYSCORE', log, position + 1, '+inf', 'LIMIT', 0, {PAGE})
 local more, before = #records == {PAGE}, head
 if more then position = tonumber(redis.call('ZSCORE', log, records[#records])) end
-local truncate = ARGV[7] == 'truncate'
-if ARGV[8] ~= '' then
-  local writer, fields = 'writer:' .. ARGV[8], ARGV[2] == '' and redis.call('HGETALL', meta) or {{}}
-  for i = 1, #fields, 2 do
-    if string.sub(fields[i], 1, 7) == 'writer:' and is_older(fields[i + 1], {HEARTBEAT_TIMEOUT_MS}) then
-      redis.call('HDEL', meta, fields[i])
-      truncate = true
-    end
-  end
-  if is_older(redis.call('HGET', meta, writer), {HEARTBEAT_MS}) then redis.call('HSET', meta, writer, now) end
-end
-if truncate or (ARGV[7] ~= 'keep' and written_to ~= '' and written_to ~= server) then
+if ARGV[7] == '1' or (written_to ~= '' and written_to ~= server) then
   head = head + 1
   redis.call('UNLINK', log)
   redis.call('ZADD', log, head, '')
 end
-for i = 10, #ARGV do
+for i = 9, #ARGV do
   head = head + 1
   redis.call('ZADD', log, head, ARGV[i])
 end
 if head > before then
   written_to = server
   redis.call('HSET', meta, 'head', head)
-  local excess = redis.call('ZCARD', log) - 1 - tonumber(ARGV[9])
+  local excess = redis.call('ZCARD', log) - 1 - tonumber(ARGV[8])
   if excess > 0 then
     floor = redis.call('ZRANGE', log, excess, excess, 'WITHSCORES')[2]
     redis.call('ZREMRANGEBYRANK', log, 0, excess)
     redis.call('ZADD', log, floor, '')
   end
 end
-local age = math.abs(now - (tonumber(redis.call('HGET', meta, 'began')) or 0))
-return {{epoch, more and position or head, written_to, secret, records, missed and 1 or 0, now, age}}
+return {{epoch, more and position or head, written_to, secret, records, missed and 1 or 0}}
 """
 
 _LAST_APPENDS = f"""{_OPEN}
+local time = redis.call('TIME')
+local now = time[1] * 1000 + math.floor(time[2] / 1000)
 if not intact then return {{'', 0, now, {{}}}} end
 local found = {{}}
 for i = 2, #ARGV do found[i - 1] = tonumber(redis.call('ZSCORE', log, ARGV[i])) or floor end
@@ -111,61 +93,35 @@ class Page(NamedTuple):
     records: list[bytes]
     missed: bool
     """Whether the reader may have missed records that the log no longer has."""
-    now: float
-    """The Unix time according to Redis."""
-    epoch_age: float
-    """Seconds since the epoch began."""
 
 
 class ChangeLog:
-    """One named log. All methods raise RedisUnavailableError.
+    """The log. All methods raise RedisUnavailableError.
+
+    A reader that has missed records continues at the end. A writer whose server was replaced truncates the log, because
+    the old server may have accepted its records after other readers had moved to the new one.
 
     Args:
-        is_state: The records remain meaningful when others are lost. They are then kept across epochs, and a reader
-            that has missed some continues at the start of the log. Otherwise it continues at the end, and a writer
-            whose server was replaced truncates the log, because the old server may have accepted its records after
-            other readers had moved to the new one.
         records_max: The number of records beyond which the oldest are discarded.
     """
 
-    def __init__(
-        self,
-        client: Client,
-        settings: RedisConnection,
-        name: str,
-        *,
-        is_state: bool = False,
-        records_max: int = RECORDS_MAX,
-    ):
+    def __init__(self, client: Client, settings: RedisConnection, *, records_max: int = RECORDS_MAX):
         self._records_max = records_max
         self._client = client
         self._detects_rollbacks = int(settings.detect_rollbacks)
-        self._is_state = is_state
         # The braces are a hash tag, which puts both keys on the same node of a Redis Cluster.
-        self._meta, self._log = (f"{settings.prefix}:{{{name}}}:{part}" for part in ("meta", "log"))
+        self._meta = f"{settings.prefix}:{{purges}}:meta"
+        self._log = f"{settings.prefix}:{{purges}}:log"
 
-    def exchange(
-        self, cursor: Cursor, records: Sequence[bytes] = (), *, truncate: bool = False, writer: str = ""
-    ) -> Page:
-        """Read the page after `cursor`, then append `records`.
-
-        Args:
-            truncate: Make all other readers see `missed`.
-            writer: A unique ID to register. The caller must then poll continuously until it calls `unregister`.
-        """
-        if self._is_state:
-            mode = "keep"
-        elif truncate:
-            mode = "truncate"
-        else:
-            mode = ""
+    def exchange(self, cursor: Cursor, records: Sequence[bytes] = (), *, truncate: bool = False) -> Page:
+        """Read the page after `cursor`, then append `records`. `truncate` makes all other readers see `missed`."""
         # The script uses these two only if the log must begin again.
         new_epoch = os.urandom(ID_BYTES)
         new_secret = cursor.secret or os.urandom(ID_BYTES)
         position = (cursor.epoch, cursor.sequence, cursor.written_to)
-        arguments = *position, new_epoch, new_secret, mode, writer, self._records_max, *records
-        *cursor_fields, received, missed, now_ms, age_ms = self._run(_EXCHANGE, *arguments)
-        return Page(Cursor(*cursor_fields), received, bool(missed), now_ms / 1000, age_ms / 1000)
+        arguments = *position, new_epoch, new_secret, int(truncate), self._records_max, *records
+        *cursor_fields, received, missed = self._run(_EXCHANGE, *arguments)
+        return Page(Cursor(*cursor_fields), received, bool(missed))
 
     def last_appends(self, records: Sequence[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:
         """Return the end of the log, Redis's time, and the highest sequence number that each record may have had.
@@ -174,14 +130,6 @@ class ChangeLog:
         """
         epoch, head, now_ms, found = self._run(_LAST_APPENDS, *records, deadline=deadline)
         return Cursor(epoch, head), now_ms / 1000, dict(zip(records, found, strict=False))
-
-    def unregister(self, writer: str, deadline: float) -> None:
-        """Record that `writer` has no unsent records. Its next exchange registers it again."""
-        self._client.execute(("HDEL", self._meta, f"writer:{writer}"), deadline=deadline)
-
-    def discard(self, records: Sequence[bytes]) -> None:
-        """Remove records that no reader needs any longer."""
-        self._client.execute(("ZREM", self._log, *records))
 
     def _run(self, script: str, *arguments: object, deadline: float | None = None) -> Any:
         command = ("EVAL", script, 2, self._meta, self._log, self._detects_rollbacks, *arguments)

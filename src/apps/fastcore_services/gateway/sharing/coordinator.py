@@ -10,15 +10,11 @@ from fastcore._internal.proxy import CachePeers, Proxy
 from fastcore.metrics import Metrics
 from fastcore_services.common.clients.redis import Client, Deployment
 from fastcore_services.common.runtime import background
-from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.redis import Redis
-from fastcore_services.gateway.consumers.store import ConsumerStore
 from fastcore_services.gateway.sharing.cache_tier import CacheTier
-from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, ChangeLog
-from fastcore_services.gateway.sharing.consumers import ConsumerExchange
+from fastcore_services.gateway.sharing.change_log import ChangeLog
 from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
 from fastcore_services.gateway.sharing.purges import PurgeExchange
-from fastcore_services.gateway.sharing.revocations import NOT_LOADED, POLL_SECONDS, RevocationExchange
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -27,7 +23,7 @@ FLUSH_SECONDS = 2.0  # How long the admin API, and a worker that starts or stops
 
 
 class Coordinator:
-    """Shares this worker's purges, revocations, consumers and cached responses with other gateways."""
+    """Shares this worker's purges and cached responses with other gateways."""
 
     def __init__(self, settings: Redis, metrics: Metrics, prefix: str):
         self._settings = settings
@@ -35,7 +31,7 @@ class Coordinator:
         self._prefix = prefix
         self.deployment = Deployment(settings)
         self._outages = {feature: Outage(feature, metrics, prefix) for feature in CONSEQUENCES}
-        self._exchanges: dict[str, PurgeExchange | RevocationExchange | ConsumerExchange] = {}
+        self._purges: PurgeExchange | None = None
         self._greenlets: list[gevent.Greenlet[..., None]] = []
 
     def share_cache(self, proxy: Proxy, *, entries: bool) -> None:
@@ -46,13 +42,13 @@ class Coordinator:
         # The saved progress is keyed by this digest, because a position in the purge log is valid only for one Redis.
         identity = [settings.prefix, settings.sentinel, *(url.get_secret_value() for url in settings.url)]
         identity_digest = hashlib.sha256(repr(identity).encode()).digest()
-        changes = ChangeLog(self._client(), settings, "purges")
+        changes = ChangeLog(self._client(), settings)
         resets = metrics.counter(
             f"{self._prefix}_cache_resets", "Times that the purge log made the gateway clear its cache"
         )
         purges = PurgeExchange(changes, peers, identity_digest, self._outages["purges"], resets)
-        self._exchanges["purges"] = purges
-        error = self.flush("purges")
+        self._purges = purges
+        error = self.flush_purges()
         self._spawn(purges.run)
         if entries:
             tier = CacheTier(settings, self._client(), peers, purges, self._outages["cache"], metrics, self._prefix)
@@ -61,37 +57,11 @@ class Coordinator:
                 gevent.spawn(tier.connect).join(FLUSH_SECONDS)
             self._spawn(tier.run_lookups, tier.run_stores)
 
-    def share_revocations(self, auth: AuthService) -> None:
-        """Load the revocations of other gateways, and keep exchanging them."""
-        changes = ChangeLog(self._client(), self._settings, "revocations", is_state=True)
-        exchange = RevocationExchange(changes, auth, self._outages["revocations"])
-        self._exchanges["revocations"] = exchange
-        auth.on_revoke = exchange.add
-        knows_revocations = auth.has_revocation_file or auth.revocations.is_table_complete()
-        if self._settings.wait_for_revocations and not knows_revocations:
-            auth.revocations.problem = NOT_LOADED
-        with gevent.Timeout(FLUSH_SECONDS, False):  # type: ignore[arg-type]
-            # An empty result means success. Repeat until the revocations count as loaded, or until Redis fails.
-            while not self.flush("revocations") and auth.revocations.problem == NOT_LOADED:
-                gevent.sleep(POLL_SECONDS)
-        if auth.revocations.problem == NOT_LOADED:
-            log.error("%s", NOT_LOADED)
-        self._spawn(exchange.run)
-
-    def share_consumers(self, store: ConsumerStore) -> None:
-        """Load the consumers and keep replicating them, unless that has begun already."""
-        if "consumers" not in self._exchanges:
-            unlimited = 1 << 40  # The log holds the consumers themselves, so no record may be displaced.
-            changes = ChangeLog(self._client(), self._settings, "consumers", is_state=True, records_max=unlimited)
-            exchange = ConsumerExchange(changes, store, self._outages["consumers"])
-            self._exchanges["consumers"] = exchange
-            self.flush("consumers")
-            self._spawn(exchange.run)
-
-    def flush(self, feature: str) -> str:
-        """Send the pending changes of a `feature` to Redis. Return "", or the reason why they are still pending."""
+    def flush_purges(self) -> str:
+        """Send the pending purges to Redis. Return "", or the reason why they are still pending."""
+        assert self._purges is not None
         # The exchange runs in its own greenlet, so that the timeout does not interrupt it.
-        attempt = gevent.spawn(_error_of, self._exchanges[feature].flush)
+        attempt = gevent.spawn(_error_of, self._purges.flush)
         attempt.join(FLUSH_SECONDS)
         return str(attempt.get()) if attempt.ready() else f"no reply within {FLUSH_SECONDS:g} s"
 
@@ -101,21 +71,13 @@ class Coordinator:
 
     def stop(self) -> None:
         """Try to send the remaining purges, and then stop all exchanges and close the connections."""
-        purges = self._exchanges.get("purges")
-        error = None
-        if isinstance(purges, PurgeExchange) and purges.has_unsent():
-            error = self.flush("purges")
-        if error:
+        if self._purges is not None and self._purges.has_unsent() and (error := self.flush_purges()):
             log.warning(
-                "purges: a worker is stopping with unsent purges (%s); if the whole gateway stops, the other gateways "
-                "can serve the purged responses until it is started again",
+                "purges: a worker is stopping with unsent purges (%s); if the whole gateway stops, repeat the purges "
+                "that were answered with 202",
                 error,
             )
-            # Let the heartbeat expire, so that even an immediate restart detects the loss. Retries continue meanwhile.
-            gevent.sleep(HEARTBEAT_TIMEOUT_MS / 1000)
         gevent.killall(self._greenlets, block=False)
-        if isinstance(purges, PurgeExchange):
-            purges.unregister(FLUSH_SECONDS)
         self.deployment.close()
 
     def _client(self) -> Client:

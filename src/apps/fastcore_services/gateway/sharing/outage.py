@@ -8,8 +8,6 @@ log = logging.getLogger("fastcore.gateway")
 
 CONSEQUENCES = {
     "purges": "purges are neither sent to nor received from other gateways",
-    "revocations": "known revocations stay enforced, but new ones are not exchanged with other gateways",
-    "consumers": "known keys keep working, but changes are not exchanged with other gateways",
     "cache": "responses are cached on this machine only",
 }
 

@@ -2,8 +2,8 @@
 
 The proxy engine writes every purge to an outbox in shared memory, where it survives the worker. The workers of a
 machine take turns to append the outbox to the log in Redis, and to apply the purges of other machines. A machine that
-may have missed a purge clears its cache. One whose outbox has overflowed makes all the others clear theirs. So does
-one that starts during an outage, because a restart may have destroyed an outbox with unsent purges.
+may have missed a purge clears its cache. One whose outbox has overflowed makes all the others clear theirs. A
+gateway that stops loses its unsent purges; the API has answered those with 202.
 
 The turns are only an optimization: if two workers overlap, or an older `Progress` is used, purges are repeated.
 """
@@ -11,7 +11,6 @@ The turns are only an optimization: if two workers overlap, or an older `Progres
 import contextlib
 import logging
 import time
-import uuid
 from typing import NamedTuple
 
 import gevent
@@ -50,8 +49,6 @@ class Progress(NamedTuple):
     attempted: float = 0.0
     """The monotonic time at which the latest exchange began."""
     error: str = ""
-    writer: str = ""
-    """Identifies this machine's outbox in Redis."""
 
 
 class PurgeExchange:
@@ -67,8 +64,8 @@ class PurgeExchange:
         self._name = name  # The key under which the workers of this machine keep their progress in `_shared`.
         self._outage = outage
         self._resets = resets
-        self._shared = SharedCache(peers.cache.region, section="gateway.purges", capacity=1 << 16, shards=1)
-        self._progress = Progress(writer=uuid.uuid4().hex)
+        self._shared = SharedCache(peers.cache.region, section="gateway.purges.2", capacity=1 << 16, shards=1)
+        self._progress = Progress()
 
     def progress(self) -> Progress:
         """Return the latest progress of any worker, and make the proxy engine label new cache entries with it."""
@@ -82,12 +79,6 @@ class PurgeExchange:
 
     def has_unsent(self) -> bool:
         return self.progress().sent < self._peers.outbox_end
-
-    def unregister(self, deadline: float) -> None:
-        """Record in Redis that stopping now loses no purge, if that is true. Any remaining worker registers again."""
-        if not self.has_unsent() and not self._progress.error:
-            with contextlib.suppress(RedisUnavailableError):
-                self._changes.unregister(self._progress.writer, deadline)
 
     def run(self) -> None:
         """Exchange purges at each interval, unless another worker has just done so. This never returns."""
@@ -138,13 +129,12 @@ class PurgeExchange:
         sent_up_to = min(outbox_end, before.sent + PAGE)
         records = self._read_outbox(before.sent, sent_up_to)
         is_lost = records is None
-        started_in_outage = bool(before.error) and not before.cursor.epoch
         # None instead of records truncates the log, which makes all other gateways clear their caches.
-        if records is None or started_in_outage or any(record.startswith(EVERYTHING) for record in records):
+        if records is None or any(record.startswith(EVERYTHING) for record in records):
             records = None
             sent_up_to = outbox_end
         try:
-            page = self._changes.exchange(before.cursor, records or (), truncate=records is None, writer=before.writer)
+            page = self._changes.exchange(before.cursor, records or (), truncate=records is None)
         except RedisUnavailableError as error:
             self._save(before, before._replace(attempted=started, error=str(error)))
             return False
@@ -153,8 +143,6 @@ class PurgeExchange:
             return True  # Another worker has taken over, and has applied this page or will read it again.
         if is_lost:
             log.warning("purges: the queue of unsent purges overflowed, so the other gateways clear their caches")
-        if started_in_outage:
-            log.warning("purges: this gateway started without Redis and may have lost purges; all caches are cleared")
         if page.missed:
             self._peers.cache.clear()
             if before.cursor.epoch:  # The first exchange has no position yet, and does not count as a reset.
@@ -167,7 +155,7 @@ class PurgeExchange:
                 self._peers.cache.invalidate_tag(record[1:], soft=record.startswith(SOFT))
         # The stamp advances only once Redis has the whole outbox.
         new_stamp = stamp if sent_up_to == outbox_end else before.stamp
-        self._save(before, Progress(page.cursor, sent_up_to, new_stamp, started, writer=before.writer))
+        self._save(before, Progress(page.cursor, sent_up_to, new_stamp, started))
         return page.missed or bool(page.records) or sent_up_to < outbox_end
 
     def _read_outbox(self, start: int, end: int) -> list[bytes] | None:

@@ -1,0 +1,203 @@
+/* A request is charged when it is admitted, so that slow requests in parallel cannot exceed a quota, and so that a long
+ * stream counts even if the gateway is killed. Its response may then correct the charge. */
+#include <sys/param.h>
+
+#include "fc/base/clock.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
+#include "usage.h"
+
+#define DAY_SECONDS 86400u
+#define COST_DIGITS_MAX 12 /* A million responses of the highest cost still fit in 63 bits. */
+#define HEADERS_MAX 320
+
+typedef struct usage_context {
+    exchange_context context;
+    const fc_meter_table *table;
+    fc_meter_account *account; /* Valid only while `table` has the day in `date`. */
+    fc_meter_date date;
+    const fc_plan *plan;
+    fc_slice cost_header;
+    int64_t cost, requests; /* What the request is charged at the moment. */
+    int64_t account_units;  /* The account's `units` just after that charge. */
+} usage_context;
+
+static const context_type usage_type = {.survives_redirect = true};
+
+static const char *const period_names[FC_METER_PERIODS] = {[FC_METER_DAY] = "day", [FC_METER_MONTH] = "month"};
+
+/* --- the account -------------------------------------------------------------------------------------------------- */
+
+/* A consumer's account has the consumer's name. That of any other identity is "PROVIDER/SUBJECT", which cannot be the
+ * name of a consumer. */
+static fc_meter_account *find_account(const fc_exchange *ex, const fc_meter *meter, const fc_meter_table *table)
+{
+    const exchange_identity *identity = &ex->identity;
+    if (!identity->authority.n)
+        return fc_meter_find(meter, table, identity->subject, true);
+    char buffer[FC_METER_NAME_MAX];
+    fc_text name = fc_text_at(buffer, sizeof buffer);
+    fc_text_slice(&name, identity->authority);
+    FC_TEXT_LIT(&name, "/");
+    fc_text_slice(&name, identity->subject);
+    return fc_meter_find(meter, table, (fc_slice){buffer, fc_text_len(&name)}, true);
+}
+
+/* Change what the request is charged. This has no effect two days after its admission. */
+static void set_charge(usage_context *c, int64_t cost, int64_t requests)
+{
+    if (cost == c->cost && requests == c->requests)
+        return;
+    if (__atomic_load_n(&c->table->head->date.day, __ATOMIC_ACQUIRE) == c->date.day)
+        c->account_units = fc_meter_charge(c->account, cost - c->cost, requests - c->requests, 0);
+    c->cost = cost;
+    c->requests = requests;
+}
+
+/* Return the units that are left of a quota, which is negative if it is exceeded. */
+static int64_t units_left(const usage_context *c, fc_meter_period period)
+{
+    int64_t usage = fc_meter_usage(c->account, period, c->account_units);
+    return c->plan->quotas[period] - MAX(usage, 0);
+}
+
+/* --- headers (draft-ietf-httpapi-ratelimit-headers-11) ------------------------------------------------------------ */
+
+static uint64_t period_seconds(const usage_context *c, fc_meter_period period)
+{
+    uint64_t days = period == FC_METER_DAY ? 1 : c->date.month_end - c->date.month_start;
+    return days * DAY_SECONDS;
+}
+
+static uint64_t seconds_until_reset(const usage_context *c, fc_meter_period period)
+{
+    uint64_t end_day = period == FC_METER_DAY ? c->date.day + 1 : c->date.month_end;
+    uint64_t now = fc_wall_ns() / FC_NS_PER_S;
+    return end_day * DAY_SECONDS > now ? end_day * DAY_SECONDS - now : 1;
+}
+
+static void put_period(fc_text *out, fc_meter_period period)
+{
+    FC_TEXT_LIT(out, "\"");
+    fc_text_slice(out, slice_of(period_names[period]));
+    FC_TEXT_LIT(out, "\"");
+}
+
+/* Write one line per header and quota. Clients combine the lines of a list, including those of the rate limits. */
+static void put_headers(fc_text *out, const usage_context *c)
+{
+    for (fc_meter_period period = 0; period < FC_METER_PERIODS; period++) {
+        if (!c->plan->quotas[period])
+            continue;
+        int64_t left = units_left(c, period);
+        FC_TEXT_LIT(out, "RateLimit-Policy: ");
+        put_period(out, period);
+        FC_TEXT_LIT(out, ";q=");
+        fc_text_u64(out, (uint64_t)c->plan->quotas[period]);
+        FC_TEXT_LIT(out, ";w=");
+        fc_text_u64(out, period_seconds(c, period));
+        FC_TEXT_LIT(out, "\r\nRateLimit: ");
+        put_period(out, period);
+        FC_TEXT_LIT(out, ";r=");
+        fc_text_u64(out, (uint64_t)MAX(left, 0));
+        FC_TEXT_LIT(out, ";t=");
+        fc_text_u64(out, seconds_until_reset(c, period));
+        FC_TEXT_LIT(out, "\r\n");
+    }
+}
+
+/* --- admission ---------------------------------------------------------------------------------------------------- */
+
+static bool reject(fc_exchange *ex, usage_context *c, fc_meter_period period)
+{
+    char lines[64], members[64];
+    fc_text out = fc_text_at(lines, sizeof lines - 1);
+    fc_text json = fc_text_at(members, sizeof members - 1);
+    set_charge(c, 0, 0);
+    put_number_header(&out, "Retry-After: ", seconds_until_reset(c, period));
+    FC_TEXT_LIT(&json, ",\"violated-policies\":[");
+    put_period(&json, period);
+    FC_TEXT_LIT(&json, "]");
+    *out.p = 0;
+    *json.p = 0;
+    ex->report.limit = slice_of(period_names[period]);
+    if (proxy_of(ex->req)->metrics.row)
+        proxy_of(ex->req)->metrics.row[route_metrics(ex)->limited]++;
+    return exchange_send_error_with(ex, PROBLEM_QUOTA, "the plan's quota is used up", lines, members);
+}
+
+bool usage_charge(fc_exchange *ex)
+{
+    const fc_meter *meter = proxy_of(ex->req)->meter;
+    if (!meter || !ex->identity.subject.n)
+        return true;
+    const fc_auth_result *result = exchange_auth_result(ex);
+    /* An internal redirect is part of the same request, and an error page is not a use of the API. */
+    if (!result->plan || result->plan > ex->table->plans_len || ex->redirects.kind == REDIRECT_ERROR ||
+        exchange_context_of(ex, &usage_type))
+        return true;
+    const fc_meter_table *table = fc_meter_table_of(meter, 0);
+    fc_meter_account *account = find_account(ex, meter, table);
+    if (!account)
+        return exchange_send_error(ex, PROBLEM_OVERLOADED, "the usage meter has no room for another consumer", NULL);
+    usage_context *c = exchange_attach(ex, &usage_type, sizeof *c);
+    if (!c)
+        return exchange_send_no_buffers(ex);
+    c->table = table;
+    c->account = account;
+    c->date = table->head->date;
+    c->plan = &ex->table->plans[result->plan - 1];
+    c->cost_header = ex->route->cost_header;
+    c->cost = ex->route->cost;
+    c->requests = 1;
+    uint64_t keys = result->key_slot ? 1ull << (result->key_slot - 1) % 64 : 0;
+    c->account_units = fc_meter_charge(account, c->cost, c->requests, keys);
+    /* The month comes first, so that Retry-After is the longer wait if both quotas are used up. */
+    for (fc_meter_period period = FC_METER_PERIODS; c->cost && period-- > 0;)
+        if (c->plan->quotas[period] && units_left(c, period) < 0)
+            return reject(ex, c, period);
+    return true;
+}
+
+/* --- settlement --------------------------------------------------------------------------------------------------- */
+
+/* Charge the cost in a header's `value`. Anything but a whole number leaves the charge as it is. */
+static void charge_header(usage_context *c, fc_slice value)
+{
+    if (!value.n || value.n > COST_DIGITS_MAX || !c->requests)
+        return;
+    int64_t cost = 0;
+    for (size_t i = 0; i < value.n; i++) {
+        if (value.p[i] < '0' || value.p[i] > '9')
+            return;
+        cost = 10 * cost + (value.p[i] - '0');
+    }
+    set_charge(c, cost, 1);
+}
+
+bool usage_read_cost(fc_exchange *ex, const upstream_response *received)
+{
+    usage_context *c = exchange_context_of(ex, &usage_type);
+    if (c && c->cost_header.n) {
+        message head = {.head = *received->head, .text.start = (char *)(uintptr_t)received->base};
+        charge_header(c, message_find(&head, c->cost_header));
+    }
+    return true;
+}
+
+bool usage_settle(fc_exchange *ex, response *r)
+{
+    usage_context *c = exchange_context_of(ex, &usage_type);
+    if (!c)
+        return true;
+    bool is_own = !(r->source & (FROM_UPSTREAM | FROM_CACHE)) || ex->redirects.kind == REDIRECT_ERROR;
+    if (is_own && r->message.head.status >= 500)
+        set_charge(c, 0, 0);
+    else if (r->source == FROM_CACHE && c->cost_header.n)
+        charge_header(c, message_find(&r->message, c->cost_header));
+    char lines[HEADERS_MAX];
+    fc_text out = fc_text_at(lines, sizeof lines);
+    put_headers(&out, c);
+    message_add_lines(&r->message, (fc_slice){lines, fc_text_len(&out)});
+    return true;
+}

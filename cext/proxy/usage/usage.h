@@ -1,0 +1,11 @@
+/* Counts the usage of consumers in the meter (fc/shm/meter.h), and enforces their plans' quotas. */
+#pragma once
+
+#include "proxy/exchange/exchange.h"
+
+/* Charge the request of an identity with a plan, or reject it if that would exceed a quota. */
+request_phase usage_charge;
+/* Read the cost from a response that another one may replace, such as one with X-Accel-Redirect. */
+upstream_phase usage_read_cost;
+/* Settle the request's cost, and add the RateLimit headers of its quotas. */
+response_filter usage_settle;

@@ -1,0 +1,89 @@
+"""Copies the store's consumers, revocations and configuration into the gateway's memory."""
+
+import logging
+
+from fastcore.shm import Region
+from fastcore_services.gateway.auth import caches
+from fastcore_services.gateway.auth.verification import ALL_PROVIDERS, tag
+from fastcore_services.gateway.fleet.replica import Replica
+from fastcore_services.gateway.reload.shared_directory import SharedDirectory
+from fastcore_services.gateway.store import changes, consumers, journal, revocations, versions
+from fastcore_services.gateway.store.database import Database, Session
+
+log = logging.getLogger("fastcore.gateway")
+
+PAGE = 1000
+
+
+class ChangeFollower:
+    """Applies the journal of changes. The caller must hold the `Turn`.
+
+    The replica changes first, then the auth caches forget what depends on it, and then the cursor advances. A worker
+    that is killed in between leaves `begin_change` without its end, and the next one clears the caches.
+    """
+
+    def __init__(self, database: Database, replica: Replica, directory: SharedDirectory, region: Region):
+        self._database = database
+        self._replica = replica
+        self._directory = directory
+        self._region = region
+
+    def catch_up(self) -> None:
+        """Apply all changes that the store has committed."""
+        cursor, are_caches_current = self._replica.position()
+        if not are_caches_current:
+            caches.clear(self._region)
+        while cursor is not None:
+            entries = journal.read(self._database, "changes", cursor)
+            if entries is None:
+                log.warning(
+                    "store: loading everything again, because this gateway was away for long, or the database has been "
+                    "restored or has lost commits"
+                )
+                break
+            for entry in entries:
+                self._apply(entry)
+                cursor = entry.cursor
+            if len(entries) < journal.PAGE:
+                return
+        self._load()
+
+    def _apply(self, entry: journal.Entry) -> None:
+        change = changes.decode(entry)
+        self._replica.begin_change()
+        self._replica.put_consumers(change.consumers, change.deleted)
+        self._replica.put_revocations(change.revocations)
+        names = [*change.deleted, *(consumer.name for consumer in change.consumers)]
+        tags = [tag("sub", ALL_PROVIDERS, name) for name in names]
+        tags += [bytes.fromhex(revocation.mark) for revocation in change.revocations]
+        caches.invalidate(self._region, tags)
+        if change.version is not None:
+            self._directory.set_version(change.version)
+        self._replica.end_change(entry.cursor)
+
+    def _load(self) -> None:
+        """Make the replica equal to the store. It keeps serving meanwhile, with each consumer either old or new."""
+        self._replica.begin_change()
+        with self._database.reading() as session:
+            cursor = journal.end(session, "changes")
+            version = versions.latest(session)
+            self._load_revocations(session)
+            self._load_consumers(session)
+        caches.clear(self._region)
+        self._directory.set_version(version)
+        self._replica.end_change(cursor)
+
+    def _load_revocations(self, session: Session) -> None:
+        after = ""
+        while page := revocations.page(session, after, 10 * PAGE):
+            self._replica.put_revocations(page)
+            after = page[-1].mark
+
+    def _load_consumers(self, session: Session) -> None:
+        after: str | None = ""
+        while after is not None:
+            page = consumers.search(session, "", after, PAGE)
+            last = page[-1].name if len(page) == PAGE else None
+            vanished = self._replica.names_between(after, last) - {consumer.name for consumer in page}
+            self._replica.put_consumers(page, vanished)
+            after = last

@@ -1,0 +1,213 @@
+"""Stores new versions of the configuration, and waits until all gateways serve them.
+
+The methods raise RefusedError, InvalidSettingsError, StoreUnavailableError, or OSError if the helper process fails.
+"""
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import gevent
+
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.runtime.store_errors import StoreUnavailableError
+from fastcore_services.gateway.config.stored import Upload
+from fastcore_services.gateway.data.plane import DataPlane
+from fastcore_services.gateway.fleet.reports import describe_missing_plans, find_lockout, report_of
+from fastcore_services.gateway.reload.compiled import Compiled
+from fastcore_services.gateway.reload.exposure_audit import report_exposures
+from fastcore_services.gateway.reload.reloader import Reloader
+from fastcore_services.gateway.store import changes, consumers, versions
+from fastcore_services.gateway.store.changes import RefusedError
+from fastcore_services.gateway.store.database import Session
+from fastcore_services.gateway.store.instances import Instance
+from fastcore_services.gateway.store.records import Version
+
+WAIT_SECONDS = 10.0  # Longer than a gateway that has been killed takes to count as silent.
+POLL_SECONDS = 0.02
+
+
+class Order(NamedTuple):
+    """How to make a change.
+
+    Attributes:
+        author: The client's address, for the list of versions.
+        expected: Make the change only if this version is in force.
+        dry_run: Only check the change and show its difference.
+    """
+
+    author: str
+    expected: int | None = None
+    dry_run: bool = False
+
+
+class Rollouts:
+    """One worker's access to the versions."""
+
+    def __init__(self, reloader: Reloader, plane: DataPlane):
+        self.reloader = reloader
+        self._plane = plane
+        self._fleet = plane.fleet
+
+    # --- Reading ---
+
+    def describe(self, number: int | None) -> tuple[dict[str, Any], Compiled]:
+        """Return each setting's value and source with secrets masked, by default those that this worker serves."""
+        compiled = self._current() if number is None else self._compile(number)
+        return self.reloader.compiler.describe(compiled), compiled
+
+    def compare(self, before: int | None, after: int | None) -> dict[str, Any]:
+        """Return the difference between two versions, by default between the last two."""
+        if after is None:
+            after = self._latest().number
+        if before is None:
+            before = max(after - 1, 0)
+        comparison = self.reloader.compiler.compare(self._compile(before), self._compile(after))
+        return {"from": before, "to": after, "diff": comparison.diff}
+
+    def history(self) -> list[versions.Summary]:
+        return versions.summaries(self._fleet.database) if self._fleet.database.exists() else []
+
+    def gateways(self) -> dict[str, Any]:
+        """Return the version in force, and each gateway that uses the store with what it serves."""
+        number = self._latest().number
+        return {"version": number, "gateways": [_describe(each, number) for each in self._fleet.instances()]}
+
+    # --- Changing ---
+
+    def upload_of(self, text: str) -> Upload:
+        """Return the upload for a config file without a name. It includes files as the gateway's own would."""
+        return Upload(str(Path(self.reloader.file or ".").parent / "<request>"), text, {})
+
+    def apply(self, upload: Upload, order: Order) -> dict[str, Any]:
+        """Store the settings of a config file as the next version."""
+        with self._checking():
+            compiled, document = self.reloader.compiler.check_upload(self.reloader.own, upload)
+            return self._roll_out(compiled, document, f"apply {Path(upload.name).name}", order)
+
+    def roll_back(self, number: int | None, order: Order) -> dict[str, Any]:
+        """Store an earlier version, by default the previous one, as the next. Version 0 is each gateway's own file."""
+        with self._checking():
+            if number is None:
+                latest = self._latest().number
+                if latest == 0:
+                    raise RefusedError(409, "the store has no version yet, so there is nothing to roll back")
+                number = latest - 1
+                order = order._replace(expected=latest if order.expected is None else order.expected)
+            compiled = self._compile(number)
+            return self._roll_out(compiled, compiled.version.document, f"rollback to {number}", order)
+
+    @contextlib.contextmanager
+    def _checking(self) -> Iterator[None]:
+        # A configuration can read files and load code, so not every local user may change it.
+        if self._plane.settings.control_token is None:
+            raise RefusedError(
+                403,
+                "changing the configuration through the API requires a token; set control_token in the config file or "
+                "FASTCORE_GATEWAY_CONTROL_TOKEN, or edit the config file instead",
+            )
+        try:
+            yield
+        except InvalidSettingsError:
+            self.reloader.rejected.inc()
+            raise
+
+    def _roll_out(self, compiled: Compiled, document: str | None, source: str, order: Order) -> dict[str, Any]:
+        """Store `document`, from which this gateway has made `compiled`, and return the reply of the control plane."""
+        self.reloader.verify(compiled)
+        base = self._latest()
+        current = self._baseline(base)
+        comparison = self.reloader.compiler.compare(current, compiled)
+        reply = {
+            "changed": document != base.document,
+            "diff": comparison.diff,
+            "warnings": [
+                *compiled.warnings,
+                *(f"reachable without credentials: {each}" for each in comparison.exposures),
+            ],
+        }
+        if order.dry_run:
+            if self._fleet.database.exists():
+                self._verify(self._fleet.database, current, compiled, base, order)
+            return {"version": base.number, **reply}
+        with self._fleet.change() as session:
+            changes.lock(session)
+            version = versions.latest(session)
+            self._verify(session, current, compiled, version, order)
+            reply["changed"] = document != version.document
+            if reply["changed"]:
+                version = Version(version.number + 1, document)
+                versions.add(session, version, compiled.general_settings().plans, order.author, source)
+        report_exposures(f"version {version.number}", comparison.exposures)
+        return {"version": version.number, **self._await_gateways(version.number), **reply}
+
+    def _verify(self, session: Session, old: Compiled, new: Compiled, latest: Version, order: Order) -> None:
+        """Raise an error if another change has come first, or if `new` would lock out consumers."""
+        if order.expected not in (None, latest.number):
+            raise RefusedError(412, f"the change is based on version {order.expected}, but {latest.number} is in force")
+        consumers_by_plan = consumers.count_by_plan(session)
+        offered = report_of(new.general_settings())
+        if reason := find_lockout(report_of(old.general_settings()), offered, consumers_by_plan):
+            raise InvalidSettingsError(reason)
+        # Another gateway may have plans that this one lacks.
+        if missing := describe_missing_plans(offered.plans, consumers_by_plan):
+            raise InvalidSettingsError(f"plans: the configuration lacks {missing}")
+
+    def _await_gateways(self, number: int) -> dict[str, Any]:
+        """Wait until no gateway is still applying version `number`, and return their states."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        self._fleet.catch_up(with_report=True)
+        while True:
+            try:
+                gateways = [_describe(each, number) for each in self._fleet.instances()]
+            except StoreUnavailableError as error:
+                return {"active": False, "gateways": [], "detail": f"the version is stored, but then: {error}"}
+            states = {gateway["state"] for gateway in gateways}
+            if "pending" not in states or time.monotonic() >= deadline:
+                return {"active": states <= {"current", "silent"}, "gateways": gateways}
+            gevent.sleep(POLL_SECONDS)
+
+    def _current(self) -> Compiled:
+        return self.reloader.active or self.reloader.own
+
+    def _baseline(self, latest: Version) -> Compiled:
+        """Return the version in force as this gateway compiles it, or what it serves instead if it cannot."""
+        if self._current().version != latest:
+            with contextlib.suppress(InvalidSettingsError):
+                return self.reloader.overlay(self.reloader.own, latest)
+        return self._current()
+
+    def _latest(self) -> Version:
+        return versions.latest(self._fleet.database) if self._fleet.database.exists() else Version()
+
+    def _compile(self, number: int) -> Compiled:
+        if number and not self._fleet.database.exists():
+            raise RefusedError(404, f"there is no version {number}")
+        version = versions.find(self._fleet.database, number)
+        if version == self._current().version:
+            return self._current()
+        own = self.reloader.own
+        return own.with_version(version) if version.document is None else self.reloader.compiler.overlay(own, version)
+
+
+def _describe(instance: Instance, number: int) -> dict[str, Any]:
+    """Return a gateway's report, and its state with regard to version `number`."""
+    report = instance.report
+    if instance.is_silent:
+        state = "silent"
+    elif report.failed_version is not None and report.failed_version >= number:
+        state = "failed"
+    elif report.version is not None and report.version >= number:
+        state = "current"
+    else:
+        state = "pending"
+    return {
+        "name": instance.name,
+        "state": state,
+        "version": report.version,
+        "hash": report.hash,
+        "error": report.error,
+        "silent_seconds": round(max(instance.silent_seconds, 0), 1),
+    }
