@@ -1,5 +1,5 @@
-/* Selects the candidate endpoints for a request, based on their health, their free connections and the request's
- * earlier attempts. */
+/* Selects the candidate endpoints for a request, based on their health, their priority, their free connections and the
+ * request's earlier attempts. */
 #include <string.h>
 
 #include "fc/base/hash.h"
@@ -41,17 +41,23 @@ static unsigned class_of(const fc_endpoint *e, const fc_lease *lease, uint64_t n
            (check == FC_PROBE_UNKNOWN ? CLASS_UNCHECKED : 0u) | (check == FC_PROBE_UNHEALTHY ? CLASS_UNHEALTHY : 0u);
 }
 
-/* Store the class of each endpoint in `classes`, and return the best one that the request may use. */
-static unsigned classify(const fc_upstream *u, const fc_lease *lease, uint64_t now, uint8_t *classes)
+/* Store the class of each endpoint in `classes`, and return the best one that the request may use. Store the lowest
+ * priority within that class in `priority`. */
+static unsigned classify(const fc_upstream *u, const fc_lease *lease, uint64_t now, uint8_t *classes,
+                         uint16_t *priority)
 {
     unsigned best = CLASS_NONE;
+    *priority = 0;
     bool any_healthy = false;
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
         const fc_endpoint *e = u->endpoints[i];
         unsigned class = e->spec.weight ? class_of(e, lease, now) : CLASS_NONE;
         any_healthy |= class < CLASS_UNCHECKED;
         classes[i] = (uint8_t)(lease->tried[i / 64] >> (i % 64) & 1 ? CLASS_NONE : class);
-        best = classes[i] < best ? classes[i] : best;
+        if (classes[i] < best || (classes[i] == best && e->spec.priority < *priority)) {
+            best = classes[i];
+            *priority = e->spec.priority;
+        }
     }
     return any_healthy && best >= CLASS_UNHEALTHY ? CLASS_NONE : best;
 }
@@ -60,9 +66,11 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
 {
     uint64_t now = fc_loop_now_ms(u->loop);
     uint8_t classes[FC_BALANCE_TARGETS_MAX];
-    unsigned best = classify(u, lease, now, classes);
+    uint16_t priority;
+    unsigned best = classify(u, lease, now, classes, &priority);
     if (best == CLASS_NONE)
         return FC_CHOICE_NONE;
+    /* A sticky session ignores priorities, so that it stays on a backup when another endpoint recovers. */
     for (uint32_t i = 0; lease->preferred_key && i < u->endpoints_len; i++)
         if (u->endpoints[i]->key == lease->preferred_key && classes[i] == best) {
             memset(from, 0, FC_BALANCE_WORDS(u->endpoints_len) * sizeof *from);
@@ -74,7 +82,8 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
         bool found = false;
         for (uint32_t i = 0; i < u->endpoints_len; i++) {
             const fc_endpoint *e = u->endpoints[i];
-            bool usable = classes[i] == best && has_capacity(e) && (pass || !skip_for_slow_start(u, e, lease, now));
+            bool is_best = classes[i] == best && e->spec.priority == priority;
+            bool usable = is_best && has_capacity(e) && (pass || !skip_for_slow_start(u, e, lease, now));
             from[i / 64] = (i % 64 ? from[i / 64] : 0) | (uint64_t)usable << (i % 64);
             found |= usable;
         }

@@ -58,6 +58,7 @@ typedef struct fc_endpoint_spec {
     char label[108]; /* "10.0.0.7:8080", for logs and metrics */
     char host[256];  /* The configured host name, for the Host header. */
     uint32_t weight;
+    uint16_t priority; /* Among equally healthy endpoints, only those with the lowest value get requests. */
 } fc_endpoint_spec;
 
 struct fc_endpoint {

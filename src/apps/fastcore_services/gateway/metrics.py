@@ -210,6 +210,7 @@ class EngineMetrics:
         return {
             "address": endpoint["address"],
             "weight": endpoint["weight"],
+            "priority": endpoint["priority"],
             "health": "down" if any(_states(endpoint).values()) else "up",
             **{key: endpoint[key] for key in ("check", "ejected_for") if key in endpoint},
             "connect_failed_ago": round(max(0, time.time() - failed_at)) if failed_at else None,

@@ -53,6 +53,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         char *label
         char *host
         uint32_t weight
+        uint16_t priority
     ctypedef struct fc_endpoint:
         fc_endpoint_spec spec
         uint32_t idle_count, open, in_use

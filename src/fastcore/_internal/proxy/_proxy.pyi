@@ -33,6 +33,7 @@ class Endpoint:
     weight: int = 1
     label: str = ""
     host: str = ""
+    priority: int = 0
     def name(self) -> str: ...
     def host_name(self) -> str: ...
 

@@ -8,12 +8,14 @@ class Endpoint:
         address: (IP address, port), or the path of a Unix socket.
         label: Name in logs and metrics. Defaults to the address.
         host: Host header for routes with host="upstream", usually the DNS name that resolved to `address`.
+        priority: From 0 to 65535. The endpoint is a backup for those with lower values (RFC 2782).
     """
 
     address: tuple[str, int] | str
     weight: int = 1
     label: str = ""
     host: str = ""
+    priority: int = 0
 
     def name(self):
         """Return the endpoint's name for logs and metrics: its `label` if set, and otherwise its address."""
@@ -91,6 +93,7 @@ cdef class Upstream:
                     raise ValueError(f"{self.name}: {endpoint.address!r} is neither a numeric address with a port "
                                      "nor the path of a unix socket")
                 specs[i].weight = endpoint.weight
+                specs[i].priority = endpoint.priority
                 text = endpoint.name().encode()[:107]  # The last byte of `label` remains the terminating NUL.
                 memcpy(specs[i].label, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
                 text = endpoint.host_name().encode("ascii")
@@ -118,6 +121,7 @@ cdef class Upstream:
             view = {
                 "address": endpoint.spec.label.decode(errors="replace"),
                 "weight": endpoint.spec.weight,
+                "priority": endpoint.spec.priority,
                 "open": endpoint.open,
                 "in_use": endpoint.in_use,
                 "idle": endpoint.idle_count,

@@ -63,7 +63,7 @@ class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
         ...
 
     def upstreams(self) -> list[dict[str, Any]]:
-        """Return each upstream with the address, weight, health and connection count of its targets.
+        """Return each upstream with the address, weight, priority, health and connection count of its targets.
 
         Health check, ejection and circuit breaker states are included where those features are enabled.
         """

@@ -44,7 +44,7 @@ export function upstreamSection({ name, balance, breaker, adaptive, waiting, tar
       h("code", {}, target.address),
       state(targetState(target), target.ejected_for ? `ejected for ${duration(target.ejected_for)}` : undefined),
       state(target.check),
-      target.weight,
+      target.priority ? `${target.weight} (backup)` : target.weight,
       ...[target.connections, target.in_use, target.requests, target.connect_failures].map(number),
       target.connect_failed_ago === null ? "–" : `${duration(target.connect_failed_ago)} ago`,
     ],
