@@ -5,11 +5,6 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 
-import dns.message
-import dns.name
-import dns.rcode
-import dns.resolver
-import dns.rrset
 import gevent.queue
 import pytest
 
@@ -19,6 +14,7 @@ from fastcore_client._shared.units import Address
 from fastcore_services.gateway.config.model import Upstream
 from fastcore_services.gateway.upstreams import dns_queries, resolver
 from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
+from tests.gateway.support.dns_server import DnsServer
 from tests.support.waiting import SECONDS
 
 NO_SUCH_NAME = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -151,38 +147,13 @@ def test_slow_lookup_does_not_delay_the_other_names_of_the_upstream(start: Calla
 @pytest.fixture
 def queries(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     """Run a DNS server that knows only api.test, an alias with a short TTL. Yield the names that it is asked for."""
-    asked: list[str] = []
-
-    def serve() -> None:
-        while (received := server.recvfrom(512))[0]:
-            query = dns.message.from_wire(received[0])
-            asked.append(query.question[0].name.to_text())
-            response = dns.message.make_response(query)
-            if asked[-1] == "api.test.":
-                response.answer.append(dns.rrset.from_text("api.test.", 3, "IN", "CNAME", "real.test."))
-                response.answer.append(dns.rrset.from_text("real.test.", 60, "IN", "A", "10.0.0.1"))
-            elif asked[-1].startswith("silent."):
-                continue
-            elif asked[-1].startswith("failing."):
-                response.set_rcode(dns.rcode.SERVFAIL)
-            else:
-                response.set_rcode(dns.rcode.NXDOMAIN)
-            server.sendto(response.to_wire(), received[1])
-
-    def configure(client: dns.resolver.Resolver, filename: str) -> None:
-        client.nameservers = ["127.0.0.1"]
-        client.port = server.getsockname()[1]
-        client.search = [dns.name.from_text("test")]
-
-    with socket.socket(type=socket.SOCK_DGRAM) as server:
-        server.bind(("127.0.0.1", 0))
-        monkeypatch.setattr(dns.resolver.Resolver, "read_resolv_conf", configure)
+    with contextlib.closing(DnsServer()) as server:
+        server.publish("api.test 3 CNAME real.test", "real.test 60 A 10.0.0.1")
+        server.silent.add("silent.test")
+        server.failing.add("failing.test")
+        server.replace_system_servers(monkeypatch, "test")
         monkeypatch.setattr(dns_queries, "TIMEOUT_SECONDS", SECONDS)
-        thread = threading.Thread(target=serve, daemon=True)
-        thread.start()
-        yield asked
-        server.sendto(b"", server.getsockname())
-        thread.join(SECONDS)
+        yield server.asked
 
 
 def test_ttl_is_the_shortest_in_the_chain_and_counts_only_for_the_same_addresses(queries: list[str]) -> None:
