@@ -47,6 +47,12 @@ def upstream(make_upstream):
     return make_upstream()
 
 
+def test_discovered_upstream_is_explained_with_the_name_of_its_service(explain):
+    settings = ROUTES.replace("127.0.0.1:PORT", "srv:_http._tcp.web.test")
+    sections = explain("GET", "http://a.test/api/1", settings=settings)
+    assert any("Host: web.test" in lines for lines in sections.values())
+
+
 def test_temporary_directory_may_be_longer_than_a_socket_address(explain, tmp_path, monkeypatch):
     (directory := tmp_path / ("x" * 200)).mkdir()
     monkeypatch.setattr("tempfile.tempdir", str(directory))

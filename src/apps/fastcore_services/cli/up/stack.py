@@ -189,7 +189,8 @@ class Stack:
         self._gateway, _ = self._load_gateway(variables)
         upstream_ports: set[int] = set()
         for upstream in self._gateway.upstreams.values():
-            upstream_ports.update(target.address.port for target in upstream.targets)
+            addresses = [target.address for target in upstream.targets]
+            upstream_ports.update(address.port for address in addresses if isinstance(address, Address))
         if self._config and self._arguments.app and self._app_address.port not in upstream_ports:
             raise CommandError(
                 f"{self._config} has no upstream for the application, which listens on {self._app_address}; "

@@ -11,6 +11,7 @@ from fastcore.hooks import fold_header_name
 from fastcore_client._shared.units import Address
 from fastcore_services.gateway.config.header_policies import FORWARDING
 from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.target_address import Service
 
 
 def access_guards_of(route: Route) -> set[Hashable]:
@@ -112,6 +113,8 @@ def find_aliases(settings: Gateway) -> dict[str, set[str]]:
     return aliases
 
 
-def _server(address: Address) -> Hashable:
+def _server(address: Address | Service) -> Hashable:
     """Return a value that identifies a server. All spellings of the loopback address count as one host."""
+    if isinstance(address, Service):
+        return address
     return address.port if address.host.startswith(("127.", "::1", "localhost")) else address

@@ -52,6 +52,7 @@ from fastcore_services.gateway.config.patterns import (
 from fastcore_services.gateway.config.plans import Cost, Plan
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.static import StaticOrPath
+from fastcore_services.gateway.config.target_address import TargetAddress
 from fastcore_services.gateway.config.tls import GatewayTls
 from fastcore_services.gateway.config.tracing import Tracing
 from fastcore_services.gateway.config.transforms import (
@@ -176,12 +177,15 @@ class Limits(Section):
 
 
 class Target(Section):
-    address: SocketAddress
+    address: TargetAddress
     """The server's address: `host:port`, `[ipv6]:port` or `unix:/path`. If a host name resolves to several IP
-    addresses, each becomes a separate target with the same `weight`.
+    addresses, each becomes a separate target with the same `weight`. `srv:NAME` or `srv://DNS_SERVER:PORT/NAME`
+    [discovers the servers](discovery.md) through SRV records.
     """
     weight: Annotated[int, Field(ge=0, le=1000), Whole] = 1
-    """Load-balancing weight relative to the other targets. A target with weight 0 receives no traffic."""
+    """Load-balancing weight relative to the other targets. A target with weight 0 receives no traffic. It multiplies
+    the weights in SRV records.
+    """
 
 
 class Upstream(Section):
@@ -206,9 +210,9 @@ class Upstream(Section):
     max_pending: Annotated[int, Field(ge=0), Whole] = 1024
     """Maximum requests per target that wait for a connection at `max_connections`. Further requests receive 503."""
     resolve_interval: Timeout = 5_000
-    """Longest time for which the addresses of a host name are used. The name is resolved sooner if its TTL is shorter,
-    down to 1s, and after failures. If it no longer exists, its addresses are removed. They are kept only while the DNS
-    server gives no answer.
+    """Longest time for which the addresses of a host name or an SRV name are used. The name is resolved sooner if its
+    TTL is shorter, down to 1s, and after failures. If it no longer exists, its addresses are removed. They are kept
+    only while the DNS server gives no answer.
     """
     connect_timeout: Timeout | None = None
     """Overrides `timeouts.connect`; with `tls` it covers the handshake."""

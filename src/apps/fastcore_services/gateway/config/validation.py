@@ -18,6 +18,7 @@ from fastcore_services.gateway.config.health import check_health
 from fastcore_services.gateway.config.json_transforms import check_json
 from fastcore_services.gateway.config.model import Condition, Route, Upstream
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
+from fastcore_services.gateway.config.target_address import Service
 from fastcore_services.gateway.config.tls import check_upstream_tls
 from fastcore_services.gateway.config.transforms import (
     Part,
@@ -63,12 +64,13 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
         yield (*at, "hash_on"), f"hash_on has no effect with balance {upstream.balance}"
     if all(target.weight == 0 for target in upstream.targets):
         yield (*at, "targets"), "every target has weight 0, so none would take a request"
-    seen: set[Address] = set()
+    seen: set[Address | Service] = set()
     for index, target in enumerate(upstream.targets):
         if target.address in seen:
             yield (*at, "targets", index), f"{target.address} is listed twice; use weight for a larger share"
         seen.add(target.address)
-        if target.address.path and upstream.health_check is not None and upstream.health_check.port:
+        is_unix = isinstance(target.address, Address) and target.address.path
+        if is_unix and upstream.health_check is not None and upstream.health_check.port:
             yield (*at, "targets", index), f"{target.address} is a Unix socket, so health_check.port must not be set"
     yield from check_health(at, upstream.health_check, upstream.breaker, upstream.http2)
     yield from check_grpc(at, bool(upstream.grpc), upstream.http2, upstream.retries)

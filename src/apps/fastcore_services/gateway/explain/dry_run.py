@@ -24,6 +24,7 @@ from fastcore_services.gateway.auth.demands import Demands
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import router_of
+from fastcore_services.gateway.config.target_address import Service
 from fastcore_services.gateway.config.transforms import Respond
 from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.routing import RouteSource
@@ -119,7 +120,12 @@ class DryRun(contextlib.ExitStack):
     def _upstream(self, name: str) -> engine.Upstream:
         if name not in self._upstreams:
             address = self._settings.upstreams[name].targets[0].address
-            host = "" if address.path else str(address)
+            if isinstance(address, Service):
+                host = address.host  # The port is unknown without a lookup.
+            elif address.path:
+                host = ""
+            else:
+                host = str(address)
             self._upstreams[name] = self._proxy.upstream(name)
             self._upstreams[name].set_endpoints([engine.Endpoint(self._backend.getsockname(), host=host)])
         return self._upstreams[name]

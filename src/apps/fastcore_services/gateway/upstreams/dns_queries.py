@@ -7,6 +7,7 @@ import time
 
 TIMEOUT_SECONDS = 0.5  # This is below the shortest TTL that is honoured, so a query never delays the next lookup.
 PAUSE_SECONDS = 30.0  # How long the DNS is left alone after it did not know a name, which may be in /etc/hosts.
+CONCURRENT_HOSTS = 8  # How many hosts of one service's SRV records are looked up at a time.
 
 
 class TtlReader:

@@ -1,17 +1,18 @@
-"""Keeps the addresses of targets current, with one greenlet per host name.
+"""Keeps the addresses of targets current, with one greenlet per host name or service.
 
 An address that has left a name may already belong to another service. An answer is therefore used only for its TTL,
 and "no such name" or an error reply removes all addresses. Only a lookup that gets no reply keeps the previous ones
 beyond their TTL. An upstream without addresses responds with 503.
 
 The workers share their latest answers, so that one that starts while the DNS is unreachable has addresses too.
+The answer for a service can be large, so there they also use each other's answers instead of repeating the query.
 """
 
 import logging
 import random
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 import gevent
 import gevent.event
@@ -21,8 +22,10 @@ from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.host_addresses import is_unknown_name
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.model import Upstream
-from fastcore_services.gateway.upstreams.dns_queries import TtlReader, is_refused
-from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
+from fastcore_services.gateway.config.target_address import Service
+from fastcore_services.gateway.upstreams.dns_queries import CONCURRENT_HOSTS, TtlReader, is_refused
+from fastcore_services.gateway.upstreams.instances import ENDPOINTS_MAX, Instance, Known, is_numeric, list_endpoints
+from fastcore_services.gateway.upstreams.shared_answers import Answer, SharedAnswers
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -30,19 +33,7 @@ FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 5.0
 MIN_TTL_SECONDS = 1.0  # This also applies if the TTL is unknown, as for a name in /etc/hosts.
 HOLD_SECONDS_MAX = 30.0  # How long an answer whose TTL has not ended outlasts error replies, like HAProxy's `hold`.
-
-
-def is_numeric(address: Address) -> bool:
-    """Return whether `address` is an IP address or a Unix socket, and so needs no DNS lookup."""
-    if address.path:
-        return True
-    for family in (socket.AF_INET, socket.AF_INET6):
-        try:
-            socket.inet_pton(family, address.host)
-        except OSError:
-            continue
-        return True
-    return False
+EARLIEST_RENEWAL = 0.9  # An answer is renewed at a random time after this fraction of its validity.
 
 
 def resolve(address: Address) -> list[tuple[str, int]]:
@@ -53,6 +44,23 @@ def resolve(address: Address) -> list[tuple[str, int]]:
         ip, port, *_ = socket_address
         pairs.add((str(ip), int(port)))
     return sorted(pairs)
+
+
+def discover(service: Service, last: Answer) -> Answer:
+    """Look up a service, blocking only the greenlet. Return the answer that replaces `last`, also after a failure."""
+    from fastcore_services.gateway.upstreams import srv_queries
+
+    now = time.monotonic()
+    try:
+        instances, ttl = srv_queries.find_instances(service, last.instances)
+    except srv_queries.NoReplyError as error:
+        return Answer(last.instances, now, held_until=last.held_until, problem=str(error))
+    except srv_queries.ErrorReplyError as error:
+        kept = last.instances if now < last.held_until else []
+        return Answer(kept, now, held_until=last.held_until, problem=str(error))
+    if not instances:
+        return Answer([], now, problem="the service has no instances")
+    return Answer(instances, now, ttl, held_until=now + min(ttl, HOLD_SECONDS_MAX))
 
 
 class Resolver:
@@ -70,7 +78,7 @@ class Resolver:
         upstream: Upstream,
         apply: Callable[[list[Endpoint]], None],
         shared: SharedAnswers,
-        known: Mapping[Address, list[tuple[str, int]]] | None = None,
+        known: Known | None = None,
     ):
         self.name = name
         self.errors: dict[str, str] = {}
@@ -82,13 +90,14 @@ class Resolver:
         self._shared = shared
         # A resolver that replaces another one publishes no endpoints until it has looked up every host name.
         self._replaces = known is not None
-        self.known: dict[Address, list[tuple[str, int]]] = dict(known or {})
+        self.known = dict(known or {})
         self.names: frozenset[str] | None = None
         """The names of the endpoints, or None before the first lookups have finished."""
         self._current: list[Endpoint] | None = None
         # Setting the event of an address requests a lookup before its TTL has ended.
         self._wanted = {address: gevent.event.Event() for address in self._dns_addresses}
-        self._attempted: set[Address] = set()
+        self._attempted: set[Address | Service] = set()
+        self._has_too_many = False
         self._greenlets: list[gevent.Greenlet[..., None]] = []
 
     def start(self) -> None:
@@ -101,8 +110,8 @@ class Resolver:
         for address in self._dns_addresses:
             if address in self.known:
                 continue
-            if answer := self._shared.get(address):
-                self.known[address] = answer
+            if instances := self._shared.get(address).instances:
+                self.known[address] = instances
         self._update()
         self._greenlets = [background.spawn(self._follow, address) for address in self._dns_addresses]
 
@@ -115,14 +124,35 @@ class Resolver:
         for wanted in self._wanted.values():
             wanted.set()
 
-    def _follow(self, address: Address) -> None:
-        # getaddrinfo blocks a thread of gevent's pool. With one more for each name, lookups that hang delay no others.
+    def _follow(self, address: Address | Service) -> None:
+        # getaddrinfo blocks a thread of gevent's pool. With one more for each lookup, those that hang delay no others.
         threads = gevent.get_hub().threadpool
-        threads.maxsize += 1
+        lookups = CONCURRENT_HOSTS if isinstance(address, Service) else 1
+        threads.maxsize += lookups
         try:
-            self._look_up_forever(address)
+            if isinstance(address, Service):
+                self._discover_forever(address)
+            else:
+                self._look_up_forever(address)
         finally:
-            threads.maxsize -= 1
+            threads.maxsize -= lookups
+
+    def _discover_forever(self, service: Service) -> None:
+        """Renew the answer for `service` when its TTL ends or `refresh` asks, unless another worker has done so."""
+        refresh_wanted = self._wanted[service]
+        answer = Answer(self.known.get(service, []))
+        while True:
+            shared = self._shared.get(service)
+            if shared.asked_at > answer.asked_at:
+                answer = shared
+            age = time.monotonic() - answer.asked_at
+            if refresh_wanted.is_set() or age >= self._limit_ttl(answer.ttl) * EARLIEST_RENEWAL:
+                refresh_wanted.clear()
+                answer = discover(service, answer)
+                self._shared.set(service, answer, self._upstream.resolve_interval / 1000)
+            self.known[service] = answer.instances
+            self._finish_lookup(service, answer.problem)
+            self._wait_for_renewal(service, answer.asked_at, self._limit_ttl(answer.ttl))
 
     def _look_up_forever(self, address: Address) -> None:
         """Look `address` up again when its TTL ends or `refresh` asks. Without an answer, retry with backoff."""
@@ -141,15 +171,22 @@ class Resolver:
             retry_seconds = FIRST_RETRY_SECONDS
             valid_seconds = self._upstream.resolve_interval / 1000
             if valid_seconds > MIN_TTL_SECONDS:
-                ttl = ttl_reader.read([ip for ip, _ in self.known[address]])
-                valid_seconds = min(valid_seconds, max(ttl, MIN_TTL_SECONDS))
+                ttl = ttl_reader.read([instance.ip for instance in self.known[address]])
+                valid_seconds = self._limit_ttl(ttl)
                 # Do not hold the answer for a name without a dot, which is probably a container. Docker gives those a
                 # long TTL, and an error reply is the only sign that the container has stopped.
                 if "." in address.host:
                     held_until = started + min(ttl, HOLD_SECONDS_MAX)
-            # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
-            due = started + valid_seconds * random.uniform(0.9, 1.0)  # noqa: S311
-            refresh_wanted.wait(max(due - time.monotonic(), 0.0))
+            self._wait_for_renewal(address, started, valid_seconds)
+
+    def _limit_ttl(self, ttl: int) -> float:
+        """Return the seconds for which an answer with this TTL is used."""
+        return min(max(ttl, MIN_TTL_SECONDS), self._upstream.resolve_interval / 1000)
+
+    def _wait_for_renewal(self, address: Address | Service, asked_at: float, valid_seconds: float) -> None:
+        # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
+        due = asked_at + valid_seconds * random.uniform(EARLIEST_RENEWAL, 1.0)  # noqa: S311
+        self._wanted[address].wait(max(due - time.monotonic(), 0.0))
 
     def _look_up(self, address: Address, is_held: bool) -> bool:
         """Update the addresses of one target. Return False if there was no answer, so that the old ones remain.
@@ -157,26 +194,31 @@ class Resolver:
         `is_held` means that the last answer is still within its TTL. An error reply from the DNS server, such as
         SERVFAIL, then does not count as an answer.
         """
-        name = str(address)
         is_answered = True
+        problem = ""
         try:
-            self.known[address] = resolve(address)
+            self.known[address] = [Instance(ip, port) for ip, port in resolve(address)]
         except OSError as error:
             # If the server answers that the name is unknown, or refuses it, the target has no addresses any more.
             is_answered = is_unknown_name(error) or (not is_held and is_refused(address.host))
             if is_answered:
                 self.known[address] = []
-            reason = error.strerror or str(error)
-            if self.errors.get(name) != reason:
-                log.warning("upstream %s: cannot resolve %s: %s", self.name, name, reason)
-            self.errors[name] = reason
-        else:
-            self.errors.pop(name, None)
+            problem = error.strerror or str(error)
         if address in self.known:
-            self._shared.set(address, self.known[address], self._upstream.resolve_interval / 1000)
+            self._shared.set(address, Answer(self.known[address]), self._upstream.resolve_interval / 1000)
+        self._finish_lookup(address, problem)
+        return is_answered
+
+    def _finish_lookup(self, address: Address | Service, problem: str) -> None:
+        """Log the problem of a lookup if it is a new one, and publish the result."""
+        name = str(address)
+        if not problem:
+            self.errors.pop(name, None)
+        elif self.errors.get(name) != problem:
+            log.warning("upstream %s: cannot resolve %s: %s", self.name, name, problem)
+            self.errors[name] = problem
         self._attempted.add(address)
         self._update()
-        return is_answered
 
     def _update(self) -> None:
         if len(self._attempted) == len(self._wanted):
@@ -186,20 +228,12 @@ class Resolver:
 
     def _publish(self) -> None:
         """Pass the current endpoints of all targets to the `apply` callback, if they have changed."""
-        endpoints: dict[tuple[str, int] | str, Endpoint] = {}
-        for target in self._upstream.targets:
-            address = target.address
-            socket_addresses: list[tuple[str, int] | str]
-            if address.path:
-                socket_addresses = [address.path]
-            elif is_numeric(address):
-                socket_addresses = [(address.host, address.port)]
-            else:
-                socket_addresses = list(self.known.get(address, ()))
-            for socket_address in socket_addresses:
-                host = "" if address.path else str(address)
-                endpoints.setdefault(socket_address, Endpoint(socket_address, weight=target.weight, host=host))
-        current = list(endpoints.values())
+        found = list_endpoints(self._upstream.targets, self.known)
+        has_too_many = len(found) > ENDPOINTS_MAX
+        if has_too_many and not self._has_too_many:
+            log.warning("upstream %s: using only %d of its %d addresses", self.name, ENDPOINTS_MAX, len(found))
+        self._has_too_many = has_too_many
+        current = found[:ENDPOINTS_MAX]
         if current != self._current:
             self._apply(current)
             self._current = current
