@@ -77,6 +77,7 @@ nav:
           - gateway/forward-auth.md
           - gateway/ip-filter.md
           - gateway/limits.md
+          - gateway/discovery.md
           - gateway/health.md
           - gateway/buffering.md
           - gateway/overload.md
