@@ -17,6 +17,7 @@ bool exchange_admit(fc_exchange *ex)
         return true;
     }
     u->shed++;
+    fc_upstream_count_response(u, problem_status(PROBLEM_SHED), true);
     exchange_send_error(ex, PROBLEM_SHED, "the upstream has too many requests in progress (adaptive concurrency limit)",
                         "Retry-After: 1\r\n");
     return false;

@@ -3,6 +3,8 @@
 #include "request.h"
 #include "response.h"
 
+#define STATUS_CLIENT_CLOSED 499 /* nginx's "client closed request", which appears only in logs and metrics. */
+
 /* --- contexts ----------------------------------------------------------------------------------------------------- */
 
 void *exchange_attach(fc_exchange *ex, const context_type *type, size_t size)
@@ -109,6 +111,7 @@ void exchange_fail_body_limit(fc_exchange *ex)
 
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
+    exchange_count_no_response(ex, problem_status(problem));
     bool failed = exchange_report_error(ex, problem);
     /* Setting upstream_failed lowers the adaptive concurrency limit. Do not set it when the upstream closed the
      * connection: some upstreams reject bad requests that way, so any client could lower the limit. */
@@ -182,6 +185,8 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     if (ex->finished)
         return;
     count(proxy_of(req), FC_CELL_CLIENT_ABORTS, !ex->subrequest);
+    if (why == FC_HTTP_CLIENT_CLOSED) /* If an upstream hangs, most clients give up before the gateway does. */
+        exchange_count_no_response(ex, STATUS_CLIENT_CLOSED);
     fc_lease_cancel(&ex->upstream.lease);
     if (failures[why].text && !ex->output.started && !req->ended) {
         /* The server requires the response before this callback returns, so there is no time for an error page. */
@@ -190,7 +195,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         return;
     }
     if (!ex->output.started)
-        ex->output.status = 499; /* nginx's "client closed request" status, used only for logging. */
+        ex->output.status = STATUS_CLIENT_CLOSED;
     ex->report.error = failures[why].log_code;
     exchange_finish(ex);
 }

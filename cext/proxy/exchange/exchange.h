@@ -155,6 +155,7 @@ typedef struct exchange_upstream_state {
     fc_buf *req_mem;      /* Reference to the buffer that contains the exchange, held while `flush` is queued. */
     bool write_failed;    /* A write failed. Data that the upstream has already sent is still read. */
     bool failed;          /* The exchange ended with an error that counts against the upstream. */
+    bool counted;         /* The current attempt is among the upstream's responses. */
 } exchange_upstream_state;
 
 /* The parser of the upstream's response (relay.c). */
@@ -165,6 +166,7 @@ typedef struct exchange_input {
     fc_chunked chunks;
     uint8_t framing;
     uint8_t interims; /* Number of 1xx responses so far. */
+    bool is_stream;   /* The route's stream_idle_ms applies. */
     bool in_trailers; /* The last chunk has been read. */
     bool keep_alive;
 } exchange_input;

@@ -63,6 +63,7 @@ void exchange_flush_request_later(fc_exchange *ex)
 void exchange_acquire(fc_exchange *ex, bool fresh)
 {
     ex->state = EX_LEASE;
+    ex->upstream.counted = false;
     if (!ex->upstream.sends)
         fc_upstream_count_request(ex->route->upstream);
     if (!ex->req->body_done)

@@ -136,6 +136,10 @@ void exchange_readmit(fc_exchange *ex);
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
 /* Record a failed attempt if the upstream caused `problem`, and return whether it did. */
 bool exchange_report_error(fc_exchange *ex, enum problem problem);
+/* Count the current attempt among the upstream's responses, with the status of its response. */
+void exchange_count_response(fc_exchange *ex, uint32_t status);
+/* Count the current attempt with the gateway's `status`, if there is one that still waits for a response. */
+void exchange_count_no_response(fc_exchange *ex, uint32_t status);
 /* Report the response status to the upstream's health tracking, and set ex->upstream.latency_ns. Returns false, and
  * reports nothing, if the client may have caused the status, for example by an unfinished upload. */
 bool exchange_report_status(fc_exchange *ex, uint32_t status);

@@ -95,6 +95,21 @@ bool exchange_report_error(fc_exchange *ex, enum problem problem)
     return true;
 }
 
+void exchange_count_response(fc_exchange *ex, uint32_t status)
+{
+    ex->upstream.counted = true;
+    fc_upstream_count_response(ex->route->upstream, status, false);
+}
+
+void exchange_count_no_response(fc_exchange *ex, uint32_t status)
+{
+    bool is_waiting = (ex->state == EX_LEASE || ex->state == EX_AWAIT) && !ex->upstream.counted;
+    if (!is_waiting)
+        return;
+    ex->upstream.counted = true;
+    fc_upstream_count_response(ex->route->upstream, status, true);
+}
+
 static uint64_t measure_latency(fc_exchange *ex)
 {
     uint64_t since =

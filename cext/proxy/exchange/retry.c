@@ -67,6 +67,8 @@ static bool retry_on_other_endpoint(fc_exchange *ex, bool reusable, bool at_faul
         return false;
     if (!fc_lease_has_other(&ex->upstream.lease) || !fc_lease_may_retry(&ex->upstream.lease, lost))
         return false;
+    /* An attempt that got a response is counted already. Any other has lost its connection or timed out. */
+    exchange_count_no_response(ex, problem_status(lost ? PROBLEM_UPSTREAM_CLOSED : PROBLEM_FIRST_BYTE_TIMEOUT));
     fc_lease_avoid(&ex->upstream.lease);
     send_again(ex, reusable, false, at_fault);
     return true;

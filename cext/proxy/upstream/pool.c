@@ -616,6 +616,7 @@ void fc_upstream_free(fc_upstream *u)
     fc_balancer_free(u->balancer);
     free(u->endpoints);
     free(u->events);
+    free(u->responses);
     free(u->adaptive);
     free((void *)(uintptr_t)u->name);
     free(u);

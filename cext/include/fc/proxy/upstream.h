@@ -106,6 +106,13 @@ typedef struct fc_upstream_event {
 
 #define FC_UPSTREAM_EVENTS_MAX 64
 
+/* The number of attempts that ended with one status. */
+typedef struct fc_response_count {
+    uint64_t count;
+    uint16_t status;
+    bool from_gateway; /* The upstream sent no response, and `status` is the gateway's for that failure. */
+} fc_response_count;
+
 typedef struct fc_lease_queue {
     fc_lease *first, **end;
     uint32_t len;
@@ -139,6 +146,8 @@ struct fc_upstream {
     fc_adaptive *adaptive;                 /* NULL if adaptive concurrency is disabled. */
     uint64_t shed;                         /* Requests rejected by the adaptive concurrency limit. */
     uint64_t grpc_calls[FC_GRPC_STATUSES]; /* Finished gRPC calls by status. */
+    fc_response_count *responses; /* In the order of their first occurrence, so the usual ones are found at once. */
+    uint32_t responses_len;
 };
 
 typedef enum fc_lease_failure {
@@ -277,6 +286,8 @@ void fc_lease_resume(fc_lease *lease);
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
 /* Add one request's share of tokens to the upstream's retry budget, the token bucket that limits retries. */
 void fc_upstream_count_request(fc_upstream *u);
+/* Count the end of an attempt in u->responses. A status above 599 counts as 500, as it does for routes. */
+void fc_upstream_count_response(fc_upstream *u, uint32_t status, bool from_gateway);
 /* Withdraw one retry of the current attempt from the budget. `lost` is whether its connection ended without a response.
  * Returns false if the budget is exhausted. */
 bool fc_lease_may_retry(fc_lease *lease, bool lost);

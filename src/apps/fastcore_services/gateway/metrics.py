@@ -4,6 +4,7 @@ import errno
 import logging
 import os
 import time
+from collections import defaultdict
 from typing import Any
 
 from fastcore import __version__
@@ -118,6 +119,7 @@ class EngineMetrics:
         published: set[tuple[str, str, str]] = set()
         for member in self._upstreams:
             self._publish_upstream(member.engine, is_leader, published)
+            self._publish_responses(member.engine)
             if member.model.grpc:
                 self._publish_grpc(member.engine)
         # The keys are (upstream, endpoint, metric). A gauge that was not published again belongs to a removed target.
@@ -151,23 +153,18 @@ class EngineMetrics:
                 gauge.set(0)
         self._endpoint_gauges = {key: gauge for key, gauge in self._endpoint_gauges.items() if not gauge.overflowed}
 
-    def upstream(self, engine: Upstream, workers: list[WorkerReport]) -> dict[str, Any]:
-        """Describe an upstream for /upstreams. Numbers are summed over all workers."""
-        view: dict[str, Any] = {
-            "name": engine.name,
-            "balance": engine.balance,
-            "waiting": sum(worker.waiting.get(engine.name, 0) for worker in workers),
-            **{key: value for key, value in engine.health().items() if key in ("breaker", "checker_pid")},
-            "targets": [self._target(engine.name, endpoint, workers) for endpoint in engine.endpoints()],
-        }
-        if engine.adaptive():
-            name = f"{self._prefix}_upstream"
-            series: dict[str, Counter | Gauge] = {
-                **{key: self._metrics.gauge(f"{name}_{key}", upstream=engine.name) for key in ADAPTIVE_GAUGES},
-                "shed": self._metrics.counter(f"{name}_shed", upstream=engine.name),
-            }
-            view["adaptive"] = {key: _own_value(metric) for key, metric in series.items()}
-        return view
+    def upstreams(self, workers: list[WorkerReport]) -> list[dict[str, Any]]:
+        """Describe the upstreams for /upstreams. Numbers are summed over all workers."""
+        responses = self._counts_by_upstream("upstream_responses")
+        grpc_calls = self._counts_by_upstream("grpc_calls")
+        views = []
+        for member in self._upstreams:
+            view = self._upstream(member.engine, workers)
+            view["responses"] = [{**row, "code": int(row["code"])} for row in responses[member.engine.name]]
+            if member.model.grpc:
+                view["grpc_calls"] = grpc_calls[member.engine.name]
+            views.append(view)
+        return views
 
     def report(self, settings: Gateway) -> None:
         """Log when access log writes start or stop failing."""
@@ -200,6 +197,35 @@ class EngineMetrics:
         return WorkerReport(status, waiting, self._failed_at)
 
     # --- Internals ---
+
+    def _counts_by_upstream(self, metric: str) -> defaultdict[str, list[dict[str, Any]]]:
+        """Return the other labels and the `count` of each series of a counter that is not zero, sorted by `code`."""
+        found: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
+        for family in self._metrics.collect([f"{self._prefix}_{metric}"]):
+            for labels, count in family.samples:
+                upstream = labels.pop("upstream", None)  # The series of those that did not fit has none.
+                if upstream and count:
+                    found[upstream].append({**labels, "count": count})
+        for rows in found.values():
+            rows.sort(key=lambda row: row["code"])
+        return found
+
+    def _upstream(self, engine: Upstream, workers: list[WorkerReport]) -> dict[str, Any]:
+        view: dict[str, Any] = {
+            "name": engine.name,
+            "balance": engine.balance,
+            "waiting": sum(worker.waiting.get(engine.name, 0) for worker in workers),
+            **{key: value for key, value in engine.health().items() if key in ("breaker", "checker_pid")},
+            "targets": [self._target(engine.name, endpoint, workers) for endpoint in engine.endpoints()],
+        }
+        if engine.adaptive():
+            name = f"{self._prefix}_upstream"
+            series: dict[str, Counter | Gauge] = {
+                **{key: self._metrics.gauge(f"{name}_{key}", upstream=engine.name) for key in ADAPTIVE_GAUGES},
+                "shed": self._metrics.counter(f"{name}_shed", upstream=engine.name),
+            }
+            view["adaptive"] = {key: _own_value(metric) for key, metric in series.items()}
+        return view
 
     def _target(self, upstream: str, endpoint: dict[str, Any], workers: list[WorkerReport]) -> dict[str, Any]:
         """Describe one endpoint for /upstreams. Counts and the last connect failure cover all workers."""
@@ -256,6 +282,14 @@ class EngineMetrics:
             text = "1 while the upstream's breaker is not closed"
             is_open = health["breaker"] != "closed"
             self._upstream_gauge(engine, "breaker_open", text, published).set(int(is_leader and is_open))
+
+    def _publish_responses(self, engine: Upstream) -> None:
+        """Copy an upstream's responses by status. Series are limited, so each appears with its first response."""
+        name = f"{self._prefix}_upstream_responses"
+        text = "Attempts by upstream and status; the source is the gateway if the upstream sent no response"
+        for status, source, total in engine.responses():
+            if increase := self._delta(engine, "", f"{source} {status}", total):
+                self._metrics.counter(name, text, upstream=engine.name, code=str(status), source=source).inc(increase)
 
     def _publish_grpc(self, engine: Upstream) -> None:
         """Copy an upstream's gRPC call counts by status, and count and log its PING timeouts."""

@@ -73,7 +73,13 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         const char *cause
         uint32_t count
         char *label
+    ctypedef struct fc_response_count:
+        uint64_t count
+        uint16_t status
+        bint from_gateway
     ctypedef struct fc_upstream:
+        fc_response_count *responses
+        uint32_t responses_len
         fc_adaptive *adaptive
         uint64_t shed
         uint64_t *grpc_calls

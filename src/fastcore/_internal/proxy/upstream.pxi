@@ -188,6 +188,17 @@ cdef class Upstream:
                 return probe_name(state)
         return None
 
+    def responses(self):
+        """Return this worker's finished attempts as tuples of a status, its source and their number.
+
+        The source is "upstream", or "gateway" if the upstream sent no response.
+        """
+        cdef fc_response_count entry
+        found = []
+        for entry in self.handle.responses[:self.handle.responses_len]:
+            found.append((entry.status, "gateway" if entry.from_gateway else "upstream", entry.count))
+        return found
+
     def grpc_calls(self):
         """Return this worker's number of finished gRPC calls, indexed by status code."""
         return [self.handle.grpc_calls[status] for status in range(FC_GRPC_STATUSES)]

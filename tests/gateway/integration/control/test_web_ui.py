@@ -140,6 +140,7 @@ def test_upstreams_and_rate_limits_show_their_state(gateway: Gateway, browser: B
     visit(browser, gateway, "upstreams", "Upstream dead")
     assert "concurrency limit " in browser.page.inner_text("#upstream-good h2")
     assert "breaker " in browser.page.inner_text("#upstream-dead h2")
+    assert "502, no response: 1 (100.0%)" in browser.page.inner_text("#upstream-dead")
     visit(browser, gateway, "limits", "Keys in use")
     browser.wait_for("Redis is unreachable")
     assert {row[0]: row[1:4] for row in rows(browser)} == {

@@ -63,7 +63,7 @@ class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
         ...
 
     def upstreams(self) -> list[dict[str, Any]]:
-        """Return each upstream with the address, weight, priority, health and connection count of its targets.
+        """Return each upstream with its responses by status, and the address, health and connections of its targets.
 
         Health check, ejection and circuit breaker states are included where those features are enabled.
         """
@@ -138,7 +138,7 @@ class _Control:
         self._reloader = rollouts.reloader
         self.endpoints = (
             Endpoint("/routes", "List the routes.", self.routes, schema={"type": "array"}),
-            Endpoint("/upstreams", "List upstreams and target health.", self.upstreams, schema={"type": "array"}),
+            Endpoint("/upstreams", "List upstreams, responses and target health.", self.upstreams, schema={"type": "array"}),
             Endpoint("/limits", "List the rate limits, their counters and the usage of the key table.", self.limits),
             Endpoint(
                 "/limits/reset",

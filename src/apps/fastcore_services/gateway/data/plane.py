@@ -255,8 +255,7 @@ class DataPlane:
 
     def upstreams(self) -> list[dict[str, Any]]:
         self._publish()  # Otherwise a connection that has just become busy would still be reported as idle.
-        workers = self._workers.read()
-        return [self._engine_metrics.upstream(member.engine, workers) for member in self._upstreams]
+        return self._engine_metrics.upstreams(self._workers.read())
 
     def limits(self) -> dict[str, Any]:
         view = dict(self._limits.view())

@@ -1,4 +1,4 @@
-// The upstreams page: the state of each target, its health checks and the circuit breakers.
+// The upstreams page: the state of each target, its health checks, the circuit breakers and the responses by status.
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
@@ -29,8 +29,24 @@ export async function upstreams({ query }) {
   ];
 }
 
+const STATUS_KINDS = { 4: "warn", 5: "bad" };
+
+/** Renders a labelled row of counts with their shares. `describe` returns the text and the kind of a count's badge. */
+function shares(label, counts, describe) {
+  const total = counts.reduce((sum, { count }) => sum + count, 0);
+  const badges = counts.map((row) => {
+    const [text, kind] = describe(row);
+    const percent = ((100 * row.count) / total).toFixed(1);
+    return badge(`${text}: ${number(row.count)} (${percent}%)`, kind);
+  });
+  return total > 0 && h("p", {}, h("span", { class: "soft" }, label), badges);
+}
+
+const describeResponse = ({ code, source }) => [source === "gateway" ? `${code}, no response` : code, STATUS_KINDS[Math.floor(code / 100)]];
+const describeCall = ({ code }) => [code, code === "OK" ? "" : "warn"];
+
 /** Renders one element of the /upstreams response. */
-export function upstreamSection({ name, balance, breaker, adaptive, waiting, targets }) {
+export function upstreamSection({ name, balance, breaker, adaptive, waiting, targets, responses, grpc_calls: calls = [] }) {
   const title = [
     `Upstream ${name}`,
     badge(balance),
@@ -50,5 +66,9 @@ export function upstreamSection({ name, balance, breaker, adaptive, waiting, tar
     ],
   }));
   const titles = ["Target", "Health", "Health check", "Weight", "Connections", "In use", "Requests", "Connect failures", "Last failure"];
-  return section(`upstream-${name}`, title, rows.length ? table(titles, rows, "number") : empty("No address has been resolved."));
+  return section(`upstream-${name}`, title, [
+    rows.length ? table(titles, rows, "number") : empty("No address has been resolved."),
+    shares("Responses since the start", responses, describeResponse),
+    shares("gRPC calls since the start", calls, describeCall),
+  ]);
 }
