@@ -35,6 +35,15 @@ size_t fc_header_name_fold(fc_slice name, char *out, size_t cap)
     return n;
 }
 
+uint64_t fc_header_name_hash(fc_slice name)
+{
+    uint64_t hash = 0xcbf29ce484222325ull; /* FNV-1a. */
+    size_t at = 0;
+    for (char c; (c = next_folded(name, &at));)
+        hash = (hash ^ (uint8_t)c) * 0x100000001b3ull;
+    return hash;
+}
+
 bool fc_header_name_is_plain(fc_slice name)
 {
     for (size_t i = 0; i < name.n; i++)

@@ -130,6 +130,7 @@ static upstream_request *make_request(const fc_exchange *ex, const fc_forward_au
         if (f->id == FC_FIELD_AUTHORIZATION || (exchange_forwards_header(ex, f->id, name) && !is_withheld(name)))
             message_add(&m, name, fc_http_slice(req, f->value));
     }
+    exchange_remove_second_spellings(&m);
     describe_variant(&m, ex, method, path);
     message_add(&m, SLICE("X-Request-Id"), exchange_request_id(ex));
     return upstream_request_new(ex, &m);

@@ -281,11 +281,13 @@ static inline const fc_route_metrics *route_metrics(const fc_exchange *ex)
     return ex->route->metrics;
 }
 
+#define SCRATCH_FIELDS_MAX 512
+
 /* The space in which the proxy builds one message at a time. A message in it is valid until the next one begins. */
 struct fc_proxy_scratch {
     response response;
     message request;
-    fc_http1_field fields[512];
+    fc_http1_field fields[SCRATCH_FIELDS_MAX];
     char text[3 * FC_BUF_LARGE];
 };
 

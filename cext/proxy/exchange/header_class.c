@@ -3,7 +3,6 @@
 
 #include "credentials.h"
 #include "request.h"
-#include "route.h"
 
 enum {
     END_TO_END = 0,
@@ -71,6 +70,24 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, fc_
 
 #define IS_NAME(name, literal) ((name).n == sizeof(literal) - 1 && memcmp((name).p, literal, (name).n) == 0)
 
+/* Return whether the gateway acts on this header, although the parser has no ID for it. The name is normalized. */
+static bool is_interpreted(fc_slice folded)
+{
+    static const char *const names[] = {"accept-encoding",
+                                        "access-control-request-headers",
+                                        "access-control-request-method",
+                                        "cache-control",
+                                        "content-encoding",
+                                        "grpc-timeout",
+                                        "origin",
+                                        "pragma",
+                                        "tracestate"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
+        if (fc_slice_is_nocase(folded, names[i]))
+            return true;
+    return exchange_is_condition(folded) || fc_header_name_overrides_method(folded);
+}
+
 /* Classify a request header that is not one of the parser's well-known headers. `plain` is whether its name has only
  * letters, digits and '-'. */
 static uint8_t classify_other(fc_slice name, bool plain)
@@ -94,6 +111,9 @@ static uint8_t classify_other(fc_slice name, bool plain)
         return UNSAFE;
     if (folded.n > 12 && memcmp(folded.p, "x-forwarded-", 12) == 0)
         return plain ? FORWARDING : UNSAFE;
+    /* The upstream could act on If_None_Match, for example, while the cache takes the request for an ordinary one. */
+    if (!plain && is_interpreted(folded))
+        return UNSAFE;
     return END_TO_END;
 }
 
@@ -121,25 +141,27 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
            named_by_connection(req->base, &req->head, field->id, name);
 }
 
-/* Return whether the route renames this header or reads an API key from it, in exactly this spelling. */
-static bool route_expects(const fc_route *route, fc_slice name)
+/* Return whether the upstream could take this header for one that the route sets or reads, or that routing has tested.
+ * The gateway and the upstream would then disagree about its value. */
+static bool imitates_route_header(const fc_exchange *ex, fc_slice name)
 {
-    for (uint32_t i = 0; route->auth && i < route->auth->providers_len; i++) {
-        const fc_auth_provider *p = route->auth->providers[i];
-        if (p->source == FC_AUTH_HEADER && fc_slice_equal_nocase(p->name, name))
-            return true;
+    const fc_route *route = ex->route;
+    bool imitates = fc_router_tested_misspells(&ex->tested_headers, name);
+    for (uint32_t i = 0; i < route->header_names_len; i++) {
+        if (fc_slice_equal_nocase(route->header_names[i], name))
+            return false;
+        imitates |= fc_header_name_same(route->header_names[i], name);
     }
-    return route_request_header_action(route, name) == FC_ACTION_RENAME;
+    return imitates;
 }
 
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     const fc_http_req *req = ex->req;
-    const fc_proxy_settings *settings = &proxy_of(req)->settings;
     bool plain = id != FC_FIELD_OTHER || fc_header_name_is_plain(name);
     switch (id == FC_FIELD_OTHER ? classify_other(name, plain) : request_header_class[id]) {
     case END_TO_END:
-        if (!plain && !settings->underscores_in_headers && !route_expects(ex->route, name))
+        if (id == FC_FIELD_OTHER && imitates_route_header(ex, name))
             return false;
         if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
             return false;
@@ -153,6 +175,37 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
         return false;
     }
     return !exchange_may_withhold(ex) || !exchange_withholds_header(ex, id, name);
+}
+
+static bool has_plain_name(const message *m, uint32_t i)
+{
+    return m->head.fields[i].id != FC_FIELD_OTHER || fc_header_name_is_plain(message_name(m, i));
+}
+
+static bool contains(const uint64_t *hashes, uint32_t len, uint64_t hash)
+{
+    for (uint32_t i = 0; i < len; i++)
+        if (hashes[i] == hash)
+            return true;
+    return false;
+}
+
+void exchange_remove_second_spellings(message *m)
+{
+    uint32_t first = 0;
+    while (first < m->head.fields_len && has_plain_name(m, first))
+        first++;
+    if (FC_LIKELY(first == m->head.fields_len))
+        return;
+    /* Comparing hashes keeps many long names cheap. A client that forges a collision only loses its own header. */
+    uint64_t plain_names[SCRATCH_FIELDS_MAX];
+    uint32_t plain_len = 0;
+    for (uint32_t i = 0; i < m->head.fields_len; i++)
+        if (has_plain_name(m, i))
+            plain_names[plain_len++] = fc_header_name_hash(message_name(m, i));
+    for (uint32_t i = m->head.fields_len; i-- > first;)
+        if (!has_plain_name(m, i) && contains(plain_names, plain_len, fc_header_name_hash(message_name(m, i))))
+            message_remove(m, i);
 }
 
 bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field)

@@ -44,6 +44,9 @@ static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc
     if (route_has_request_hook(ex->route) || fc_router_tested_has(&ex->tested_headers, name) ||
         fc_header_name_overrides_method(name))
         return false;
+    /* The trailer X_User could be joined to a header X-User. No protocol needs such a name in a request's trailers. */
+    if (!fc_header_name_is_plain(name))
+        return false;
     return exchange_forwards_header(ex, id, name) && route_request_header_action(ex->route, name) == FC_ACTION_KEEP;
 }
 

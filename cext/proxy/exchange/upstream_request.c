@@ -112,6 +112,7 @@ bool exchange_prepare(fc_exchange *ex)
         if (exchange_forwards_header(ex, m->head.fields[i].id, message_name(m, i)))
             m->head.fields[kept++] = m->head.fields[i];
     m->head.fields_len = kept;
+    exchange_remove_second_spellings(m);
     if (!proxy_of(req)->pipeline->request_filters(ex, m))
         return false;
     /* A route without an upstream builds the request only for its hook. */

@@ -32,6 +32,16 @@ bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name)
     return tested->overflow;
 }
 
+bool fc_router_tested_misspells(const fc_router_tested *tested, fc_slice name)
+{
+    if (!tested->misspelled)
+        return false;
+    for (uint32_t i = 0; i < tested->len; i++)
+        if (fc_header_name_same(*tested->names[i], name))
+            return !fc_slice_equal_nocase(*tested->names[i], name);
+    return tested->overflow && !fc_header_name_is_plain(name);
+}
+
 static void add_tested(fc_router_tested *tested, const fc_slice *name)
 {
     if (fc_router_tested_has(tested, *name))
@@ -54,6 +64,8 @@ static bool header_holds(const cond *c, const fc_router_request *q, bool *ambigu
         if (!fc_header_name_same(name, c->name))
             continue;
         bool exact = fc_slice_equal_nocase(c->name, name);
+        if (!exact && q->tested != NULL)
+            q->tested->misspelled = true;
         *ambiguous |= !exact || (repeated && tests_value) || (q->is_stripped && q->is_stripped(q->context, f));
         repeated = true;
         found = found || (exact && value_holds(c, q->buf + f->value.off, f->value.len));

@@ -28,6 +28,10 @@ def unary(message: bytes, context: grpc.ServicerContext) -> bytes:
     return message
 
 
+def read_metadata(message: bytes, context: grpc.ServicerContext) -> bytes:
+    return json.dumps({key: repr(value) for key, value in context.invocation_metadata()}).encode()
+
+
 def many(message: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
     yield from (b"%d" % number for number in range(int(message)))
 
@@ -58,6 +62,7 @@ def stall(message: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
 
 METHODS: dict[str, tuple[Callable[..., Any], Callable[..., Any]]] = {
     "Unary": (grpc.unary_unary_rpc_method_handler, unary),
+    "Metadata": (grpc.unary_unary_rpc_method_handler, read_metadata),
     "Many": (grpc.unary_stream_rpc_method_handler, many),
     "Total": (grpc.stream_unary_rpc_method_handler, total),
     "Twice": (grpc.stream_stream_rpc_method_handler, twice),
@@ -107,10 +112,12 @@ def calls(channel: grpc.Channel) -> dict[str, Any]:
     stalled = channel.unary_stream("/test.Calls/Stall")(b"", timeout=SECONDS)
     first = next(stalled)
     stalled.cancel()
+    metadata = (("tenant_id", "7"), ("app.version", "1"), ("raw_id-bin", b"\xff"))
     return {
         "unary": reply.decode(),
         "initial": dict(call.initial_metadata()).get("x-initial"),
         "trailing": {key: repr(value) for key, value in call.trailing_metadata()},
+        "metadata": json.loads(channel.unary_unary("/test.Calls/Metadata")(b"", timeout=SECONDS, metadata=metadata)),
         "empty": call_unary("Unary").decode(),
         "large": call_unary("Unary", large) == large,
         "many": [message.decode() for message in channel.unary_stream("/test.Calls/Many")(b"300", timeout=SECONDS)],

@@ -96,7 +96,6 @@ changes(
     defaults={"rate_limits": ["wide"]},
     rate_limit_keys=200_000,
     metric_series=8192,
-    underscores_in_headers=True,
     http2=False,
     forwarded=True,
 )

@@ -18,7 +18,9 @@ bool fc_header_name_same(fc_slice a, fc_slice b);
 /* Write the normalized header name ("X_User" becomes "x-user") to `out`, truncated to `cap` bytes, and return its
  * length. */
 size_t fc_header_name_fold(fc_slice name, char *out, size_t cap);
-/* Return whether the name consists of letters, digits and '-' only, which is what nginx forwards by default. */
+/* Return a hash that is equal for all spellings of a name. It is not keyed, so a client can cause collisions. */
+uint64_t fc_header_name_hash(fc_slice name);
+/* Return whether the name consists of letters, digits and '-' only, as the usual spelling of a header does. */
 bool fc_header_name_is_plain(fc_slice name);
 /* Return whether frameworks may take the request's method from this header, as from X-HTTP-Method-Override. */
 bool fc_header_name_overrides_method(fc_slice name);

@@ -232,6 +232,9 @@ struct fc_route {
     fc_slice ip_filter;
     /* Transforms of request headers, the query and response headers; each may be NULL. */
     const fc_edits *request_edits, *query_edits, *reply_edits;
+    /* The request headers that the route's settings name. Their other spellings are not forwarded. */
+    const fc_slice *header_names;
+    uint32_t header_names_len;
     const fc_cookie_edit *cookie_edits; /* A later one overrides an earlier one. */
     uint32_t cookie_edits_len;
     /* The route's cache settings, or NULL to disable caching. Caching also needs fc_proxy.cache to be set. */
@@ -328,8 +331,7 @@ typedef struct fc_proxy_settings {
     const char *name;      /* The name of this proxy in the Via header. It must be a valid HTTP token. */
     const fc_net *trusted; /* Networks whose forwarding headers are trusted. */
     uint32_t trusted_len;
-    bool forwarded;              /* Whether to write Forwarded (RFC 7239) in addition to X-Forwarded-*. */
-    bool underscores_in_headers; /* forward request headers whose names have punctuation other than '-' */
+    bool forwarded; /* Whether to write Forwarded (RFC 7239) in addition to X-Forwarded-*. */
     /* Respond with 508 (Loop Detected) if this proxy's name occurs this many times in the Via header. */
     uint32_t hops_max;
     bool log_subject;  /* Include the authenticated subject in the access log. */

@@ -186,12 +186,15 @@ fc_router_stats fc_router_get_stats(const fc_router *r);
 typedef struct fc_router_tested {
     const fc_slice *names[6];
     uint8_t len;
-    bool overflow; /* More names were tested than `names` can hold. */
+    bool overflow;   /* More names were tested than `names` can hold. */
+    bool misspelled; /* The request has another spelling of a tested name. */
 } fc_router_tested;
 
 /* Return whether the header `name` might have affected which route the request matched. Names that differ only in case
  * or punctuation, such as X-User and x_user, count as the same. */
 bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name);
+/* Return whether the request's header `name` may be another spelling of a tested one, which the condition ignored. */
+bool fc_router_tested_misspells(const fc_router_tested *tested, fc_slice name);
 
 typedef struct fc_router_request {
     fc_http_method method_id;

@@ -409,6 +409,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_location_policy location
         fc_hash_on hash_on
         fc_slice hash_name
+        const fc_slice *header_names
+        uint32_t header_names_len
         uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms
         uint64_t body_bytes_max
         uint32_t share_percent
@@ -462,7 +464,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const char *name
         const fc_net *trusted
         uint32_t trusted_len
-        bint forwarded, underscores_in_headers
+        bint forwarded
         uint32_t hops_max
         bint log_subject
         double log_sample

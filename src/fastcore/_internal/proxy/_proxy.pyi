@@ -174,7 +174,6 @@ class Proxy:
         name: str = "fastcore",
         trusted: Iterable[object] = (),
         forwarded: bool = False,
-        underscores_in_headers: bool = False,
         hops_max: int = 10,
         log_sample: float = 1.0,
         log_subject: bool = False,

@@ -164,7 +164,7 @@ cdef class Proxy:
     cdef CachePeers peers
     cdef bytes acme_domains, acme_thumbprint
 
-    def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), forwarded=False, underscores_in_headers=False,
+    def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), forwarded=False,
                  hops_max=10, log_sample=1.0, log_subject=False, lenient=0, header_bytes=32768, body_bytes=0,
                  connections=65536, header_timeout=10.0, idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0,
                  drain_idle=1.0, http2=False, spool=None):
@@ -191,7 +191,6 @@ cdef class Proxy:
         settings.http.h2 = http2
         settings.name = name_bytes
         settings.forwarded = forwarded
-        settings.underscores_in_headers = underscores_in_headers
         settings.hops_max = _count(hops_max, "hops_max")
         settings.log_sample = log_sample
         settings.log_subject = log_subject

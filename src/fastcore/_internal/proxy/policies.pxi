@@ -45,6 +45,15 @@ cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) 
     return edits
 
 
+cdef int _header_names(_Memory memory, fc_route *out, frozenset names) except -1:
+    """Store the names of the request headers that a route sets or reads. Routes share equal arrays."""
+    if names not in memory.shared:
+        memory.shared[names] = <size_t>memory.slices(names)
+    out.header_names = <const fc_slice *><size_t>memory.shared[names]
+    out.header_names_len = len(names)
+    return 0
+
+
 cdef int _rewrite(_Memory memory, fc_route *out, object rewrite) except -1:
     """Store the route's template for the upstream path, and its choice of Host header, in `out`."""
     cdef fc_path_part *items

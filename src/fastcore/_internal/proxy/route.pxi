@@ -43,6 +43,7 @@ cdef int _fill_route(_Memory memory, fc_route *out, object route, object source)
     _rewrite(memory, out, route.rewrite)
     out.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
     out.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
+    _header_names(memory, out, source.header_names(route))
     out.hooks = _hooks(memory, source.hooks(route))
     # These are defaults. `_fill_forwarding` sets the timeouts and attempts of a route with an upstream.
     out.first_byte_ms = 60_000

@@ -100,9 +100,11 @@ cdef class _Table:
         split.on = <fc_split_on><int>SPLIT_ON[kind]
         split.name = self.memory.slice(key)
         split.shares = branches
+        header_names = source.header_names(route)  # The settings of a branch lack the header that the split reads.
         for i, share in enumerate(route.split.shares):
             branch = self.append(name, source.branch(route, share.upstream), source, proxy, limits)
             branch.mirror = out.mirror
+            _header_names(self.memory, branch, header_names)
             branches[i].route = branch
             branches[i].weight = share.weight
             split.total += branches[i].weight

@@ -92,6 +92,9 @@ def test_unary_and_streaming_calls_are_proxied_with_metadata_and_status(gateway:
     assert (result["unary"], result["initial"]) == ("hello", "1")
     assert result["trailing"]["x-trailing"] == "'2'"
     assert result["trailing"]["x-data-bin"] == repr(b"\0\xff")
+    assert [result["metadata"].get(key) for key in ("tenant_id", "app.version", "raw_id-bin")] == [
+        repr(value) for value in ("7", "1", b"\xff")
+    ]
     assert result["empty"] == ""
     assert result["large"] is True
     assert result["many"] == [str(number) for number in range(300)]

@@ -15,18 +15,21 @@ TRUSTED = "127.0.0.2"
 SETTINGS = """\
 access_log: "off"
 defaults: {{buffering: {{requests: false}}}}
-underscores_in_headers: {underscores}
 trusted_proxies: [{trusted}]
 hooks: {{directory: "{hooks}"}}
 auth:
   providers:
     header_key: {{api_keys: {{header: api_key, keys: [{key}]}}, forward: true}}
     query_key: {{api_keys: {{query: key, keys: [{key}]}}, forward: false}}
+    service: {{forward_auth: {{url: "http://{address}/", response_headers: [X-Auth-User]}}}}
 rate_limits:
+  header: {{rate: 1000, by: ["header:X-Quota", "header:account_id"]}}
   query: {{rate: 2, period: 1h, by: ["query:k"]}}
   cookie: {{rate: 2, period: 1h, by: ["cookie:k"]}}
   host: {{rate: 2, period: 1h, by: [host]}}
-upstreams: {{u: {{targets: ["{address}"]}}}}
+upstreams:
+  u: {{targets: ["{address}"]}}
+  hashed: {{targets: ["{address}"], balance: consistent_hash, hash_on: "header:X-Shard"}}
 routes:
   - path: /headers
     upstream: u
@@ -34,7 +37,8 @@ routes:
       set: {{X-Tenant: good}}
       remove: [X-Internal]
       rename: {{legacy_token: X-Token}}
-      default: {{X-Default: ours}}
+      default: {{X-Default: ours, X-Checked: ""}}
+      add: {{X-Added: "{{header.X-Source}}"}}
   - path: /forwarding
     upstream: u
     request_headers:
@@ -51,6 +55,11 @@ routes:
   - {{path: /limit/query, upstream: u, rate_limits: [query]}}
   - {{path: /limit/cookie, upstream: u, rate_limits: [cookie]}}
   - {{path: /limit/host, upstream: u, rate_limits: [host]}}
+  - {{path: /limit/header, upstream: u, rate_limits: [header]}}
+  - {{path: /split, split: {{by: "header:X-Group", shares: [u, hashed]}}}}
+  - {{path: /forward-auth, upstream: u, auth: service}}
+  - {{path: /version, headers: {{X-Version: evil}}, upstream: hashed}}
+  - {{path: /wide, headers: {{A: a, B: b, C: c, D: d, E: e, F: f, X-G: evil}}, upstream: hashed}}
   - {{path: /, upstream: u}}
 """
 
@@ -58,12 +67,12 @@ routes:
 class Proxy:
     """A gateway, and the requests that reach its upstream."""
 
-    def __init__(self, start: Callable[..., Gateway], *, underscores: bool):
+    def __init__(self, start: Callable[..., Gateway]):
         self.requests: list[Message] = []
         self.upstream = RawUpstream().serve(self._record)
         key = f"{{sha256: {hashlib.sha256(b'secret').hexdigest()}, subject: ann}}"
         values = {"trusted": TRUSTED, "hooks": HOOKS_DIRECTORY, "key": key, "address": self.upstream.address}
-        self.gateway = start(SETTINGS.format(underscores=str(underscores).lower(), **values))
+        self.gateway = start(SETTINGS.format(**values))
 
     def _record(self, wire: Wire) -> None:
         while True:
@@ -80,16 +89,9 @@ class Proxy:
 
 @pytest.fixture(scope="module")
 def proxy(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
-    proxy = Proxy(start_shared_gateway, underscores=False)
+    proxy = Proxy(start_shared_gateway)
     yield proxy
     proxy.upstream.close()
-
-
-@pytest.fixture(scope="module")
-def lenient_proxy(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
-    lenient_proxy = Proxy(start_shared_gateway, underscores=True)
-    yield lenient_proxy
-    lenient_proxy.upstream.close()
 
 
 def forged(request: Message) -> list[str]:
@@ -116,12 +118,79 @@ def test_valid_host_is_forwarded(proxy: Proxy, host: str) -> None:
     assert proxy.forward(get("/", f"Host: {host}"))["host"] == host
 
 
-@pytest.mark.parametrize("name", ["SCRIPT_NAME", "X_Custom", "X.Custom", "X~Custom"])
-def test_header_name_with_punctuation_other_than_hyphen_is_dropped_by_default(proxy: Proxy, name: str) -> None:
-    assert forged(proxy.forward(get("/", f"{name}: evil"))) == []
+def forward_in_both_versions(proxy: Proxy, path: str, *fields: tuple[str, str]) -> list[Message]:
+    """Send a request over HTTP/1.1 and over HTTP/2, and return both as the upstream received them."""
+    first = proxy.forward(get(path, *map(": ".join, fields)))
     with http2_frames.Client(proxy.gateway.connect()) as client:
-        assert client.get("/", (name.lower(), "evil")).status == 200
-    assert forged(proxy.requests[-1]) == []
+        assert client.get(path, *((name.lower(), value) for name, value in fields)).status == 200
+    return [first, proxy.requests[-1]]
+
+
+@pytest.mark.parametrize("path", ["/", "/headers", "/hook", "/many", "/forward-auth"])
+def test_header_name_with_punctuation_is_forwarded_if_it_imitates_no_other(proxy: Proxy, path: str) -> None:
+    names = ["x-amz-meta-user_id", "tenant_id", "X.Custom", "X~Other", "X_Quota"]
+    conditions = [(name, name) for name in "abcdef"]  # The route /many tests more names than the router records.
+    for request in forward_in_both_versions(proxy, path, *conditions, *((name, "7") for name in names)):
+        assert [request[name] for name in names] == ["7"] * len(names)
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [
+        ("/", "X_Auth_User"),
+        ("/headers", "X_Default"),
+        ("/headers", "X_Checked"),
+        ("/headers", "X_Added"),
+        ("/headers", "X_Token"),
+        ("/headers", "X_Source"),
+        ("/limit/header", "X_Quota"),
+        ("/limit/header", "account-id"),
+        ("/split", "X_Group"),
+        ("/split", "X_Shard"),
+        ("/forward-auth", "X_Auth_User"),
+    ],
+)
+def test_other_spelling_of_a_header_that_the_route_sets_or_reads_is_dropped(proxy: Proxy, path: str, name: str) -> None:
+    for request in forward_in_both_versions(proxy, path, (name, "evil")):
+        assert forged(request) == []
+
+
+def test_other_spelling_of_an_api_key_header_is_not_forwarded(proxy: Proxy) -> None:
+    assert proxy.forward(get("/header-key", "api.key: secret"))["api.key"] is None
+
+
+@pytest.mark.parametrize(("path", "name"), [("/version", "X_Version"), ("/wide", "X_G")])
+def test_other_spelling_of_a_header_that_selects_another_route_is_dropped(proxy: Proxy, path: str, name: str) -> None:
+    conditions = [(letter, letter) for letter in "abcdef"]
+    for request in forward_in_both_versions(proxy, path, *conditions, (name, "evil")):
+        assert forged(request) == []
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["If_None_Match", "Cache_Control", "Content_Encoding", "X_HTTP_Method_Override", "grpc_timeout", "Keep_Alive"],
+)
+def test_other_spelling_of_a_header_that_the_gateway_interprets_is_dropped(proxy: Proxy, name: str) -> None:
+    assert proxy.forward(get("/", f"{name}: GET"))[name] is None
+
+
+@pytest.mark.parametrize("path", ["/", "/hook", "/forward-auth"])
+def test_header_is_dropped_if_the_request_also_has_its_name_with_hyphens(proxy: Proxy, path: str) -> None:
+    """A proxy in front may have set the one with hyphens, and a WSGI server would join the two."""
+    proxy.requests.clear()
+    forward_in_both_versions(proxy, path, ("X_Client_Id", "evil"), ("X-Client-Id", "good"), ("x.client.id", "evil"))
+    for request in proxy.requests:  # These include the requests to the auth service.
+        assert (forged(request), request["x-client-id"]) == ([], "good")
+
+
+def test_spelling_in_the_configuration_wins_over_the_one_with_hyphens(proxy: Proxy) -> None:
+    request = proxy.forward(get("/limit/header", "account-id: evil", "account_id: good"))
+    assert (forged(request), request["account_id"]) == ([], "good")
+
+
+def test_removed_underscores_setting_is_rejected_with_advice() -> None:
+    (problem,) = load_settings(text="underscores_in_headers: true", environ={}).problems
+    assert "has been removed; delete it" in str(problem)
 
 
 def test_header_with_underscore_is_forwarded_if_the_route_config_names_it(proxy: Proxy) -> None:
@@ -129,32 +198,26 @@ def test_header_with_underscore_is_forwarded_if_the_route_config_names_it(proxy:
     assert proxy.forward(get("/header-key", "api_key: secret"))["api_key"] == "secret"
 
 
-def test_cgi_variables_and_spoofed_proxy_headers_are_dropped_even_if_underscores_are_allowed(
-    lenient_proxy: Proxy,
-) -> None:
+def test_cgi_variables_and_spoofed_proxy_headers_are_dropped(proxy: Proxy) -> None:
     names = ["X_Custom", "SCRIPT_NAME", "PATH_INFO", "X_Forwarded_For", "X_Forwarded_Ssl", "X.Real.IP", "X_Request_Id"]
     for source in ("", TRUSTED):
-        assert forged(lenient_proxy.forward(get("/", *(f"{name}: evil" for name in names)), source)) == ["X_Custom"]
+        assert forged(proxy.forward(get("/", *(f"{name}: evil" for name in names)), source)) == ["X_Custom"]
 
 
 @pytest.mark.parametrize(
     "name", ["Transfer_Encoding", "Content_Length", "Transfer--Encoding", "content---length", "Content.Length_"]
 )
 def test_content_length_or_transfer_encoding_header_spelled_with_other_punctuation_gets_400(
-    proxy: Proxy, lenient_proxy: Proxy, name: str
+    proxy: Proxy, name: str
 ) -> None:
-    for gateway in (proxy.gateway, lenient_proxy.gateway):
-        assert gateway.request(get("/", f"{name}: 5")).status == 400
+    assert proxy.gateway.request(get("/", f"{name}: 5")).status == 400
 
 
 @pytest.mark.parametrize("path", ["/headers", "/hook"])
-def test_setting_or_removing_a_header_also_drops_its_case_and_punctuation_variants(
-    proxy: Proxy, lenient_proxy: Proxy, path: str
-) -> None:
+def test_setting_or_removing_a_header_also_drops_its_case_and_punctuation_variants(proxy: Proxy, path: str) -> None:
     names = ["X-Tenant", "X_Tenant", "x.tenant", "X--Tenant", "X-Internal", "X_Internal", "X-Internal-"]
-    for one in (proxy, lenient_proxy):
-        request = one.forward(get(path, *(f"{name}: evil" for name in names)))
-        assert (forged(request), request["x-tenant"]) == ([], "good")
+    request = proxy.forward(get(path, *(f"{name}: evil" for name in names)))
+    assert (forged(request), request["x-tenant"]) == ([], "good")
 
 
 def test_connection_header_cannot_remove_headers_that_the_gateway_sets(proxy: Proxy) -> None:

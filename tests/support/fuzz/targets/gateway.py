@@ -288,6 +288,9 @@ class Gateway(Target):
         yield steps("c", request("/cors", origin, *asks, method="OPTIONS")) + exchange(request("/cors", origin)), b"X-A"
         moved = response("Location: http://localhost/edited/a", "Refresh: 1; url=/edited", "X-B: b", status=302)
         yield exchange(request("/edit/1/a%20b?b=1&c=%41", "X-A: a", "X-B: b", "X-C: c"), moved), b"X-E: c"
+        spellings = ("X_A: a", "X_D: d", "X_F: f", "X-F: f", "If_Match: *", "x.g: g")
+        yield exchange(request("/edit/1/a", *spellings)), b"x.g: g"
+        yield exchange(request("/match?q=ab", "X_A: aab", "x_g: g")), b"x_g: g"
         document = '{"a":[{"b":-1.5e3,"x":null}],"c":"\\u00e9\\n","d":true}'
         yield exchange(request("/json", JSON, body=document), response(JSON, body=document)), b"renamed"
         yield exchange(request("/hook"), response("X-Teapot: 1")), b" 418 "

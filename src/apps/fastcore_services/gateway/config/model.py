@@ -509,9 +509,6 @@ class Gateway(ProcessSettings):
     """Networks, such as 10.0.0.0/8, whose `Forwarded` and `X-Forwarded-*` headers are trusted and appended to."""
     forwarded: bool = False
     """Send `Forwarded` (RFC 7239) to upstreams, in addition to `X-Forwarded-For`, `-Proto` and `-Host`."""
-    underscores_in_headers: bool = False
-    """Forward request headers whose names contain `_`, `.` or other punctuation than `-`. They are dropped by default,
-    as in nginx, because WSGI and CGI servers read `X_User` as `X-User`."""
     timeouts: Timeouts = Timeouts()
     """Timeouts for client and upstream connections."""
     buffering: Buffering = Buffering()
@@ -551,6 +548,10 @@ class Gateway(ProcessSettings):
     """Policies that every route [inherits](groups.md): any key of a route except its name, conditions and response."""
     routes: Annotated[tuple[Route, ...], Field(max_length=100_000)] = ()
     """The route table. Requests that match no route receive 404."""
+
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {
+        "underscores_in_headers": "delete it, because such headers are now forwarded unless they imitate another one"
+    }
 
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""

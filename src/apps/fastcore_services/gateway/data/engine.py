@@ -16,7 +16,6 @@ def create_proxy(reactor: Reactor, settings: Gateway) -> Proxy:
         name=settings.server_name,
         trusted=settings.trusted_proxies,
         forwarded=settings.forwarded,
-        underscores_in_headers=settings.underscores_in_headers,
         log_sample=settings.access_log.sample,
         log_subject=settings.access_log.subject,
         header_bytes=settings.limits.header_bytes,

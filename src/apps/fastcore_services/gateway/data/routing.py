@@ -101,6 +101,32 @@ class RouteSource:
                 edits.append(Edit("set", "Accept-Encoding", (Part("literal", "identity"),)))
         return edits
 
+    def header_names(self, route: Route) -> frozenset[str]:
+        """Return the request headers that the route sets or reads. The engine drops their other spellings.
+
+        It does the same on all routes for the identity headers, and for those that it interprets itself.
+        """
+        names = set(route.headers)
+        for edit in self.request_edits(route):
+            names.add(edit.name)
+            if edit.kind == "rename":
+                names.add(edit.value[0].text)
+        for transforms in (route.request_headers, route.request_query, route.response_headers):
+            for edit in transforms.edits() if transforms else ():
+                names.update(part.text for part in edit.value if part.kind == "header")
+        for name in route.auth.providers if route.auth else ():
+            api_keys = self.settings.auth.providers[name].api_keys
+            if api_keys and not api_keys.query:
+                names.add(api_keys.header)
+        # Each of these has the form "header:NAME" if it reads a header.
+        keys = [self.settings.upstreams[name].hash_on or "" for name in upstreams_of(route)]
+        for name in route.rate_limits:
+            keys += self.settings.rate_limits[name].by
+        if route.split:
+            keys.append(route.split.by)
+        names.update(key.removeprefix("header:") for key in keys if key.startswith("header:"))
+        return frozenset(names)
+
     def reply_edits(self, route: Route) -> list[Edit]:
         """Return the response header transforms. The route's own transforms override defaults for the same header."""
         own = route.response_headers.edits() if route.response_headers else []
