@@ -17,14 +17,18 @@ void exchange_restart_timeout(fc_exchange *ex)
         exchange_set_timeout(ex, exchange_between_bytes_ms(ex));
 }
 
-/* Select the timeouts for an attempt. If it may be quiet indefinitely, TCP keepalive detects a vanished peer. */
+void exchange_watch_peers(fc_exchange *ex)
+{
+    fc_conn_keepalive(fc_h2_underlying(&ex->req->conn->conn));
+    fc_conn_keepalive(fc_h2_underlying(exchange_upstream(ex)));
+}
+
+/* Select the timeouts for an attempt. */
 static void select_timeouts(fc_exchange *ex)
 {
     ex->grpc.streaming = ex->req->no_body_timeout = exchange_is_duplex(ex);
-    if (FC_UNLIKELY(ex->grpc.is_call || !ex->route->first_byte_ms || !ex->route->between_bytes_ms)) {
-        fc_conn_keepalive(fc_h2_underlying(&ex->req->conn->conn));
-        fc_conn_keepalive(fc_h2_underlying(exchange_upstream(ex)));
-    }
+    if (FC_UNLIKELY(ex->grpc.is_call || !ex->route->first_byte_ms || !ex->route->between_bytes_ms))
+        exchange_watch_peers(ex);
 }
 
 /* --- flushing ----------------------------------------------------------------------------------------------------- */

@@ -71,8 +71,12 @@ static inline uint32_t exchange_first_byte_ms(const fc_exchange *ex)
 }
 static inline uint32_t exchange_between_bytes_ms(const fc_exchange *ex)
 {
-    return ex->grpc.streaming ? ex->route->grpc.between_bytes_ms : ex->route->between_bytes_ms;
+    if (ex->grpc.streaming)
+        return ex->route->grpc.between_bytes_ms;
+    return ex->input.is_stream ? ex->route->stream_idle_ms : ex->route->between_bytes_ms;
 }
+/* Let TCP keepalive detect a vanished client or upstream, because no timeout may end a quiet exchange. */
+void exchange_watch_peers(fc_exchange *ex);
 /* Restart the upstream timeout that applies in the current state. */
 void exchange_restart_timeout(fc_exchange *ex);
 /* Set the upstream connection to time out after `in_ms`. 0 disables the timeout. */

@@ -217,6 +217,26 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
     return relay(ex);
 }
 
+/* Return whether the upstream marks a response as a stream of events, between which any time may pass. */
+static bool is_stream(const char *base, const fc_http1_head *head)
+{
+    static const char *const type_prefixes[] = {
+        "text/event-stream",    "application/x-ndjson", "application/jsonl",         "application/json-seq",
+        "application/grpc-web", "application/connect+", "multipart/x-mixed-replace",
+    };
+    if (head->framing != FC_BODY_CHUNKED && head->framing != FC_BODY_CLOSE)
+        return false;
+    for (const fc_http1_field *f = head->fields; f < head->fields + head->fields_len; f++) {
+        fc_slice value = fc_slice_at(base, f->value);
+        if (fc_slice_is_nocase(fc_slice_at(base, f->name), "X-Accel-Buffering") && fc_slice_is_nocase(value, "no"))
+            return true;
+        for (size_t i = 0; f->id == FC_FIELD_CONTENT_TYPE && i < FC_ARRAY_LEN(type_prefixes); i++)
+            if (fc_slice_starts_with_nocase(value, type_prefixes[i]))
+                return true;
+    }
+    return false;
+}
+
 static void begin_input(fc_exchange *ex, const fc_http1_head *head)
 {
     exchange_input *in = &ex->input;
@@ -247,6 +267,10 @@ static bool begin_reply(fc_exchange *ex, const upstream_response *received)
     if (ex->upload.spool && (ex->upload.done || !ex->upload.buffered)) /* No retry can follow. */
         spool_close(&ex->upload.spool);
     begin_input(ex, head);
+    /* A subrequest has no client that could end the stream by leaving. */
+    in->is_stream = !ex->subrequest && is_stream(received->base, head);
+    if (in->is_stream)
+        exchange_watch_peers(ex);
     bool whole =
         head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && in->buf->used - in->pos >= in->left);
     if (!whole && !exchange_select_buffering(ex, received->base, head))

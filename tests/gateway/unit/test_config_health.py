@@ -22,7 +22,7 @@ def settings(upstream: str, route: str = "{path: /, upstream: u}") -> Gateway:
 
 
 def first_byte(gateway: Gateway, grpc: bool = False) -> int:
-    return RouteSource(gateway, lambda name: None).timeout(gateway.routes[0], "first_byte", grpc=grpc)
+    return RouteSource(gateway, lambda name: None).timeout(gateway.routes[0], "first_byte", stream=grpc)
 
 
 def test_ejection_and_retries_are_enabled_by_default() -> None:

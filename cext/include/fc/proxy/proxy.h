@@ -212,6 +212,7 @@ struct fc_route {
     fc_hash_on hash_on;
     fc_slice hash_name;
     uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms; /* Timeouts; 0 disables one. */
+    uint32_t stream_idle_ms; /* Replaces between_bytes_ms for a response that the upstream marks as a stream. */
     /* Maximum request body size; 0 uses the listener's limit. */
     uint64_t body_bytes_max;
     /* The route's requests are rejected once the upstream's in-flight requests reach this percentage of its adaptive

@@ -411,7 +411,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_slice hash_name
         const fc_slice *header_names
         uint32_t header_names_len
-        uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms
+        uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms, stream_idle_ms
         uint64_t body_bytes_max
         uint32_t share_percent
         uint32_t attempts

@@ -61,9 +61,10 @@ cdef int _fill_forwarding(_Memory memory, fc_route *out, object route, object up
     kind, _, name = (upstream.hash_on or "client_ip").partition(":")
     out.hash_on = <fc_hash_on><int>HASH_ON[kind]
     out.hash_name = memory.slice(name)
-    out.first_byte_ms = _timeout(source, route, "first_byte", grpc=False)
-    out.between_bytes_ms = _timeout(source, route, "between_bytes", grpc=False)
-    out.total_ms = _timeout(source, route, "total", grpc=False)
+    out.first_byte_ms = _timeout(source, route, "first_byte", stream=False)
+    out.between_bytes_ms = _timeout(source, route, "between_bytes", stream=False)
+    out.stream_idle_ms = _timeout(source, route, "between_bytes", stream=True)
+    out.total_ms = _timeout(source, route, "total", stream=False)
     out.buffer_requests = route.buffering.requests
     out.buffer_responses = route.buffering.responses
     out.attempts = 1 + upstream.retries.attempts if route.retries else 1
@@ -75,13 +76,13 @@ cdef int _fill_forwarding(_Memory memory, fc_route *out, object route, object up
         out.grpc.enabled = True
         # The default body limit does not apply to gRPC calls. Only one that the route sets explicitly does.
         out.grpc.unlimited_body = "body_bytes" not in route.limits.model_fields_set
-        out.grpc.first_byte_ms = _timeout(source, route, "first_byte", grpc=True)
-        out.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", grpc=True)
+        out.grpc.first_byte_ms = _timeout(source, route, "first_byte", stream=True)
+        out.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", stream=True)
         out.grpc.failures = upstream.grpc.failure_mask()
     if route.cache and source.has_cache:
         out.cache = _cache(memory, route.cache, source.cache_id(route))
     return 0
 
 
-cdef uint32_t _timeout(object source, object route, str name, bint grpc) except? 0xffffffff:
-    return _ms(source.timeout(route, name, grpc=grpc) / 1000, name)
+cdef uint32_t _timeout(object source, object route, str name, bint stream) except? 0xffffffff:
+    return _ms(source.timeout(route, name, stream=stream) / 1000, name)

@@ -291,6 +291,8 @@ class Gateway(Target):
         spellings = ("X_A: a", "X_D: d", "X_F: f", "X-F: f", "If_Match: *", "x.g: g")
         yield exchange(request("/edit/1/a", *spellings)), b"x.g: g"
         yield exchange(request("/match?q=ab", "X_A: aab", "x_g: g")), b"x_g: g"
+        events = message("HTTP/1.1 200 OK", "Content-Type: text/event-stream", CHUNKED) + CHUNKS
+        yield exchange(request("/"), events), b"event-stream"
         document = '{"a":[{"b":-1.5e3,"x":null}],"c":"\\u00e9\\n","d":true}'
         yield exchange(request("/json", JSON, body=document), response(JSON, body=document)), b"renamed"
         yield exchange(request("/hook"), response("X-Teapot: 1")), b" 418 "

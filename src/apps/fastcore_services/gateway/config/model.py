@@ -292,8 +292,8 @@ class RouteTimeouts(Section):
     applies to gRPC calls only if a route or a group sets it.
     """
     between_bytes: Duration = 60_000
-    """Maximum time between two reads of an upstream response. 0 means no limit. It applies to gRPC calls only if a
-    route or a group sets it.
+    """Maximum time between two reads of an upstream response. 0 means no limit. It applies to gRPC calls and
+    [streams](buffering.md#long-streams) only if a route or a group sets it.
     """
     total: Duration = 0
     """Maximum time from the end of the request headers to the last response byte. 0 means no limit."""

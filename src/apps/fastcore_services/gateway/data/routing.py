@@ -80,10 +80,13 @@ class RouteSource:
             update={"auth": None, "cache": None, **WITHOUT_HOOKS}
         )
 
-    def timeout(self, route: Route, name: str, *, grpc: bool = False) -> int:
-        """Return one of the `timeouts` of a route that has an upstream, in milliseconds. 0 means no limit."""
-        # With ignore_client_abort, only a timeout can end a quiet call whose client has left.
-        if grpc and not route.ignore_client_abort and name not in route.timeouts.model_fields_set:
+    def timeout(self, route: Route, name: str, *, stream: bool = False) -> int:
+        """Return one of the `timeouts` of a route that has an upstream, in milliseconds. 0 means no limit.
+
+        `stream` selects the value for gRPC calls and streamed responses, which may be quiet indefinitely by default.
+        """
+        # With ignore_client_abort, only a timeout can end a quiet stream whose client has left.
+        if stream and not route.ignore_client_abort and name not in route.timeouts.model_fields_set:
             return 0
         value: int = getattr(route.timeouts, name)
         return value
