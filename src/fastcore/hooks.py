@@ -72,6 +72,9 @@ class Headers(MutableMapping[str, str]):
     """
 
     _fold = staticmethod(str.lower)
+    # Whether a header has been set. Its value may come from a part of the URL that the hook then removes, so the cache
+    # must know this even if the client had sent the same value.
+    _written = False
 
     def __init__(self, fields: Iterable[tuple[str, str]] = ()):
         self._fields = [_validate_header(name, value) for name, value in fields]
@@ -97,6 +100,7 @@ class Headers(MutableMapping[str, str]):
 
     def __setitem__(self, name: str, value: str) -> None:
         field = _validate_header(name, value)
+        self._written = True
         folded = self._fold(name)
         matching_indexes = [index for index, (key, _) in enumerate(self._fields) if self._fold(key) == folded]
         if matching_indexes:

@@ -14,11 +14,12 @@
  *
  * Invariants
  *  1. A response is served only if it was stored whole, and a download that has begun does not depend on its entry.
- *  2. The key covers the route, the URL, and the headers that convey the URL to the upstream; with per_user, also
- *     the user. Variants are selected on the request as forwarded. Anything else that affects a response must be named
- *     in its Vary.
+ *  2. The key covers the route, the forwarded URL, whatever else conveys the client's URL to the upstream, and the
+ *     route's key headers; with per_user, also the user. Variants are selected on the request as forwarded. Anything
+ *     else that affects a response must be named in its Vary.
  *  3. A worker that dies during a fetch blocks other requests for at most the route's wait_ms.
- *  4. A response is stored with all of its tags or not at all. */
+ *  4. A response is stored with all of its tags or not at all.
+ *  5. After a purge of a URL, no request for it gets an older response, even one that was stored for another URL. */
 #pragma once
 
 #include "cache.h"
@@ -41,6 +42,9 @@
 static inline fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
 static inline fc_slice tag_slice(const fc_purge_tag *tag) { return (fc_slice){(const char *)tag, sizeof *tag}; }
 
+/* Purge counters are local to a machine, so an entry from another one has this generation. */
+#define CACHED_GENERATION_UNKNOWN UINT64_MAX
+
 enum cached_kind { CACHED_RESPONSE = 1, CACHED_VARIES, CACHED_PASS };
 
 /* Other machines can supply this struct, so read_metadata in peers.c must validate every offset and bool. */
@@ -57,6 +61,7 @@ typedef struct cached_head {
     bool must_revalidate, no_cache;
     /* The upstream explicitly allowed caching, with `public` or a lifetime such as max-age; see fc_reuse_declared. */
     bool declared;
+    uint64_t url_id, generation; /* Those of the request that fetched the response; see cached_context. */
 } cached_head;
 
 typedef struct cached_context {
@@ -68,6 +73,8 @@ typedef struct cached_context {
     const char *forwarded_base;
     upstream_request *sent; /* Holds `forwarded`; NULL until the upstream request is built. */
     uint64_t primary[2], key[2];
+    /* If several URLs can share the entry: a hash that is equal for URLs that the same purges cover. Otherwise 0. */
+    uint64_t url_id;
     fc_request_info request;
     fc_cache_item item; /* The entry that the lookup found. */
     cached_head head;   /* Metadata of `item`. */
@@ -148,8 +155,8 @@ void cached_set_validators(fc_exchange *ex);
 
 /* --- key.c: keys and tags ----------------------------------------------------------------------------------------- */
 
-/* Returns whether the route's transforms or hooks can make the upstream request depend on more than the requested
- * URL. */
+/* Return whether the key must be computed from the upstream request, because transforms, hooks or a path template make
+ * that differ from the client's. */
 bool cached_route_transforms(const fc_route *route);
 /* Compute the request's cache key without Vary, in the context's primary. Returns false if the request is too long to
  * cache, or if the key must name a user and authentication found none. */
@@ -160,6 +167,9 @@ void cached_variant_key(fc_exchange *ex, fc_slice names);
 /* Initialize `stamp` with tags for the request's URL and its path prefixes. The tags are stored with the response, so
  * that purging the URL or a prefix invalidates it. Returns false if the URL is malformed or exceeds a limit. */
 bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp);
+/* Return whether the entry that the lookup found was stored for another URL, and this request's URL may have been
+ * purged since. The entry lacks this URL's tags, so it has survived such a purge. */
+bool cached_url_was_purged(const fc_exchange *ex);
 /* Add the values of the response's Cache-Tag headers to `stamp`, so that it can be purged by tag. Returns NULL on
  * success, or the reason for failure: "tag-encoding" or "too-many-tags". */
 const char *cached_stamp_response(const fc_exchange *ex, fc_cache_stamp *stamp, const char *base,

@@ -2,7 +2,11 @@
  *
  * Requests with the same key share a response, so keys must differ whenever the upstream might respond differently. A
  * purge must remove every cached copy of a URL, so all spellings of that URL get the same tag, on all routes. Storing,
- * purging and invalidation after unsafe methods all compute URL tags with canonical_url. */
+ * purging and invalidation after unsafe methods all compute URL tags with canonical_url.
+ *
+ * The key has the URL that the upstream receives, but a purge names one that clients use, and a route may turn many of
+ * those into one. A purge can repeat a route's query transforms, so the tags follow them. It cannot repeat a hook or a
+ * path template, so a request checks the purges of its own URL before it uses the entry of another. */
 
 #include "fc/base/slice.h"
 #include "fc/proto/utf8.h"
@@ -13,9 +17,21 @@
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
 
+static bool identify_url(fc_exchange *ex);
+
+/* Return whether a hook or a path template chooses the upstream's URL. Changing a prefix keeps URLs distinct. */
+static bool chooses_url(const fc_route *route)
+{
+    bool has_template = route->parts && route->parts[route->parts_len - 1].kind != FC_PART_TAIL;
+    return has_template || route_has_request_hook(route);
+}
+
+/* Return whether different URLs can reach the upstream as the same one. */
+static bool merges_urls(const fc_route *route) { return route->query_edits || chooses_url(route); }
+
 bool cached_route_transforms(const fc_route *route)
 {
-    return route->request_edits || route->query_edits || route->hooks;
+    return route->request_edits || route->hooks || merges_urls(route);
 }
 
 static void put_key_header(fc_text *out, fc_slice name, fc_slice value)
@@ -94,6 +110,56 @@ static bool put_user(fc_text *out, const fc_exchange *ex)
     return true;
 }
 
+/* Append the parts of the client's URL that the route's transforms copy into headers. */
+static void put_url_placeholders(fc_text *out, const fc_exchange *ex)
+{
+    const fc_edits *edits = ex->route->request_edits;
+    for (uint32_t i = 0; edits && i < edits->len; i++) {
+        const fc_edit *edit = &edits->edits[i];
+        for (uint32_t k = 0; k < edit->value.parts_len; k++) {
+            if (!exchange_value_is_from_url(edit->value.parts[k].kind))
+                continue;
+            put_key_header(out, edit->name, SLICE(""));
+            exchange_put_value(out, ex, &(fc_value){&edit->value.parts[k], 1}, false);
+        }
+    }
+}
+
+static bool asks_auth_service(const fc_route *route)
+{
+    for (uint32_t i = 0; route->auth && i < route->auth->providers_len; i++)
+        if (route->auth->providers[i]->source == FC_AUTH_REQUEST)
+            return true;
+    return false;
+}
+
+static bool drops_parameter(const fc_edits *edits, fc_slice name)
+{
+    uint64_t seen = 0;
+    fc_slice renamed;
+    return edits && route_edit(edits, name, &seen, &renamed) == FC_ACTION_DROP;
+}
+
+/* Append the parts of the client's URL that may reach the upstream in headers. It would not list those in Vary if it
+ * relies on the URL to tell its responses apart. */
+static void put_url_inputs(fc_text *out, const fc_exchange *ex)
+{
+    const fc_http_req *req = ex->req;
+    put_url_placeholders(out, ex);
+    /* An auth service sees the whole URL, and a hook what the query transforms have left of it. */
+    bool service_sets_headers = asks_auth_service(ex->route) && (ex->identity.fields.n || ex->identity.subject.n);
+    if (service_sets_headers || ex->personalized)
+        put_key_header(out, SLICE(":path"), fc_http_slice(req, req->head.path));
+    for (fc_slice query = fc_http_slice(req, req->head.query); query.n;) {
+        fc_slice parameter = take_member(&query, "&");
+        fc_slice value = parameter;
+        fc_slice name = take_until(&value, "=");
+        bool hook_may_use = ex->personalized && !drops_parameter(ex->route->query_edits, name);
+        if (service_sets_headers || hook_may_use || exchange_is_credential_parameter(ex, name))
+            put_key_header(out, SLICE(":query"), parameter);
+    }
+}
+
 bool cached_primary_key(fc_exchange *ex)
 {
     cached_context *use = cached_of(ex);
@@ -102,20 +168,23 @@ bool cached_primary_key(fc_exchange *ex)
     char buffer[3 * CACHED_URL_MAX];
     fc_text out = fc_text_at(buffer, sizeof buffer);
     fc_text_put(&out, (const char *)ex->route->cache->route_id, sizeof ex->route->cache->route_id);
-    /* Add the URL that the client requested. Without transforms, this URL and the route determine the upstream
-     * request's target and Host. */
     fc_text_slice(&out, scheme_name(req->conn->listener->https));
     FC_TEXT_LIT(&out, " ");
     /* Ignore the case of the host name, unless the route has transforms or hooks. Those can pass the original case to
      * the upstream, where it may affect the response. */
     (transforms ? fc_text_slice : fc_text_lower)(&out, fc_http_slice(req, req->head.authority));
     FC_TEXT_LIT(&out, " ");
-    fc_text_slice(&out, fc_http_slice(req, req->head.target));
-    if (transforms) {
-        FC_TEXT_LIT(&out, " ");
+    if (merges_urls(ex->route)) {
+        if (!identify_url(ex))
+            return false;
         fc_text_slice(&out, fc_slice_at(use->forwarded_base, use->forwarded->target));
-        put_origin_headers(&out, use->forwarded_base, use->forwarded);
+        put_url_inputs(&out, ex);
+    } else {
+        /* The client's target stands for the upstream's, so a hit does not have to build the upstream request. */
+        fc_text_slice(&out, fc_http_slice(req, req->head.target));
     }
+    if (transforms)
+        put_origin_headers(&out, use->forwarded_base, use->forwarded);
     if (use->request.keyed_by_user && !put_user(&out, ex))
         return false;
     if (exchange_peer_is_trusted(req)) {
@@ -135,6 +204,10 @@ bool cached_primary_key(fc_exchange *ex)
         (void)fc_grow_add(record, buffer, fc_text_len(&out));
     }
     fc_hash128(&proxy_of(req)->cache_secret, buffer, fc_text_len(&out), use->primary);
+    if (ex->route->cache->key_headers.n) {
+        cached_variant_key(ex, ex->route->cache->key_headers);
+        memcpy(use->primary, use->key, sizeof use->primary);
+    }
     return !out.overflow;
 }
 
@@ -264,11 +337,46 @@ static bool is_credential(const fc_route_table *table, fc_slice name)
     return false;
 }
 
+/* Return whether leaving out this query parameter could give the upstream the same value, through a `default`. */
+static bool may_equal_default(const fc_edits *edits, fc_slice name, fc_slice value)
+{
+    for (uint32_t i = 0; edits && i < edits->len; i++) {
+        const fc_edit *edit = &edits->edits[i];
+        if (edit->kind != FC_EDIT_DEFAULT || !fc_query_equals(name, edit->name))
+            continue;
+        bool is_constant = edit->value.parts_len == 1 && edit->value.parts[0].kind == FC_VALUE_LITERAL;
+        return !is_constant || fc_slice_equal(value, edit->value.parts[0].text);
+    }
+    return false;
+}
+
+/* Append the query without API keys. With `edits`, queries that these transforms make equal get the same form. */
+static void put_canonical_query(fc_text *out, const fc_route_table *table, const fc_edits *edits, fc_slice query)
+{
+    for (const char *separator = "?"; query.n;) {
+        fc_slice assignment = take_member(&query, "&");
+        fc_slice name = take_until(&assignment, "=");
+        uint64_t seen = 0;
+        fc_slice renamed;
+        fc_edit_action action = edits ? route_edit(edits, name, &seen, &renamed) : FC_ACTION_KEEP;
+        if (action == FC_ACTION_DROP || is_credential(table, name))
+            continue;
+        if (action == FC_ACTION_RENAME)
+            name = renamed;
+        if (may_equal_default(edits, name, skip(assignment, assignment.n > 0)))
+            continue;
+        fc_text_put(out, separator, 1);
+        put_decoded(out, name);
+        put_decoded(out, assignment);
+        separator = "&";
+    }
+}
+
 /* Write the canonical form by which a purge identifies a URL. The host is lowercased, the path is normalized, escapes
  * are decoded, and API keys are removed from the query. Scheme and port are omitted, because a front proxy may change
  * them. If two URLs have the same form, purging one harmlessly purges both. Returns false if the path is malformed or
- * the URL is too long. */
-static bool canonical_url(const fc_route_table *table, url_parts parts, canonical *url)
+ * the URL is too long. `edits` are a route's query transforms, or NULL. */
+static bool canonical_url(const fc_route_table *table, const fc_edits *edits, url_parts parts, canonical *url)
 {
     char normal[CACHED_URL_MAX];
     fc_slice path = parts.path.n ? parts.path : (fc_slice){"/", 1};
@@ -286,16 +394,31 @@ static bool canonical_url(const fc_route_table *table, url_parts parts, canonica
     }
     put_decoded(&out, result == FC_PATH_SAME ? path : (fc_slice){normal, n});
     url->query_at = fc_text_len(&out);
-    for (const char *separator = "?"; parts.query.n;) {
-        fc_slice parameter = take_member(&parts.query, "&"), value = parameter;
-        if (is_credential(table, take_until(&value, "=")))
-            continue;
-        fc_text_put(&out, separator, 1);
-        put_decoded(&out, parameter);
-        separator = "&";
-    }
+    put_canonical_query(&out, table, edits, parts.query);
     url->len = fc_text_len(&out);
     return !out.overflow;
+}
+
+static fc_slice text_of(const canonical *url) { return (fc_slice){url->text, url->len}; }
+
+/* Set the context's url_id. Returns false if the URL is malformed or too long. */
+static bool identify_url(fc_exchange *ex)
+{
+    canonical url;
+    if (!canonical_url(ex->table, ex->route->query_edits, public_url(ex->req), &url))
+        return false;
+    cached_of(ex)->url_id = fc_hash(&proxy_of(ex->req)->cache_secret, url.text, url.len);
+    return true;
+}
+
+/* Return the URL of the upstream request `sent`, on the host that the client requested. */
+static url_parts forwarded_url(const fc_exchange *ex, const upstream_request *sent)
+{
+    fc_slice target = message_slice(&sent->message, sent->message.head.target);
+    url_parts url = {.authority = public_url(ex->req).authority};
+    url.path = take_until(&target, "?");
+    url.query = skip(target, target.n > 0);
+    return url;
 }
 
 /* --- tags --------------------------------------------------------------------------------------------------------- */
@@ -325,19 +448,56 @@ static void invalidate_tag(fc_proxy *proxy, fc_purge kind, fc_slice text, bool s
     fc_cache_invalidate(proxy->cache, tag_slice(&record.tag), soft);
 }
 
+/* Invalidate a URL as it is, and as each route that caches would transform its query. `url` is its canonical form. */
+static void invalidate_url(fc_proxy *proxy, const fc_route_table *table, url_parts parts, const canonical *url,
+                           bool soft)
+{
+    invalidate_tag(proxy, FC_PURGE_URL, text_of(url), soft);
+    for (uint32_t i = 0; table && parts.query.n && i < table->cached_query_edits_len; i++) {
+        canonical edited;
+        if (canonical_url(table, table->cached_query_edits[i], parts, &edited) &&
+            !fc_slice_equal(text_of(&edited), text_of(url)))
+            invalidate_tag(proxy, FC_PURGE_URL, text_of(&edited), soft);
+    }
+}
+
+/* Add the tag of a URL after the route's query transforms. Returns false if the URL is malformed or exceeds a limit. */
+static bool add_edited_url_tag(const fc_exchange *ex, fc_cache_stamp *stamp, url_parts parts)
+{
+    canonical url;
+    return canonical_url(ex->table, ex->route->query_edits, parts, &url) &&
+           add_tag(ex, stamp, FC_PURGE_URL, text_of(&url));
+}
+
 /* Add tags to `stamp` so that the response can be purged by its URL or by any path prefix that ends with '/'. Returns
  * false if the URL is malformed or exceeds a limit. */
 static bool add_url_tags(const fc_exchange *ex, fc_cache_stamp *stamp, url_parts parts)
 {
     canonical url;
-    if (!canonical_url(ex->table, parts, &url))
+    if (!canonical_url(ex->table, NULL, parts, &url))
+        return false;
+    if (ex->route->query_edits && parts.query.n && !add_edited_url_tag(ex, stamp, parts))
         return false;
     uint32_t depth = 0;
     for (size_t i = url.path_at; i < url.query_at; i++)
         if (url.text[i] == '/' &&
             (++depth > CACHED_DEPTH_MAX || !add_tag(ex, stamp, FC_PURGE_PREFIX, (fc_slice){url.text, i + 1})))
             return false;
-    return add_tag(ex, stamp, FC_PURGE_URL, (fc_slice){url.text, url.len});
+    return add_tag(ex, stamp, FC_PURGE_URL, text_of(&url));
+}
+
+/* Add tags for the URL that a hook or a path template has chosen, which is the same for all that share the entry. */
+static bool add_forwarded_url_tags(const fc_exchange *ex, fc_cache_stamp *stamp)
+{
+    url_parts forwarded = forwarded_url(ex, cached_of(ex)->sent);
+    if (!add_edited_url_tag(ex, stamp, forwarded))
+        return false;
+    /* If a hook removes tracking parameters, the operator purges the public path with the remaining query. */
+    url_parts cleaned = public_url(ex->req);
+    if (fc_slice_equal(cleaned.query, forwarded.query))
+        return true;
+    cleaned.query = forwarded.query;
+    return add_edited_url_tag(ex, stamp, cleaned);
 }
 
 bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
@@ -350,6 +510,8 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;
+    if (chooses_url(ex->route) && !add_forwarded_url_tags(ex, stamp))
+        return false;
     /* A POST, PUT or DELETE invalidates its URL without the path prefix from X-Forwarded-Prefix. Tag the response with
      * that form of the URL too, so that the invalidation finds it. */
     if (requested.prefix.n) {
@@ -358,6 +520,18 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
             return false;
     }
     return fc_slice_equal_nocase(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
+}
+
+bool cached_url_was_purged(const fc_exchange *ex)
+{
+    const cached_context *use = cached_of(ex);
+    if (use->head.url_id == use->url_id)
+        return false;
+    fc_cache_stamp stamp;
+    if (use->head.generation == CACHED_GENERATION_UNKNOWN || !cached_stamp(ex, &stamp))
+        return true;
+    stamp.generation = use->head.generation;
+    return fc_cache_stamp_is_outdated(proxy_of(ex->req)->cache, &stamp);
 }
 
 /* Return whether a purge request could name this Cache-Tag value, which requires plain UTF-8. Django sends non-ASCII
@@ -409,11 +583,14 @@ bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
     canonical url;
     if ((!fc_slice_is_nocase(parts.scheme, "http") && !fc_slice_is_nocase(parts.scheme, "https")) ||
         !parts.authority.n || memchr(parts.authority.p, '@', parts.authority.n) || memchr(text.p, '#', text.n) ||
-        !canonical_url(proxy->table, parts, &url))
+        !canonical_url(proxy->table, NULL, parts, &url))
         return false;
     if (kind == FC_PURGE_PREFIX && (url.len != url.query_at || url.text[url.len - 1] != '/'))
         return false;
-    invalidate_tag(proxy, kind, (fc_slice){url.text, url.len}, soft);
+    if (kind == FC_PURGE_URL)
+        invalidate_url(proxy, proxy->table, parts, &url, soft);
+    else
+        invalidate_tag(proxy, kind, text_of(&url), soft);
     return true;
 }
 
@@ -439,9 +616,18 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
     }
     parts.authority = parts.authority.n ? parts.authority : request.authority;
     canonical url;
-    if (canonical_url(ex->table, parts, &url) && url.path_at == origin->path_at &&
+    if (canonical_url(ex->table, NULL, parts, &url) && url.path_at == origin->path_at &&
         memcmp(url.text, origin->text, url.path_at) == 0)
-        invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
+        invalidate_url(proxy_of(ex->req), ex->table, parts, &url, false);
+}
+
+/* Invalidate the entries of the other URLs that the route's hook or path template turns into the same one. */
+static void invalidate_forwarded_url(fc_exchange *ex, const canonical *requested)
+{
+    canonical url;
+    if (canonical_url(ex->table, ex->route->query_edits, forwarded_url(ex, ex->request), &url) &&
+        !fc_slice_equal(text_of(&url), text_of(requested)))
+        invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, text_of(&url), false);
 }
 
 void cached_invalidate(fc_exchange *ex, const upstream_response *received)
@@ -449,9 +635,11 @@ void cached_invalidate(fc_exchange *ex, const upstream_response *received)
     url_parts request = public_url(ex->req);
     request.prefix.n = 0;
     canonical url;
-    if (!canonical_url(ex->table, request, &url))
+    if (!canonical_url(ex->table, NULL, request, &url))
         return;
-    invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
+    invalidate_url(proxy_of(ex->req), ex->table, request, &url, false);
+    if (ex->request && chooses_url(ex->route))
+        invalidate_forwarded_url(ex, &url);
     for (uint32_t i = 0; received && i < received->head->fields_len; i++) {
         const fc_http1_field *f = &received->head->fields[i];
         fc_slice name = fc_slice_at(received->base, f->name), value = fc_slice_at(received->base, f->value);

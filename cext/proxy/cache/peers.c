@@ -220,6 +220,7 @@ int fc_cache_peers_load(fc_proxy *proxy, const fc_peer_entry *entry, fc_cache_st
         /* Whole seconds go into the initial age, because the entry can be older than this machine's monotonic clock. */
         h.initial_age += (uint32_t)(entry->age_ns / FC_NS_PER_S);
         h.stored_ns = now - entry->age_ns % FC_NS_PER_S;
+        h.generation = CACHED_GENERATION_UNKNOWN;
         n.meta.p = memcpy(meta, entry->meta.p, entry->meta.n);
         memcpy(meta, &h, sizeof h);
     }

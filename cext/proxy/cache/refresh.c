@@ -35,6 +35,7 @@ static void inherit_lookup(cached_context *use, cached_context *from)
     use->sent = upstream_request_ref(from->sent);
     memcpy(use->primary, from->primary, sizeof use->primary);
     memcpy(use->key, from->key, sizeof use->key);
+    use->url_id = from->url_id;
     use->request = from->request;
     use->item = from->item;
     use->head = from->head;

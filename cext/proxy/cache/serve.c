@@ -350,7 +350,7 @@ static bool lookup(fc_exchange *ex)
     if (!is_present(state))
         result = miss(ex, true);
     else if (use->item.flags != CACHED_RESPONSE || !read_head(ex) || use->request.has_precondition ||
-             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
+             may_differ_for_user(ex) || cached_url_was_purged(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;
@@ -419,9 +419,10 @@ bool cached_lookup(fc_exchange *ex)
     use->forwarded = head;
     use->forwarded_base = req->base;
     fc_request_info_parse(head, req->base, &use->request);
-    /* If transforms or the Connection header can change the request headers, or if the key covers credentials, build
+    /* If transforms or the Connection header can change the request headers, or if the key covers some of them, build
      * the upstream request first and use its headers for the cache lookup. Otherwise use the client's headers. */
-    if (cached_route_transforms(ex->route) || head->connection_names || ex->route->cache->per_user) {
+    bool key_has_headers = ex->route->cache->per_user || ex->route->cache->key_headers.n;
+    if (cached_route_transforms(ex->route) || head->connection_names || key_has_headers) {
         fc_request_info client = use->request;
         if (!build_forwarded(ex))
             return false;

@@ -54,6 +54,8 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
     uint32_t delay_s = (uint32_t)((now - ex->upstream.leased_ns) / FC_NS_PER_S);
     memset(h, 0, sizeof *h);
     h->stored_ns = now;
+    h->url_id = cached_of(ex)->url_id;
+    h->generation = cached_of(ex)->generation;
     h->last_modified = info->last_modified;
     h->date = info->date;
     h->initial_age = fc_initial_age(info, wall_s(), delay_s);

@@ -114,6 +114,11 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
     return is_credential_parameter(ex, ex->route, name, false);
 }
 
+bool exchange_is_credential_parameter(const fc_exchange *ex, fc_slice name)
+{
+    return is_credential_parameter(ex, ex->route, name, true);
+}
+
 /* The other parameters are copied byte for byte, because the upstream may verify a signature over them. */
 static void put_query(fc_text *out, const fc_exchange *ex, const fc_route *route, bool even_if_forwarded)
 {

@@ -14,6 +14,8 @@ bool exchange_has_unverified_key(const fc_exchange *ex, const fc_auth_provider *
 bool exchange_withholds_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
 bool exchange_withholds_cookie(const fc_exchange *ex, fc_slice name);
 bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
+/* Return whether a provider reads a credential from this query parameter, whether or not it forwards that. */
+bool exchange_is_credential_parameter(const fc_exchange *ex, fc_slice name);
 /* Return whether an error page or X-Accel-Redirect has taken the request to another upstream than the client's. */
 static inline bool exchange_changed_upstream(const fc_exchange *ex)
 {

@@ -166,7 +166,7 @@ typedef struct exchange_input {
     fc_chunked chunks;
     uint8_t framing;
     uint8_t interims; /* Number of 1xx responses so far. */
-    bool is_stream; /* The route's stream_idle_ms applies. */
+    bool is_stream;   /* The route's stream_idle_ms applies. */
     bool in_trailers; /* The last chunk has been read. */
     bool keep_alive;
 } exchange_input;

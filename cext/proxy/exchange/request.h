@@ -110,5 +110,7 @@ bool exchange_trace_id(const fc_exchange *ex, char out[32]);
 
 /* --- template.c --------------------------------------------------------------------------------------------------- */
 
+/* Return whether a placeholder of this kind inserts a part of the client's URL. */
+bool exchange_value_is_from_url(fc_value_kind kind);
 /* Expand a value template. With `in_query`, the inserted values are percent-encoded. */
 void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *value, bool in_query);

@@ -78,7 +78,7 @@ static void put_encoded(fc_text *out, fc_slice s, bool has_escapes)
     }
 }
 
-static bool is_from_url(fc_value_kind kind)
+bool exchange_value_is_from_url(fc_value_kind kind)
 {
     return kind == FC_VALUE_PARAM || kind == FC_VALUE_PATH || kind == FC_VALUE_QUERY || kind == FC_VALUE_QUERY_TAIL ||
            kind == FC_VALUE_PARAMETER;
@@ -90,7 +90,7 @@ void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *val
     for (uint32_t i = 0; i < value->parts_len; i++) {
         fc_slice part = part_of(ex, &value->parts[i], buffer);
         if (in_query && value->parts[i].kind != FC_VALUE_LITERAL)
-            put_encoded(out, part, is_from_url(value->parts[i].kind));
+            put_encoded(out, part, exchange_value_is_from_url(value->parts[i].kind));
         else
             fc_text_slice(out, part);
     }

@@ -208,7 +208,7 @@ static bool replace_request(fc_exchange *ex, const fc_hook_call *call, const fc_
                                    "a request hook must not add a '.' or '..' segment to the path", NULL);
     message m = scratch_message(ex);
     message_load(&m, slice_of_grow(&call->new_head), head);
-    ex->personalized = changes_headers(call);
+    ex->personalized = call->wrote_headers || changes_headers(call);
     return exchange_set_request(ex, &m);
 }
 

@@ -94,6 +94,16 @@ int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag)
     return 0;
 }
 
+bool fc_cache_stamp_is_outdated(const fc_cache *c, const fc_cache_stamp *stamp)
+{
+    for (uint32_t i = 0; i < stamp->len; i++) {
+        const cache_tag *tag = &cache_tags_of(c)[stamp->tags[i] >> CACHE_TAG_BITS];
+        if (__atomic_load_n(&tag->now, __ATOMIC_ACQUIRE) > stamp->generation)
+            return true;
+    }
+    return false;
+}
+
 static void atomic_max(uint64_t *word, uint64_t value)
 {
     uint64_t old = __atomic_load_n(word, __ATOMIC_RELAXED);

@@ -66,6 +66,8 @@ upstreams: {{u: {{targets: ['{self._upstream.address}']}}}}
 routes:
 - {{path: /limited, upstream: u, rate_limits: [two]}}
 - {{path: /me, upstream: u, auth: jwt, rate_limits: [many], cache: {{per_user: true, default_ttl: 1h}}}}
+- {{path: /clean, upstream: u, request_query: {{remove: [fbclid]}}, cache: {{default_ttl: 1h}}}}
+- {{template: '/titled/{{id}}/{{title}}', upstream: u, rewrite: {{path: '/item/{{id}}'}}, cache: {{default_ttl: 1h}}}}
 - {{path: /, upstream: u, cache: {{default_ttl: 1h, max_body: 4MB}}}}
 """
 

@@ -29,6 +29,19 @@ def move_to_query(request: Request) -> None:
     request.query = None
 
 
+def drop_tracking(request: Request) -> None:
+    kept = [pair for pair in (request.query or "").split("&") if not pair.startswith("utm_")]
+    request.query = "&".join(kept) or None
+
+
+def move_language(request: Request) -> None:
+    if request.query:
+        request.headers["X-Lang"] = request.query.removeprefix("lang=")
+    else:
+        request.headers.pop("X-Lang", None)
+    request.query = None
+
+
 def noop(request: Request) -> None:
     """Leave the request unchanged."""
 

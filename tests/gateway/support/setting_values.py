@@ -473,6 +473,7 @@ changes(
     max_body="512KB",
     ignore_client=True,
     store_set_cookie=True,
+    key_headers=["Accept"],
     ignore_cookies=True,
 )
 changes(

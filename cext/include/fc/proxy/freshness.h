@@ -76,6 +76,7 @@ typedef struct fc_cache_policy {
     /* Requests with one of these cookies bypass the cache. A name that ends with '*' is a prefix. */
     const fc_slice *session_cookies;
     uint32_t session_cookies_len;
+    fc_slice key_headers; /* The request headers that are part of every key, one name per line. */
     /* Maximum heuristic lifetime (RFC 9111 4.2.2); 0 disables the heuristic. */
     uint32_t heuristic_max_s;
     uint32_t while_revalidate_s, if_error_s; /* Default stale-while-revalidate and stale-if-error (RFC 5861). */

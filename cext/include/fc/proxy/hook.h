@@ -68,6 +68,7 @@ struct fc_hook_call {
     /* The IDs that the access log has for this request. Both are NUL-terminated; the trace ID may be empty. */
     char request_id[FC_REQUEST_ID_MAX + 1], trace_id[32 + 1];
     fc_hook_result result;
+    bool wrote_headers; /* The hook has set a header, perhaps to the value that it had. */
     fc_grow new_head, new_body;
 };
 

@@ -266,6 +266,9 @@ struct fc_route_table {
     uint32_t secret_parameters_len;
     const fc_plan *plans; /* By fc_auth_result.plan - 1. */
     uint32_t plans_len;
+    /* The distinct query transforms of the routes that cache. A purge of a URL applies each of them to its query. */
+    const fc_edits *const *cached_query_edits;
+    uint32_t cached_query_edits_len;
     bool has_cors; /* At least one route has a CORS policy. */
     /* The status and the target port of the redirect from HTTP to HTTPS. Status 0 disables it. */
     uint16_t https_redirect_status, https_port;

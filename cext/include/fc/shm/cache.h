@@ -127,6 +127,8 @@ void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp);
 /* Add an invalidation tag to the stamp, so that invalidating the tag affects entries stored with this stamp. Returns 0,
  * or FC_CACHE_ETAGS if there are too many tags. */
 int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag);
+/* Return whether one of the stamp's tags has been invalidated, even softly, since its `generation`. */
+bool fc_cache_stamp_is_outdated(const fc_cache *c, const fc_cache_stamp *stamp);
 /* Invalidate all entries with this tag. This includes entries stored later with an fc_cache_stamp that was created
  * before this call. With `soft`, the entries become stale but stay readable. Takes no lock. */
 void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft);

@@ -265,6 +265,7 @@ cdef extern from "fc/proxy/freshness.h" nogil:
     ctypedef struct fc_cache_policy:
         const fc_status_ttl *ttls
         const fc_slice *session_cookies
+        fc_slice key_headers
         bint overrides
         uint64_t route_id[2]
         uint32_t ttls_len, session_cookies_len, heuristic_max_s, while_revalidate_s, if_error_s
@@ -347,7 +348,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         void *hooks
         void *owner
         int32_t function
-        bint response, has_body, truncated
+        bint response, has_body, truncated, wrote_headers
         fc_grow head, body, subject
         char *client
         uint8_t client_len
@@ -447,6 +448,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_slice ip_filter
         const fc_slice *secret_parameters
         uint32_t secret_parameters_len
+        const fc_edits **cached_query_edits
+        uint32_t cached_query_edits_len
         bint has_cors
         uint16_t https_redirect_status, https_port
         void (*release)(fc_route_table *table) noexcept

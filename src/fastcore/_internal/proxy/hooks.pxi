@@ -96,12 +96,15 @@ cdef class HookCall:
         """Let the proxy forward the request or response unchanged."""
         self._complete(FC_HOOK_UNCHANGED, b"", b"")
 
-    def change(self, bytes head, bytes body=b""):
+    def change(self, bytes head, bytes body=b"", *, bint wrote_headers=False):
         """Forward the request or response with new headers and, if its body was buffered, a new body.
 
         `head` holds the start line, the headers and the final empty line. The hook counts as failed if Content-Length
-        or Transfer-Encoding does not match the body.
+        or Transfer-Encoding does not match the body. `wrote_headers` reports that the hook has set a header, which
+        `head` does not show if the client had sent the same value.
         """
+        if self.call is not NULL:
+            self.call.wrote_headers = wrote_headers
         self._complete(FC_HOOK_CHANGED, head, body)
 
     def respond(self, bytes head, bytes body=b""):

@@ -137,6 +137,7 @@ cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) 
     policy.overrides = spec.override
     policy.session_cookies = memory.slices(spec.session_cookies)
     policy.session_cookies_len = len(spec.session_cookies)
+    policy.key_headers = memory.bytes_of("\n".join(spec.key_headers).encode())
     policy.heuristic_max_s = _count(spec.heuristic_max // 1000, "heuristic_max")
     policy.while_revalidate_s = _count(spec.stale_while_revalidate // 1000, "stale_while_revalidate")
     policy.if_error_s = _count(spec.stale_if_error // 1000, "stale_if_error")

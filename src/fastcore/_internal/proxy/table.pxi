@@ -31,6 +31,7 @@ cdef class _Table:
     # The proxy's list of route tables that can be freed. This table adds itself once no request uses it.
     cdef list retired
     cdef _Memory memory
+    cdef dict cached_query_edits  # The addresses of the distinct query transforms of the routes that cache.
 
     def __cinit__(self):
         memset(&self.owned, 0, sizeof(owned_table))
@@ -39,6 +40,7 @@ cdef class _Table:
         self.table.release = _release_table
         self.memory = _Memory()
         self.series = set()
+        self.cached_query_edits = {}
 
     def __dealloc__(self):
         if self.table.router is not NULL:
@@ -73,6 +75,21 @@ cdef class _Table:
             else:
                 self.route(out, name, route, source, proxy, limits)
             maybe_yield()
+        return self.list_cached_query_edits()
+
+    cdef int note_cached_query_edits(self, object transforms, const fc_edits *edits) except -1:
+        # Purges ignore the values of `set` and `add`, so routes that differ only in those need one entry.
+        signature = tuple([(edit.kind, edit.name) if edit.kind in ("set", "add") else edit for edit in transforms.edits()])
+        self.cached_query_edits[signature] = <size_t>edits
+        return 0
+
+    cdef int list_cached_query_edits(self) except -1:
+        cdef size_t count = len(self.cached_query_edits)
+        cdef const fc_edits **edits = <const fc_edits **>self.memory.allocate(count * sizeof(fc_edits *))
+        for i, address in enumerate(self.cached_query_edits.values()):
+            edits[i] = <const fc_edits *><size_t>address
+        self.table.cached_query_edits = edits
+        self.table.cached_query_edits_len = count
         return 0
 
     cdef fc_route *append(self, str name, object route, object source, Proxy proxy, Limits limits) except NULL:
@@ -129,6 +146,8 @@ cdef class _Table:
         if limits is not None:
             out.limits = limits.for_route(route.rate_limits, route.auth is not None)
         out.limit_key = self.memory.slice(source.limit_key(route)) if out.limits else out.name
+        if out.cache is not NULL and out.query_edits is not NULL:
+            self.note_cached_query_edits(route.request_query, out.query_edits)
         self.table.has_cors |= out.cors is not NULL
         cdef bint lacks_auth = out.auth is not NULL and proxy.authenticator is None
         cdef bint lacks_hooks = out.hooks is not NULL and proxy.hooks is None

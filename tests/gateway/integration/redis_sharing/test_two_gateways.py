@@ -103,6 +103,23 @@ def test_age_includes_the_time_in_redis(a: Gateway, b: Gateway) -> None:
     assert 102 <= int(fetch(b, path, "Cache-Control: only-if-cached")["Age"]) <= int(fetch(a, path)["Age"]) + 1
 
 
+def test_urls_that_differ_in_a_removed_parameter_are_shared_and_purged_together(a: Gateway, b: Gateway) -> None:
+    path = f"/clean{new_path()}"
+    body = store(a, f"{path}?fbclid=1")
+    assert fetch(b, f"{path}?fbclid=2").body == body
+    purge(a, url=f"http://a.test{path}?fbclid=3")
+    eventually(lambda: fetch(b, f"{path}?fbclid=2").body != body)
+
+
+def test_entry_from_redis_is_not_used_for_a_rewritten_url_that_was_purged(a: Gateway, b: Gateway) -> None:
+    path = f"/titled{new_path()}"
+    body = store(a, f"{path}/old")
+    purge(a, url=f"http://a.test{path}/new")
+    settle(a, b)
+    assert fetch(b, f"{path}/old").body == body
+    assert fetch(b, f"{path}/new").body != body
+
+
 def test_variants_stay_apart(a: Gateway, b: Gateway) -> None:
     path = new_path()
     vary = "X-Reply: Vary: X-Language"

@@ -19,7 +19,7 @@ routes:
     rewrite: {path: "/v2/{id}", host: upstream}
     request_query: {remove: [debug]}
     request_headers: {set: {X-Tenant: "t-{param.id}"}}
-    cache: true
+    cache: {key_headers: [Accept]}
     upstream: app
   - {name: office, path: /office, ip_filter: {allow: [10.0.0.0/8, "fd00::/8"]}, access_log: false, upstream: app}
   - {name: old, path: /old, methods: [GET], redirect: /new}
@@ -99,7 +99,8 @@ def test_client_address_reaches_the_filter_and_the_forwarded_headers(explain, cl
 
 
 def test_cache_key_is_shown_only_if_the_request_uses_the_cache(explain):
-    assert explain("GET", "https://a.test/api/7")["Cache key"][0] == "https a.test /api/7 /v2/7"
+    assert explain("GET", "https://a.test/api/7")["Cache key"][0] == "https a.test /v2/7"
+    assert "plus the request header Accept" in explain("GET", "/api/7")["Cache key"]
     assert explain("DELETE", "/api/7")["Cache key"] == ["none: this request bypasses the cache"]
 
 

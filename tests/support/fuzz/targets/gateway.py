@@ -304,6 +304,9 @@ class Gateway(Target):
         fresh = response(TEXT, "Cache-Control: public, max-age=9", "Vary: X-A", "Age: 1", "Cache-Tag: a", *validators)
         targeted = response('CDN-Cache-Control: max-age=9, a="b";c=?1, d=(1.5 :YQ==: e)')
         yield exchange(request("/cache/d"), targeted) + steps("c", request("/cache/d")), b"Age: "
+        alias = request("/keyed/1/b?e=%41&d=d", "Accept: a")
+        yield exchange(request("/keyed/1/a?b=1&c=%41", "Accept: a"), fresh) + steps("c", alias), b"; hit"
+        yield exchange(request("/keyed/1/c?c=%41&b", method="DELETE"), response("Location: a?b=2&l")), b"Location: "
         for path, first in (("/cache/a", steps("u", fresh)), ("/static/a.txt", b"")):
             conditions = (
                 "Range: bytes=1-2\r\nIf-Range: $ID",

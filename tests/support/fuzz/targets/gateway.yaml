@@ -67,6 +67,12 @@ routes:
   - {path: /mirror, upstream: http1, mirror: {upstream: side}}
   - {path: /split, split: {by: "cookie:session", shares: [{upstream: http1}, {upstream: retry}]}}
   - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s, session_cookies: s*}}
+  - template: "/keyed/{id}/{slug}"
+    upstream: http1
+    rewrite: {path: "/keyed/{id}"}
+    request_query: {remove: [b], rename: {c: e}, default: {d: d}}
+    request_headers: {set: {X-L: "{query.l}"}}
+    cache: {key_headers: [Accept]}
   - {path: /compress, upstream: http1, compress: {min_bytes: 1}}
   - {path: /cors, upstream: http1, security_headers: {}, cors: {origins: ["https://*.a.test"], credentials: true, expose: [X-A]}}
   - {path: /limit, upstream: http1, rate_limits: [rate, busy], limits: {body_bytes: 8}, ip_filter: {deny: [192.0.2.0/24]}}

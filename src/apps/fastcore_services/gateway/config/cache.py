@@ -44,6 +44,8 @@ class RouteCache(Section):
     """The cookies that identify a user, such as `sessionid` or `wordpress_logged_in_*`. Requests with one of them
     bypass the cache, and other cookies are ignored.
     """
+    key_headers: Annotated[tuple[FieldToken, ...], Listed, Field(max_length=16)] = ()
+    """Request headers, such as `Accept`, to add to the cache key, as if every response named them in `Vary`."""
     per_user: bool = False
     """Keep separate entries for each authenticated user. `default_ttl` then applies to their requests, and `private`
     responses are stored. The route must have `auth`.

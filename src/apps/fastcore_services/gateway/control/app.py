@@ -138,7 +138,7 @@ class _Control:
         self._reloader = rollouts.reloader
         self.endpoints = (
             Endpoint("/routes", "List the routes.", self.routes, schema={"type": "array"}),
-            Endpoint("/upstreams", "List upstreams, responses and target health.", self.upstreams, schema={"type": "array"}),
+            Endpoint("/upstreams", "List upstreams and target health.", self.upstreams, schema={"type": "array"}),
             Endpoint("/limits", "List the rate limits, their counters and the usage of the key table.", self.limits),
             Endpoint(
                 "/limits/reset",

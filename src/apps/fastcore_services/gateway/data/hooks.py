@@ -235,7 +235,7 @@ class HookRunner:
                 )
         if message.changed:
             body = None if call.body is None else message.body
-            call.change(message.text(), body or b"")
+            call.change(message.text(), body or b"", wrote_headers=message.headers._written)
         else:
             call.proceed()
 

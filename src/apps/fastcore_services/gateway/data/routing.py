@@ -121,6 +121,8 @@ class RouteSource:
             api_keys = self.settings.auth.providers[name].api_keys
             if api_keys and not api_keys.query:
                 names.add(api_keys.header)
+        if route.cache:
+            names.update(route.cache.key_headers)
         # Each of these has the form "header:NAME" if it reads a header.
         keys = [self.settings.upstreams[name].hash_on or "" for name in upstreams_of(route)]
         for name in route.rate_limits:

@@ -254,8 +254,10 @@ def _format(value: Any) -> str:
 def _cache_key(route: Route, outcome: Outcome) -> list[str]:
     if not outcome.cache_key:
         return ["none: this request bypasses the cache" if route.cache else "none: the route has no cache"]
+    key_headers = route.cache.key_headers if route.cache else ()
     return [
         *_lines(outcome.cache_key),
+        *(f"plus the request header {name}" for name in key_headers),
         "plus the route's settings, and the request headers that the response lists in Vary",
     ]
 
