@@ -178,8 +178,7 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
     progress->is_forged |=
         provider->verify && !is_genuine && reason != FC_AUTH_EXPIRED && reason != FC_AUTH_UNAVAILABLE;
     /* Report the first provider's error, unless a later one found a valid credential that grants no access. */
-    if (progress->reason == FC_AUTH_MISSING || is_genuine ||
-        (progress->may_be_token && reason != FC_AUTH_MALFORMED)) {
+    if (progress->reason == FC_AUTH_MISSING || is_genuine || (progress->may_be_token && reason != FC_AUTH_MALFORMED)) {
         progress->reason = reason;
         progress->may_be_token = provider->source == FC_AUTH_BEARER_KEY && reason == FC_AUTH_UNKNOWN;
     }

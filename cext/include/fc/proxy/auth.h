@@ -138,7 +138,7 @@ typedef struct fc_auth_result {
     uint16_t plan;    /* The number of the identity's plan, from 1, or 0 if it has none. */
     bool is_consumer; /* The subject is the name of a consumer. */
     uint8_t key_slot; /* The bit of a consumer's API key in the meter's masks, from 1, or 0 for other credentials. */
-    uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
+    uint8_t reason;   /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
 } fc_auth_result;
 
 /* Return the size of a result together with the text that follows it. */

@@ -379,7 +379,7 @@ struct fc_proxy {
     fc_auth *auth;
     /* Queue of requests that wait for quota from Redis. Required if any route has a distributed rate limit. */
     fc_quota_queue *quotas;
-    const fc_meter *meter; /* Counts the usage of consumers. Without it, no quota applies. */
+    const fc_meter *meter;         /* Counts the usage of consumers. Without it, no quota applies. */
     struct proxy_file_io *file_io; /* Threads for blocking file operations; NULL until the first one. */
     /* The comma-separated domains whose ACME challenges the proxy responds to, and the account key's thumbprint. */
     fc_slice acme_domains, acme_thumbprint;

@@ -124,8 +124,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, SharedDir
         directory = SharedDirectory(launch.directory) if launch.directory else _private_directory()
         directory.record_versions(versions)
         directory.remove_proposal()
-        # During a reload, do not put the new configuration in force yet, because the reload may still fail. The
-        # `on_commit` callback does that once the reload has succeeded.
+        # A reload may still fail, so its configuration is put in force only by the `on_commit` callback.
         entry = directory.current() if launch.is_reload else None
         if entry is None:
             entry = directory.activate(compiled, source="start")

@@ -24,7 +24,7 @@ class KeyChange(Struct, forbid_unknown_fields=True, kw_only=True):
     """Changes of a key. Omitted fields keep their values. With `expires: null`, the key does not expire."""
 
     label: Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f]*$(?!\n)", max_length=128)] | UnsetType = UNSET
-    expires: Time | None | UnsetType = UNSET
+    expires: Time | UnsetType | None = UNSET
 
 
 class NewKey(KeyChange, kw_only=True):

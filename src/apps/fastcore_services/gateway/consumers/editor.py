@@ -60,7 +60,7 @@ class ConsumerEditor:
         return self._consumers[name]
 
     def put(self, given: NewConsumer, at: str = "$", *, merge: bool) -> dict[str, Any]:
-        """Create a consumer, and return it with the given keys. With `merge`, change an existing one and add the keys."""
+        """Create a consumer, and return it with the given keys. With `merge`, change an existing one instead."""
         exists = given.name in self._consumers
         if exists and not merge:
             raise RefusedError(409, f"the consumer {given.name!r} already exists - at `{at}.name`")

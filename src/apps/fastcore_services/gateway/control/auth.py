@@ -52,7 +52,7 @@ class AuthViews:
             Endpoint("/auth", "List the auth providers and their keys.", self.providers, schema={"type": "array"}),
             Endpoint(
                 "/tokens/revoke",
-                "Revoke a credential. This gateway rejects it by the time the response is sent, and the others within a second.",
+                "Revoke a credential. This gateway then rejects it at once, and the others within a second.",
                 self.revoke,
                 responses={
                     200: "revoked; `until` is the expiry of the revocation",

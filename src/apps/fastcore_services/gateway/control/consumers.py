@@ -36,7 +36,7 @@ AUDITED = ("plan", "groups", "scopes", "suspended", "id", "expires")
 
 
 def is_for_consumers(req: falcon.Request) -> bool:
-    """Return whether `consumers_token` authorizes the request. It does not cover the export, which has the keys' hashes."""
+    """Return whether `consumers_token` authorizes the request. It does not cover the export of keys."""
     return req.path in ("/consumers", "/plans", "/usage") or req.path.startswith("/consumers/")
 
 
@@ -182,7 +182,7 @@ class ConsumerViews:
         *,
         save: bool = True,
     ) -> Iterator[ConsumerEditor]:
-        """Yield an editor for the consumers `names`. The block sets `resp.media`, which the audit log then describes."""
+        """Yield an editor for the consumers `names`. The block sets `resp.media`, which goes to the audit log."""
         if req.method != "DELETE":
             self._require_token("granting access", "give itself a key")
         self._require_plans()

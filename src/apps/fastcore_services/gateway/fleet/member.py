@@ -1,8 +1,8 @@
 """One worker's part in keeping its gateway in step with the store.
 
-All state is shared, so any worker can do a round: follow the changes, exchange usage, and report. The metrics leader does
-that periodically. Another worker does it if the leader has not, and after it has written to the store, so that the change
-applies by the time of its response.
+All state is shared, so any worker can do a round: follow the changes, exchange usage, and report. The metrics leader
+does that periodically. Another worker does it if the leader has not, and after it has written to the store, so that the
+change applies by the time of its response.
 """
 
 import contextlib
@@ -87,7 +87,7 @@ class FleetMember:
         self._version = metrics.gauge(f"{prefix}_config_version", "The store's version that the gateway serves")
         self._hash = metrics.gauge(f"{prefix}_config_hash", "Hash of the configuration, equal on gateways that agree")
         self._unavailable = metrics.gauge(f"{prefix}_store_unavailable", "1 while the gateway cannot use its store")
-        self._fullness = metrics.gauge(f"{prefix}_meter_used_ratio", "Share of the usage meter's room that is in use")
+        self._fullness = metrics.gauge(f"{prefix}_meter_used_percent", "Share of the usage meter's room that is in use")
         self._is_stopping = gevent.event.Event()
         self._greenlets: list[gevent.Greenlet[..., None]] = []
 
@@ -276,7 +276,7 @@ class FleetMember:
         self._version.set(report.version or 0)
         self._hash.set(int(report.hash or "0", 16))
         self._unavailable.set(int(is_leader and bool(self.error)))
-        self._fullness.set(self.meter.fullness if is_leader else 0)
+        self._fullness.set(int(100 * self.meter.fullness) if is_leader else 0)
 
     def _report(self) -> Report:
         return combine(self._directory.reports().values())

@@ -1,7 +1,8 @@
 """Logs a warning when a new configuration makes more routes reachable without credentials.
 
-Every kind of reload ends with an entry in the shared directory, so the audit compares consecutive entries. One worker does
-that for all, and records its progress only after it has logged the result, because a reload may stop it at any time.
+Every reload of the config file ends with an entry in the shared directory, so the audit compares consecutive entries.
+One worker does that for all, and records its progress only after it has logged the result, because a reload may stop it
+at any time. `rollouts` compares the store's versions before it stores them.
 """
 
 import logging

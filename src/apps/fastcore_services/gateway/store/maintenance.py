@@ -5,6 +5,8 @@ from fastcore_services.gateway.store.database import Database
 
 INTERVAL_SECONDS = 60
 WRITER_SECONDS = 30 * 86_400  # A gateway may send a batch again after an outage of up to this length.
+# For each journal, the counter of the last entry that the tables include.
+_NEEDED_AFTER: dict[journal.Journal, str] = {"changes": "changes", "usage": usage.FOLDED}
 
 
 def maintain(database: Database, maybe_yield: usage.YieldCallback) -> None:
@@ -20,8 +22,8 @@ def maintain(database: Database, maybe_yield: usage.YieldCallback) -> None:
     usage.fold(database, maybe_yield)
     with database.writing(is_durable=False) as session:
         # An entry stays for at least one interval, so that a gateway that is briefly away need not load the tables.
-        for name, counter in (("changes", "changes"), ("usage", usage.FOLDED)):
-            journal.prune(session, name, journal.counter_value(session, f"{name} prunable"))  # type: ignore[arg-type]
+        for name, counter in _NEEDED_AFTER.items():
+            journal.prune(session, name, journal.counter_value(session, f"{name} prunable"))
             journal.set_counter(session, f"{name} prunable", journal.counter_value(session, counter))
         now = session.now
         session.run(f"DELETE FROM fastcore.gateway_revocations WHERE expires < {now}")

@@ -35,7 +35,7 @@ class _Transaction:
     @staticmethod
     def rows_of(**types: str) -> str:
         columns = (f"(value ->> {index})::{kind} AS {name}" for index, (name, kind) in enumerate(types.items()))
-        return f"(SELECT {', '.join(columns)} FROM jsonb_array_elements(%s::jsonb))"  # noqa: S608
+        return f"(SELECT {', '.join(columns)} FROM jsonb_array_elements(%s::jsonb))"
 
 
 class PostgresDatabase:

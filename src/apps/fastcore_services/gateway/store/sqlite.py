@@ -35,7 +35,7 @@ class _Session:
     @staticmethod
     def rows_of(**types: str) -> str:
         columns = (f"json_extract(value, '$[{index}]') AS {name}" for index, name in enumerate(types))
-        return f"(SELECT {', '.join(columns)} FROM json_each(%s))"  # noqa: S608
+        return f"(SELECT {', '.join(columns)} FROM json_each(%s))"
 
     def close(self) -> None:
         """Close the connection, which rolls back its transaction."""
