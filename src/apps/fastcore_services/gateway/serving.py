@@ -105,7 +105,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
 
 
 def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, SharedDirectory]:
-    """Return the plan, settings and shared directory. With `drops_root`, nothing that a worker can write is unpickled."""
+    """Return the plan, settings and directory. With `drops_root`, nothing that a worker can write is unpickled."""
     file = launch.file
     flags = launch.flags
     if launch.is_reload:

@@ -469,6 +469,7 @@ class Gateway(ProcessSettings):
 
     REMOVED_KEYS: ClassVar[dict[str, str]] = {
         "reload": "write `watch_files` instead of `reload.watch`; earlier configurations are now kept in the `store`",
+        "underscores_in_headers": "delete it, because such headers are now forwarded unless they imitate another one",
     }
 
     listen: Listeners = (Listener(address=Address("127.0.0.1", 8080)),)
@@ -548,10 +549,6 @@ class Gateway(ProcessSettings):
     """Policies that every route [inherits](groups.md): any key of a route except its name, conditions and response."""
     routes: Annotated[tuple[Route, ...], Field(max_length=100_000)] = ()
     """The route table. Requests that match no route receive 404."""
-
-    REMOVED_KEYS: ClassVar[dict[str, str]] = {
-        "underscores_in_headers": "delete it, because such headers are now forwarded unless they imitate another one"
-    }
 
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""

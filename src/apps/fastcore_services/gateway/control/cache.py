@@ -88,10 +88,10 @@ class CacheViews:
         if not has_cache:
             raise falcon.HTTPConflict(description="cannot purge: no route has a cache")
         resp.media = {"purged": kind, "soft": soft}
-        error = self._service.share_purges()
-        if error is not None:  # Without Redis, there are no other gateways to tell.
-            resp.media["shared"] = not error
-            details(req)["shared"] = not error
-        if error:
+        failure = self._service.share_purges()
+        if failure is not None:  # Without Redis, there are no other gateways to tell.
+            resp.media["shared"] = not failure
+            details(req)["shared"] = not failure
+        if failure:
             resp.status = falcon.HTTP_202
-            resp.media["detail"] = f"{NOT_SHARED}: {error}"
+            resp.media["detail"] = f"{NOT_SHARED}: {failure}"

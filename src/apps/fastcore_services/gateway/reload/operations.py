@@ -102,7 +102,7 @@ def _stored_items(settings: Gateway) -> Iterator[str]:
     """Yield a line for each route and each named item of the stored settings. Routes include what they inherit."""
     plain = masking.dump(settings, exclude_defaults=True)
     for path in stored.STORED:
-        value = functools.reduce(lambda section, key: section.get(key, {}), path, plain)
+        value = functools.reduce(lambda section, key: section.get(str(key), {}), path, plain)
         if path == ("routes",):
             yield from (f"route: {json.dumps(route)}" for route in value)
         elif path[-1] in ("upstreams", "providers", "rate_limits", "plans"):

@@ -107,7 +107,7 @@ class CacheTier:
         self._peers = peers
         self._purges = purges
         self._outage = outage
-        self._changes = ChangeLog(client, settings, "purges")
+        self._changes = ChangeLog(client, settings)
         self._lookups: deque[tuple[int, bytes]] = deque()
         self._unsent: deque[Command] = deque()
         self._unsent_bytes = 0

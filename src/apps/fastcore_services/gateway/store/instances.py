@@ -53,7 +53,7 @@ def remove(session: Session, instance_id: str) -> None:
 def list_all(session: Session) -> list[Instance]:
     """Return the gateways by name, except the silent ones that another with the same name has replaced."""
     rows = session.run(f"SELECT id, name, {session.now} - seen, report FROM fastcore.gateway_instances ORDER BY seen")
-    found = [Instance(*fields, msgspec.json.decode(text, type=Report)) for *fields, text in rows]
+    found = [Instance(key, name, age, msgspec.json.decode(text, type=Report)) for key, name, age, text in rows]
     newest = {instance.name: instance for instance in found}
     listed = [instance for instance in found if not instance.is_silent or instance is newest[instance.name]]
     return sorted(listed, key=lambda instance: instance.name)

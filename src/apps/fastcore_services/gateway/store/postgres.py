@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import LiteralString, cast
 
 import gevent
 import psycopg
@@ -30,7 +29,7 @@ class _Transaction:
 
     def run(self, statement: str, *parameters: object) -> list[Row]:
         with _deadline():
-            return self._pool.run_on(self._connection, cast(LiteralString, statement), parameters)
+            return self._pool.run_on(self._connection, statement, parameters)
 
     @staticmethod
     def rows_of(**types: str) -> str:
@@ -54,7 +53,7 @@ class PostgresDatabase:
     def run(self, statement: str, *parameters: object) -> list[Row]:
         with _deadline():
             self._migrate()
-            return self._pool.run(cast(LiteralString, statement), parameters)
+            return self._pool.run(statement, parameters)
 
     def reading(self) -> contextlib.AbstractContextManager[Session]:
         return self._transaction("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")

@@ -47,7 +47,7 @@ def summaries(session: Session) -> list[Summary]:
     rows = session.run(
         "SELECT number, created, author, source, document IS NULL FROM fastcore.gateway_versions ORDER BY number"
     )
-    return [Summary(*fields, bool(uses_files)) for *fields, uses_files in rows]
+    return [Summary(number, created, by, source, bool(is_null)) for number, created, by, source, is_null in rows]
 
 
 def add(session: Session, version: Version, plans: Collection[str], author: str, source: str) -> None:
