@@ -41,6 +41,9 @@ BENCHMARKS = {
         f"{PROXY} fastcore also checks a JWT's nbf, iat and revocation, and caches the result. "
         "It caches responses in shared memory, and nginx in files.",
     ),
+    "metering": Benchmark(
+        "perf.load.gateway.metering", "Gateway, usage meter", "--seconds 1 --pairs 1 --consumers 1000", BASELINE,
+    ),
     "startup": Benchmark("perf.load.gateway.startup", "Gateway, latency after start", f"{SHORT} --settle 0", PROXY),
     "soak": Benchmark("perf.load.gateway.soak", "Gateway, soak test", "--seconds 2 --rate 1000 --no-search", PROXY),
     "reloads": Benchmark(

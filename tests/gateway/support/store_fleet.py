@@ -70,7 +70,11 @@ def status_with(gateway: Gateway, credential: str | None, path: str = "/", *line
 
 
 def stored_usage(gateway: Gateway, consumer: str) -> tuple[int, int]:
-    """Return the units and requests that the store has for a consumer, in all months."""
-    status, rows = call(gateway, "GET", f"/usage?consumer={consumer}&from=2020-01&to=2099-12")
-    assert status == 200, rows
+    """Return the units and requests that the store has for a consumer, in all months. Waits while it is away."""
+
+    def read() -> tuple[int, Any] | None:
+        reply = call(gateway, "GET", f"/usage?consumer={consumer}&from=2020-01&to=2099-12")
+        return None if reply[0] == 503 else reply
+
+    _, rows = eventually(read, "the store")
     return sum(row["units"] for row in rows), sum(row["requests"] for row in rows)

@@ -1,93 +1,98 @@
-"""Consumers, their keys, plans and quotas, on one gateway and on several that share Redis."""
+"""Consumers, their keys and plans, on one gateway with the default store."""
 
-import contextlib
 import hashlib
-import http.client
-import json
-import os
-import signal
 import time
+from datetime import UTC, datetime
 
 import pytest
 
-from fastcore_services.cli.main import main
 from fastcore_services.gateway.config import load_settings
-from tests.gateway.support.config_api import put
-from tests.gateway.support.process import CONTROL_TOKEN, Gateway
-from tests.support.http1 import get
-from tests.support.ports import free_ports
-from tests.support.redis_server import RedisServer
-from tests.support.tutorial import Tutorial
-from tests.support.waiting import SECONDS, eventually
+from tests.gateway.support.process import CONTROL_TOKEN
+from tests.gateway.support.store_fleet import call, create_consumer, status_with, stored_usage
+from tests.support.waiting import eventually
 
+CONSUMERS_TOKEN = "consumers-token"
 SETTINGS = """
-access_log: "off"
 auth: {providers: {keys: {api_keys: {consumers: true}}}}
 rate_limits:
-  trial: {rate: 3, period: 30d, by: user}
-  bucket: {rate: 2, burst: 2, period: 30d, by: "claim:sub"}
-  large: {rate: 1000000, period: 30d, by: user}
-plans: {free: {rate_limits: trial}, bursty: {rate_limits: bucket}, paid: {rate_limits: large}, open: {}}
+  slow: {rate: 2, period: 1h, by: user}
+plans: {free: {quota: 3/month}, slow: {rate_limits: slow}, paid: {}}
 routes:
 - {path: /, auth: keys, respond: {status: 200}}
-- {path: /both, auth: keys, rate_limits: trial, respond: {status: 200}}
+- {path: /both, auth: keys, rate_limits: slow, respond: {status: 200}}
 - {path: /staff, auth: {providers: keys, claims: {groups: [admin, editor]}}, respond: {status: 200}}
 """
 
 
-def call(gateway, method, path="", body=None):
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)) as connection:
-        headers = gateway.authorization | {"Content-Type": "application/json"}
-        connection.request(method, f"/consumers{path}", None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        return response.status, json.load(response)
-
-
-def create(gateway, name, plan="paid", status=201, **fields):
-    found, consumer = call(gateway, "POST", "", {"name": name, "plan": plan, **fields})
-    assert found == status, consumer
-    return consumer["keys"][0]
-
-
-def use(gateway, key, path="/"):
-    return gateway.request(get(path, f"Authorization: Bearer {key if isinstance(key, str) else key['key']}")).status
-
-
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway):
-    return start_shared_gateway(SETTINGS, workers=2, token=True)
+    return start_shared_gateway(f"{SETTINGS}consumers_token: {CONSUMERS_TOKEN}\n", workers=2, token=True)
+
+
+def add_key(gateway, name, **fields):
+    status, key = call(gateway, "POST", f"/consumers/{name}/keys", fields)
+    assert status == 201, key
+    return key
 
 
 def test_plan_selects_the_limits_of_all_keys_of_a_consumer(gateway):
-    free, paid, unlimited = (create(gateway, f"plan-{plan}", plan) for plan in ("free", "paid", "open"))
-    second = call(gateway, "POST", "/plan-free/keys", {})[1]
-    assert [use(gateway, key) for key in (free, second)] + [use(gateway, free, "/both")] == [200] * 3
-    assert [use(gateway, key) for key in (free, second)] == [429, 429]
-    assert {use(gateway, key) for key in (paid, unlimited) * 5} == {200}
-    for plan, status in ("paid", 200), ("free", 429):
-        assert call(gateway, "PUT", "/plan-free", {"plan": plan})[0] == 200
-        assert use(gateway, free) == status
+    first = create_consumer(gateway, "limited", "slow")
+    second = add_key(gateway, "limited")["key"]
+    assert [status_with(gateway, first), status_with(gateway, second, "/both")] == [200, 200]
+    assert [status_with(gateway, key) for key in (first, second)] == [429, 429]
+    assert stored_usage(gateway, "limited") == (2, 2)
+    for plan, statuses in ("free", [200, 429]), ("paid", [200, 200]), ("slow", [429, 429]):
+        assert call(gateway, "PUT", "/consumers/limited", {"plan": plan})[0] == 200
+        assert [status_with(gateway, key) for key in (first, second)] == statuses
 
 
 def test_changes_apply_at_once_and_leave_other_cached_results(gateway):
-    other_key = create(gateway, "other")
-    assert (use(gateway, other_key), use(gateway, "imported-key")) == (200, 401)
-    imported = create(gateway, "ann", keys=[{"key": "imported-key"}])
-    generated = call(gateway, "POST", "/ann/keys", {})[1]
-    assert (use(gateway, "imported-key"), use(gateway, generated, "/staff")) == (200, 403)
-    assert call(gateway, "PUT", "/ann", {"groups": ["editor"]})[1]["plan"] == "paid"
-    assert use(gateway, generated, "/staff") == 200
-    assert call(gateway, "DELETE", f"/ann/keys/{imported['id']}")[0] == 200
-    assert (use(gateway, "imported-key"), use(gateway, generated)) == (401, 200)
-    assert call(gateway, "PUT", "", [{"name": "ann", "keys": [{"key": "imported-key"}]}])[0] == 409
-    assert call(gateway, "DELETE", "/ann")[0] == 200
-    create(gateway, "ann")
-    assert use(gateway, generated) == 401
+    other_key = create_consumer(gateway, "other", "paid")
+    assert (status_with(gateway, other_key), status_with(gateway, "imported-key")) == (200, 401)
+    ann = {"name": "ann", "plan": "paid", "keys": [{"key": "imported-key"}]}
+    [imported] = call(gateway, "POST", "/consumers", ann)[1]["keys"]
+    generated = add_key(gateway, "ann")["key"]
+    assert (status_with(gateway, "imported-key"), status_with(gateway, generated, "/staff")) == (200, 403)
+    assert call(gateway, "PUT", "/consumers/ann", {"groups": ["editor"]})[1]["plan"] == "paid"
+    assert status_with(gateway, generated, "/staff") == 200
+    assert call(gateway, "DELETE", f"/consumers/ann/keys/{imported['id']}")[0] == 200
+    assert (status_with(gateway, "imported-key"), status_with(gateway, generated)) == (401, 200)
+    assert call(gateway, "PUT", "/consumers", [ann])[0] == 409
+    assert call(gateway, "DELETE", "/consumers/ann")[0] == 200
+    create_consumer(gateway, "ann", "paid")
+    assert status_with(gateway, generated) == 401
     before = gateway.metrics()["auth_parked_total"]
-    assert use(gateway, other_key) == 200
+    assert status_with(gateway, other_key) == 200
     assert gateway.metrics()["auth_parked_total"] == before
     gateway.wait_log(f"/consumers/ann/keys/{imported['id']}")
-    assert generated["key"] not in gateway.log_text() and "imported-key" not in gateway.log_text()
+    assert generated not in gateway.log_text() and "imported-key" not in gateway.log_text()
+
+
+def test_suspended_consumer_is_refused_until_it_is_resumed(gateway):
+    key = create_consumer(gateway, "late-payer", "paid")
+    for is_suspended, status in (False, 200), (True, 403), (False, 200):
+        call(gateway, "PUT", "/consumers/late-payer", {"suspended": is_suspended})
+        assert {status_with(gateway, key) for _ in range(4)} == {status}
+
+
+def test_key_stops_working_when_it_expires_even_if_its_result_is_cached(gateway):
+    create_consumer(gateway, "expiring", "paid")
+    key = add_key(gateway, "expiring", expires="2020-02-01")
+    assert (key["expires"], status_with(gateway, key["key"])) == ("2020-02-01T00:00:00+00:00", 401)
+    path = f"/consumers/expiring/keys/{key['id']}"
+    assert call(gateway, "PUT", path, {"expires": None})[0] == 200
+    assert status_with(gateway, key["key"]) == 200
+    expires = int(time.time()) + 2
+    call(gateway, "PUT", path, {"expires": datetime.fromtimestamp(expires, UTC).isoformat()})
+    eventually(lambda: status_with(gateway, key["key"]) == 401, "the key to expire")
+    assert time.time() >= expires
+
+
+def test_revoked_subject_loses_its_keys_but_can_get_a_new_one(gateway):
+    old = create_consumer(gateway, "leaked", "paid")
+    assert status_with(gateway, old) == 200
+    assert call(gateway, "POST", "/tokens/revoke", {"sub": "leaked", "for": "30d"})[0] == 200
+    assert (status_with(gateway, old), status_with(gateway, add_key(gateway, "leaked")["key"])) == (401, 200)
 
 
 @pytest.mark.parametrize(
@@ -96,206 +101,96 @@ def test_changes_apply_at_once_and_leave_other_cached_results(gateway):
         ({"plan": "gold"}, 400, "$[1].plan"),
         ({"name": "a b"}, 400, "$[1].name"),
         ({"name": "a\n"}, 400, "$[1].name"),
+        ({"name": "users/a"}, 400, "$[1].name"),
         ({"groups": "admin"}, 400, "$[1].groups"),
+        ({"suspended": "no"}, 400, "$[1].suspended"),
         ({"colour": 1}, 400, "colour"),
         ({"keys": [{}, {"key": "short"}]}, 400, "$[1].keys[1].key"),
         ({"keys": [{"key": "has a space"}]}, 400, "$[1].keys[0].key"),
         ({"keys": [{"sha256": "abc"}]}, 400, "$[1].keys[0].sha256"),
+        ({"keys": [{"expires": "2027-02-30"}]}, 400, "$[1].keys[0].expires"),
+        ({"keys": [{"expires": "2027-02-01T12:00:00"}]}, 400, "$[1].keys[0].expires"),
+        ({"keys": [{"label": "a\0"}]}, 400, "$[1].keys[0].label"),
         ({"keys": [{"sha256": hashlib.sha256(b"valid-key").hexdigest().upper()}]}, 409, "$[1].keys[0].sha256"),
     ],
 )
 def test_invalid_field_is_named_and_nothing_changes(gateway, fields, status, field):
     valid = {"name": "valid", "plan": "free", "keys": [{"key": "valid-key"}]}
-    found, problem = call(gateway, "PUT", "", [valid, {"name": "invalid", "plan": "free"} | fields])
+    found, problem = call(gateway, "PUT", "/consumers", [valid, {"name": "invalid", "plan": "free"} | fields])
     assert found == status and field in problem["detail"], problem
-    assert call(gateway, "GET", "?search=valid")[1] == []
-    assert use(gateway, "valid-key") == 401
+    assert call(gateway, "GET", "/consumers?search=valid")[1] == []
+    assert status_with(gateway, "valid-key") == 401
 
 
-@pytest.mark.full
-def test_command_loads_a_file_or_names_its_invalid_line(gateway, tmp_path, capsys, monkeypatch):
-    monkeypatch.setenv("FASTCORE_GATEWAY_CONTROL_TOKEN", CONTROL_TOKEN)
-    lines = [{"name": f"bulk{n:04}", "plan": "free", "keys": [{"key": f"bulk-key-{n}"}]} for n in range(1001)]
+def test_consumers_token_manages_consumers_and_nothing_else(gateway):
+    def status_of(method, path, body=None, **headers):
+        return call(gateway, method, path, body, Authorization=f"Bearer {CONSUMERS_TOKEN}", **headers)[0]
 
-    def run(*arguments, last=None):
-        (tmp_path / "file").write_text("\n".join(map(json.dumps, [*lines, *([last] if last else [])])))
-        status = main(["gateway", "consumers", *map(str, arguments), "-c", str(gateway.file)])
-        out, err = capsys.readouterr()
-        return [json.loads(line) for line in out.splitlines()] if status == 0 else err
+    assert status_of("POST", "/consumers", {"name": "signed-up", "plan": "free"}) == 201
+    assert status_of("PUT", "/consumers/signed-up", {"suspended": True}) == 200
+    assert [status_of("GET", path) for path in ("/consumers", "/consumers/signed-up", "/plans", "/usage")] == [200] * 4
+    assert status_of("DELETE", "/consumers/signed-up") == 200
+    refused = [
+        status_of("PUT", "/config", "routes: [{path: /, static: /etc}]"),
+        status_of("POST", "/config/rollback", {}),
+        status_of("POST", "/tokens/revoke", {"sub": "staff"}),
+        status_of("POST", "/drain", {}),
+        status_of("GET", "/consumers", Fastcore_Console_Client="127.0.0.1"),
+        *(status_of("GET", path) for path in ("/config", "/metrics", "/export/consumers", "/routes", "/consumersX")),
+    ]
+    assert set(refused) == {401}
+    assert status_of("GET", "/consumers/../config") == status_of("GET", "/consumers/%2e%2e%2fconfig") == 404
 
-    assert "line 1002: the plan must be one of" in run("load", tmp_path / "file", last={"name": "x", "plan": "gold"})
-    assert "line 1002: a key is also on line 1" in run("load", tmp_path / "file", last=lines[0] | {"name": "x"})
-    assert run("list", "bulk") == []
-    assert run("load", tmp_path / "file") == run("load", tmp_path / "file") == run("list", "BULK")
-    assert [each["name"] for each in call(gateway, "GET", "?search=bulk&after=bulk0007&limit=1")[1]] == ["bulk0008"]
-    assert use(gateway, "bulk-key-1000") == 200
-    run("revoke-key", "bulk1000", run("show", "bulk1000")[0]["keys"][0]["id"])
-    assert (use(gateway, "bulk-key-1000"), use(gateway, run("add-key", "bulk1000")[0])) == (401, 200)
 
-
-def test_quotas_survive_edits_and_a_restart_and_a_missing_plan_is_refused(start_gateway, tmp_path):
+def test_consumers_and_usage_survive_a_restart_and_granting_access_requires_a_token(start_gateway, tmp_path):
     gateway = start_gateway(SETTINGS, state=tmp_path / "state", token=True)
-    free, bursty, orphan = (create(gateway, plan, plan) for plan in ("free", "bursty", "open"))
-    assert [use(gateway, key) for key in (free, free, free, bursty, orphan)] == [200] * 5
-    edited = SETTINGS.replace("rate: 3", "rate: 5").replace(", open: {}", "")
-    assert put(gateway, edited)[0] == 200
-    assert (use(gateway, free), use(gateway, orphan)) == (200, 403)
-    gateway.wait_log("consumers with the plan 'open' receive 403")
+    key = create_consumer(gateway, "acme", "free")
+    assert [status_with(gateway, key) for _ in range(4)] == [200] * 3 + [429]
     gateway.stop()
-    assert not any(free["key"].encode() in file.read_bytes() for file in (tmp_path / "state").iterdir())
+    assert not any(key.encode() in file.read_bytes() for file in (tmp_path / "state").iterdir())
 
-    gateway = start_gateway(edited, state=tmp_path / "state", workers=2)
-    assert [use(gateway, key) for key in (free, free, bursty, bursty)] == [200, 429, 200, 429]
-    status, problem = call(gateway, "POST", "/free/keys", {})
-    assert status == 403 and "control_token" in problem["detail"]
-    assert call(gateway, "DELETE", "/free")[0] == 200
-
-
-@pytest.mark.full
-def test_consumers_and_saved_quotas_survive_a_kill(start_gateway, tmp_path):
-    gateway = Gateway(tmp_path, SETTINGS, state=tmp_path / "state", token=True)
-    try:
-        key = create(gateway, "free", "free")
-        file = tmp_path / "state/quotas"
-        eventually(file.exists, "an empty snapshot")
-        empty = file.stat().st_size
-        assert use(gateway, key) == 200
-        eventually(lambda: file.stat().st_size > empty, "the usage is saved")
-        last = create(gateway, "last")
-        worker = gateway.worker
-        os.kill(worker, signal.SIGSTOP)
-    finally:
-        gateway.process.kill()
-    os.kill(worker, signal.SIGKILL)
-    gateway.terminate()
-    gateway = start_gateway(SETTINGS, state=tmp_path / "state")
-    assert [use(gateway, each) for each in (last, key, key, key)] == [200, 200, 200, 429]
+    gateway = start_gateway(SETTINGS.replace("3/month", "4/month"), state=tmp_path / "state", workers=2)
+    assert [status_with(gateway, key) for _ in range(2)] == [200, 429]
+    for request in (
+        ("POST", "/consumers/acme/keys", {}),
+        ("GET", "/export/consumers"),
+        ("POST", "/usage", {"consumer": "acme", "units": -4}),
+        ("PUT", "/config", SETTINGS),
+    ):
+        status, problem = call(gateway, *request)
+        assert status == 403 and "control_token" in problem["detail"]
+    assert call(gateway, "DELETE", "/consumers/acme")[0] == 200
 
 
 @pytest.mark.full
-def test_unusable_state_directory_refuses_keys_until_it_is_repaired(start_gateway, tmp_path):
+def test_unusable_state_directory_refuses_requests_until_it_is_repaired(start_gateway, tmp_path):
     (tmp_path / "state").write_text("")
     gateway = start_gateway(SETTINGS, state=tmp_path / "state", ready=False)
-    gateway.wait_log("set STATE_DIRECTORY")
-    assert (gateway.get("/readyz")[0], call(gateway, "GET")[0]) == (503, 503)
-    assert use(gateway, "any-key") == 503
+    gateway.wait_log("set `store` or STATE_DIRECTORY")
+    assert (gateway.get("/readyz")[0], status_with(gateway, "any-key")) == (503, 503)
     (tmp_path / "state").unlink()
-    eventually(lambda: use(gateway, "any-key") == 401, "the database is usable")
+    eventually(lambda: status_with(gateway, "any-key") == 401, "the database is usable")
 
 
 @pytest.mark.parametrize(
     ("old", "new", "error"),
     [
-        ("rate_limits: large", "rate_limits: larg", "plans.paid.rate_limits[0]: unknown rate limit 'larg'"),
-        ("1000000, period: 30d, by: user", "1000000", "does not count each consumer separately"),
+        ("{rate_limits: slow}", "{rate_limits: slo}", "plans.slow.rate_limits[0]: unknown rate limit 'slo'"),
+        ("1h, by: user", "1h", "does not count each consumer separately"),
+        ("period: 1h", "period: 30d", "give the plan a `quota` instead"),
+        ("period: 1h", "period: 1d", "give the plan a `quota` instead"),
+        ("3/month", "3/week", "invalid quota '3/week'"),
+        ("3/month", "[3/month, 4/month]", "at most one quota per day and one per month"),
+        ("{path: /, ", "{path: /, cost: X-Tokens, ", "invalid cost 'X-Tokens'"),
         ("plans: {", "#", "at least one plan"),
         ("groups: [admin, editor]", "plan: gold", "unknown plan 'gold'"),
         ("consumers: true", "consumers: false", "or `consumers: true`"),
+        ("routes:", "redis: redis://127.0.0.1\nroutes:", "set `store`"),
+        ("routes:", "store: mysql://user:secret@host/db\nroutes:", "must begin with postgresql://"),
+        ("routes:", "store: /not/mounted/gateway.db\nroutes:", "in a directory that exists"),
+        ("routes:", f"consumers_token: {CONSUMERS_TOKEN}\nroutes:", "requires control_token"),
+        ("routes:", f"consumers_token: {CONTROL_TOKEN}\ncontrol_token: {CONTROL_TOKEN}\nroutes:", "must differ"),
     ],
 )
-def test_invalid_plans_are_configuration_errors(old, new, error):
+def test_invalid_plans_and_stores_are_configuration_errors(old, new, error):
     assert error in str([str(each) for each in load_settings(text=SETTINGS.replace(old, new), environ={}).problems])
-
-
-@pytest.fixture
-def redis(tmp_path):
-    with contextlib.closing(RedisServer(tmp_path)) as server:
-        yield server
-
-
-def sharing(redis):
-    return f"{SETTINGS}redis: {{url: 'redis://127.0.0.1:{redis.port}/0', timeout: 10s}}\n"
-
-
-def test_key_works_on_another_gateway_until_it_is_revoked(redis, start_gateway):
-    one, two = (start_gateway(sharing(redis), token=True) for _ in range(2))
-    key = create(one, "ann")
-    eventually(lambda: use(two, key) == 200, "the new key")
-    assert call(one, "DELETE", f"/ann/keys/{key['id']}") == (200, {"revoked": key["id"], "shared": True})
-    eventually(lambda: use(two, key) == 401, "the revocation")
-
-
-@pytest.mark.full
-def test_changes_reach_other_gateways_and_outlast_the_loss_of_redis(redis, start_gateway):
-    one, two = (start_gateway(sharing(redis), token=True) for _ in range(2))
-    assert use(two, "imported-key") == 401
-    imported = create(one, "ann", keys=[{"key": "imported-key"}])
-    unused = create(one, "bob")
-    assert call(two, "PUT", "/ann", {"groups": ["admin"]})[0] == 200
-    assert use(two, "imported-key") == 200
-    eventually(lambda: use(one, "imported-key", "/staff") == 200, "the change")
-    assert redis.client().zcard("fastcore:{consumers}:log") == 1 + 4
-
-    redis.stop()
-    assert use(two, unused) == 200
-    assert call(one, "DELETE", f"/ann/keys/{imported['id']}")[0] == 202
-    status, added = call(two, "POST", "/ann/keys", {})
-    assert (status, use(one, "imported-key"), use(two, added)) == (202, 401, 200)
-    fresh = start_gateway(sharing(redis), ready=False)
-    fresh.wait_log("consumers: Redis is unavailable")
-    assert (use(fresh, unused), call(fresh, "DELETE", "/bob")[0]) == (503, 503)
-
-    redis.start()
-    for each in one, two, fresh:
-        eventually(
-            lambda g=each: [use(g, key) for key in ("imported-key", added, unused)] == [401, 200, 200], "all agree"
-        )
-
-
-@pytest.mark.full
-def test_restarted_gateway_applies_the_revocations_that_it_missed(redis, start_gateway, tmp_path):
-    alone = start_gateway(SETTINGS, state=tmp_path / "state", token=True)
-    revoked = create(alone, "ann")
-    kept = create(alone, "bob")
-    alone.stop()
-    start_gateway(sharing(redis), state=tmp_path / "state").stop()
-    other = start_gateway(sharing(redis), token=True)
-    assert call(other, "DELETE", "/ann")[0] == 200
-    restarted = start_gateway(sharing(redis), state=tmp_path / "state")
-    assert (use(restarted, revoked), use(restarted, kept)) == (401, 200)
-
-
-@pytest.mark.full
-@pytest.mark.timeout(600)
-def test_changes_reach_two_gateways_with_100000_consumers(redis, start_gateway):
-    """Run it with -s to see the propagation times."""
-    gateways = [start_gateway(sharing(redis), token=True) for _ in range(2)]
-    one, two = gateways
-    batches = [range(start, start + 1000) for start in range(0, 100_000, 1000)]
-    for batch in batches:
-        consumers = [{"name": f"c{n}", "plan": "paid", "keys": [{"key": f"key-{n:08}"}]} for n in batch]
-        assert call(one, "PUT", "", consumers)[0] in (200, 202)
-    eventually(lambda: use(two, "key-00099999") == 200, "the second gateway has all consumers")
-
-    def verifications_for_all_keys():
-        before = two.metrics()["auth_parked_total"]
-        for batch in batches:
-            with two.connect() as client:
-                client.send(b"".join(get("/", f"X-API-Key: key-{n:08}") for n in batch))
-                assert {client.read_response().status for _ in batch} == {200}
-        return two.metrics()["auth_parked_total"] - before
-
-    def seconds_until(key, status):
-        began = time.monotonic()
-        eventually(lambda: all(use(each, key) == status for each in gateways), f"status {status} on both gateways")
-        return time.monotonic() - began
-
-    verifications_for_all_keys()
-    times = {"new": [], "revoked": []}
-    for number, writer in enumerate(gateways * 5):
-        key = call(writer, "POST", f"/c{number}/keys", {})[1]
-        times["new"].append(seconds_until(key, 200))
-        call(writer, "DELETE", f"/c{number}/keys/{key['id']}")
-        times["revoked"].append(seconds_until(key, 401))
-    # A change also invalidates the few results that share a slot in the cache's table of tags.
-    again = verifications_for_all_keys()
-    assert again < 300
-    print({kind: f"at most {max(each):.3f} s" for kind, each in times.items()}, f"{again} keys verified again")
-
-
-@pytest.mark.full
-def test_guide_works_as_documented(tmp_path):
-    listen, control = (f"127.0.0.1:{port}" for port in free_ports(2))
-    settings = {"FASTCORE_GATEWAY_LISTEN": listen, "FASTCORE_GATEWAY_CONTROL": control, "STATE_DIRECTORY": ""}
-    guide = Tutorial("docs/gateway/consumers.md", tmp_path, {"127.0.0.1:8080": listen}, settings)
-    guide.run({"fastcore gateway -c": lambda: os.system(f"curl -sfo /dev/null {control}/readyz") == 0})  # noqa: S605

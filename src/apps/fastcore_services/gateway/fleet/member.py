@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import gevent
-import gevent.event
 
 from fastcore._internal.proxy.meter import Meter
 from fastcore.metrics import Metrics
@@ -88,8 +87,7 @@ class FleetMember:
         self._hash = metrics.gauge(f"{prefix}_config_hash", "Hash of the configuration, equal on gateways that agree")
         self._unavailable = metrics.gauge(f"{prefix}_store_unavailable", "1 while the gateway cannot use its store")
         self._fullness = metrics.gauge(f"{prefix}_meter_used_percent", "Share of the usage meter's room that is in use")
-        self._is_stopping = gevent.event.Event()
-        self._greenlets: list[gevent.Greenlet[..., None]] = []
+        self._is_stopping = False
 
     # --- Lifecycle ---
 
@@ -100,15 +98,18 @@ class FleetMember:
             first_round = gevent.spawn(self.catch_up, seconds, with_usage=True)
             while not (self._directory.is_loaded or first_round.ready()) and time.monotonic() < deadline:
                 first_round.join(0.01)
-        self._greenlets = [background.spawn(self._run_rounds), background.spawn(self._maintain)]
+        # These are never killed, because a statement may be running in a thread.
+        background.spawn(self._run_rounds)
+        background.spawn(self._maintain)
 
     def stop(self) -> None:
         """Stop following the store. If the whole gateway stops, send its last usage and leave the register."""
-        self._is_stopping.set()
-        self._greenlets[1].kill(block=False)
+        self._is_stopping = True
         if self._directory.reports() or not self._uses_store():
             return
         deadline = time.monotonic() + STOP_SECONDS
+        if self.error and not self.meter.is_empty:
+            log.warning("store: waiting up to %g s to send the last usage", STOP_SECONDS)
         while error := self._sign_off(deadline):
             if not self.replica.has_unsent_batches() and self.meter.is_empty:
                 return
@@ -120,7 +121,8 @@ class FleetMember:
     def _sign_off(self, deadline: float) -> str:
         """Send all usage and leave the register. Return the reason for a failure, or "" if no usage is at risk."""
         # Without usage to save, a round that hangs in another worker is not worth waiting for.
-        with self._turn.take(0 if self.meter.is_empty else max(0, deadline - time.monotonic())) as has_turn:
+        seconds = IDLE_SECONDS if self.meter.is_empty else max(0, deadline - time.monotonic())
+        with self._turn.take(seconds) as has_turn:
             if not has_turn:
                 return self.error or "the database does not reply"
             try:
@@ -173,7 +175,7 @@ class FleetMember:
         while True:
             is_leader = self._metrics.is_leader()
             background.wait_for_tick(ROUND_SECONDS if is_leader and self._uses_store() else IDLE_SECONDS)
-            if self._is_stopping.is_set():
+            if self._is_stopping:
                 return
             now = time.monotonic()
             # No worker is the leader while the gateway drains.
@@ -200,6 +202,8 @@ class FleetMember:
     def _maintain(self) -> None:
         while True:
             background.wait_for_tick(MAINTENANCE_SECONDS)
+            if self._is_stopping:
+                return
             if self._metrics.is_leader() and self._uses_store() and not self.error:
                 try:
                     maintenance.maintain(self.database, TimeSlicer(TIME_SLICE_SECONDS))

@@ -71,7 +71,7 @@ def end(session: Session, journal: Journal) -> Cursor:
 def read(session: Session, journal: Journal, cursor: Cursor, skipped_prefix: str = "-") -> list[Entry] | None:
     """Return up to PAGE entries after `cursor`, or None if the reader must load the tables.
 
-    Entries whose ID starts with `skipped_prefix` have an empty payload.
+    Entries whose ID starts with `skipped_prefix` have an empty payload. No ID starts with the default.
     """
     rows = session.run(
         "SELECT number, id, CASE WHEN number > %s AND substr(id, 1, %s) <> %s THEN payload END"

@@ -47,6 +47,8 @@ class _Session:
             yield
         except (OSError, sqlite3.Error) as error:
             reason = getattr(error, "strerror", None) or error
+            if not os.path.lexists(self._path):
+                reason = f"{reason}; set `store` or STATE_DIRECTORY to a place that the workers can write"
             raise StoreUnavailableError(f"cannot use {self._path}: {reason}") from None
 
 
@@ -93,7 +95,7 @@ class SqliteDatabase:
         session = self._idle.pop() if self._idle else _Session(self._path)
         try:
             yield session
-        except BaseException:
+        except Exception:  # If the greenlet is killed, a thread may still use the connection.
             session.close()
             raise
         self._idle.append(session)

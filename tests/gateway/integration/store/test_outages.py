@@ -1,0 +1,171 @@
+"""Gateways whose store is away, has lost commits, or whose workers are replaced meanwhile."""
+
+import contextlib
+import os
+import signal
+
+import psycopg
+import pytest
+
+from tests.gateway.support.store_fleet import StoreFleet, call, create_consumer, new_database, status_with, stored_usage
+from tests.support.processes import children
+from tests.support.relay import Relay
+from tests.support.waiting import eventually
+
+SETTINGS = """
+auth: {providers: {keys: {api_keys: {consumers: true}}}}
+plans: {free: {quota: 10/month}, paid: {}}
+routes: [{path: /, auth: keys, respond: ok}, {path: /public, respond: ok}]
+"""
+
+
+@pytest.fixture
+def relay(postgres):
+    with contextlib.closing(Relay(postgres.port)) as instance:
+        yield instance
+
+
+@pytest.fixture
+def fleet(tmp_path, postgres, relay):
+    with StoreFleet(tmp_path, new_database(postgres, relay.port)) as instance:
+        yield instance
+
+
+def await_degraded(gateway, is_degraded=True):
+    eventually(lambda: ("degraded" in gateway.get("/readyz")[1]) == is_degraded, "the state of the store")
+
+
+def test_gateway_keeps_serving_and_counting_and_refuses_changes(fleet, relay):
+    gateway = fleet.start(SETTINGS)
+    key = create_consumer(gateway, "acme", "free")
+    unused = create_consumer(gateway, "unused", "paid")
+    relay.cut()
+    await_degraded(gateway)
+    assert [status_with(gateway, key) for _ in range(11)] == [200] * 10 + [429]
+    assert (status_with(gateway, unused), status_with(gateway, "unknown-key")) == (200, 401)
+    assert (gateway.get("/readyz")[0], gateway.metrics()["store_unavailable"]) == (200, 1)
+    changes = [
+        ("POST", "/consumers", {"name": "new", "plan": "free"}),
+        ("DELETE", "/consumers/unused", None),
+        ("POST", "/tokens/revoke", {"token": unused}),
+        ("PUT", "/config", SETTINGS),
+        ("GET", "/usage", None),
+    ]
+    assert {call(gateway, *change)[0] for change in changes} == {503}
+    assert status_with(gateway, unused) == 200
+
+    late = fleet.start(SETTINGS, ready=False)
+    late.wait_log("all requests receive 503")
+    assert (status_with(late, unused), status_with(late, None, "/public")) == (503, 503)
+    status, readiness = late.get("/readyz")
+    assert status == 503 and "have not been loaded yet" in readiness["reasons"][0]
+
+    relay.restore()
+    eventually(lambda: stored_usage(gateway, "acme") == (10, 10), "the usage of the outage")
+    eventually(lambda: (status_with(late, unused), status_with(late, key)) == (200, 429), "the new gateway")
+    await_degraded(gateway, False)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("event", ["kill", "hup"])
+def test_new_workers_have_everything_while_the_store_is_away(fleet, relay, event):
+    gateway = fleet.start("", workers=2)
+    assert call(gateway, "PUT", "/config", SETTINGS)[0] == 200
+    key = create_consumer(gateway, "acme", "free")
+    revoked = create_consumer(gateway, "revoked", "paid")
+    call(gateway, "POST", "/tokens/revoke", {"token": revoked})
+    relay.cut()
+    await_degraded(gateway)
+    assert [status_with(gateway, key) for _ in range(6)] == [200] * 6
+    old_workers = set(children(gateway.process.pid))
+    if event == "hup":
+        gateway.process.send_signal(signal.SIGHUP)
+    for pid in old_workers if event == "kill" else ():
+        os.kill(pid, signal.SIGKILL)
+    eventually(lambda: not old_workers & set(children(gateway.process.pid)), "the old workers to exit")
+    assert [status_with(gateway, key) for _ in range(5)] == [200] * 4 + [429]
+    assert status_with(gateway, revoked) == 401
+    relay.restore()
+    await_degraded(gateway, False)
+    eventually(lambda: stored_usage(gateway, "acme") == (10, 10), "the usage of the outage")
+
+
+@pytest.mark.full
+def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet, relay):
+    gateway = fleet.start(SETTINGS)
+    key = create_consumer(gateway, "acme", "free")
+    relay.cut()
+    await_degraded(gateway)
+    assert status_with(gateway, key) == 200
+    gateway.process.terminate()
+    gateway.wait_log("waiting up to")
+    relay.restore()
+    gateway.process.wait()
+    gateway.stop()
+    assert stored_usage(fleet.start(SETTINGS), "acme") == (1, 1)
+
+
+@pytest.mark.full
+def test_store_that_does_not_reply_delays_no_request_and_is_reconnected(fleet, relay):
+    gateway = fleet.start(SETTINGS)
+    key = create_consumer(gateway, "acme", "paid")
+    relay.blackhole()
+    assert {status_with(gateway, key) for _ in range(50)} == {200}
+    gateway.wait_log("has not replied")
+    gateway.wait_log("store: available again")
+    relay.close_blackholed()
+    eventually(lambda: stored_usage(gateway, "acme") == (50, 50), "the usage")
+
+
+@pytest.mark.full
+def test_gateways_follow_a_store_that_has_gone_back_in_time_and_send_their_usage_again(fleet, relay, postgres):
+    one, two, three = fleet.start_three(SETTINGS)
+    key = create_consumer(one, "acme", "free")
+    other = create_consumer(one, "other", "paid")
+    assert [status_with(one, key) for _ in range(2)] == [200] * 2
+    assert stored_usage(one, "acme") == (2, 2)
+    name = fleet.location.rpartition("/")[2]
+
+    def while_disconnected(*statements):
+        relay.cut()
+        for statement in statements:
+            eventually(lambda each=statement: succeeds(each), statement)
+        relay.restore()
+
+    def succeeds(statement):
+        with contextlib.suppress(psycopg.errors.ObjectInUse):
+            return postgres.run(statement) == []
+
+    while_disconnected(f"CREATE DATABASE earlier TEMPLATE {name}")
+    eventually(lambda: call(one, "GET", "/usage")[0] == 200, "the store")
+    lost = create_consumer(one, "lost", "paid")
+    assert call(one, "POST", "/tokens/revoke", {"token": other})[0] == 200
+    eventually(lambda: (status_with(three, lost), status_with(three, other)) == (200, 401), "the changes")
+    assert [status_with(two, key) for _ in range(5)] == [200] * 5
+    eventually(lambda: stored_usage(one, "acme") == (7, 7), "the usage")
+
+    while_disconnected(f"DROP DATABASE {name}", f"ALTER DATABASE earlier RENAME TO {name}")
+    eventually(lambda: status_with(three, lost) == 401, "the gateway to agree with the store")
+    assert status_with(three, other) == 401
+    eventually(lambda: stored_usage(three, "acme") == (7, 7), "the usage to be sent again")
+    eventually(lambda: call(three, "GET", "/consumers/acme")[1]["usage"]["month"] == 7, "the meter")
+    assert [status_with(three, key) for _ in range(4)] == [200] * 3 + [429]
+
+
+@pytest.mark.full
+def test_upgrade_in_place_counts_each_request_once(fleet):
+    gateway, other = (fleet.start(SETTINGS) for _ in range(2))
+    key = create_consumer(other, "acme", "free")
+    eventually(lambda: status_with(gateway, key) == 200, "the key")
+    before = set(children(gateway.process.pid))
+    gateway.process.send_signal(signal.SIGUSR2)
+    eventually(lambda: len(call(other, "GET", "/gateways")[1]["gateways"]) == 3, "the new master")
+    [new_master] = set(children(gateway.process.pid)) - before
+    try:
+        assert [status_with(each, key) for each in (gateway, other) * 4] == [200] * 8
+        eventually(lambda: stored_usage(other, "acme") == (9, 9), "the usage")
+        eventually(lambda: call(gateway, "GET", "/consumers/acme")[1]["usage"]["month"] == 9, "the meter")
+        assert [status_with(gateway, key) for _ in range(2)] == [200, 429]
+    finally:
+        os.kill(new_master, signal.SIGTERM)
+    eventually(lambda: len(call(other, "GET", "/gateways")[1]["gateways"]) == 2, "the new master to stop")
