@@ -135,6 +135,7 @@ def test_consumers_token_manages_consumers_and_nothing_else(gateway):
         status_of("POST", "/config/rollback", {}),
         status_of("POST", "/tokens/revoke", {"sub": "staff"}),
         status_of("POST", "/drain", {}),
+        status_of("POST", "/usage", {"consumer": "signed-up", "units": -1}),
         status_of("GET", "/consumers", Fastcore_Console_Client="127.0.0.1"),
         *(status_of("GET", path) for path in ("/config", "/metrics", "/export/consumers", "/routes", "/consumersX")),
     ]

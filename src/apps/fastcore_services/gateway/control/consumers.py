@@ -37,7 +37,9 @@ AUDITED = ("plan", "groups", "scopes", "suspended", "id", "expires")
 
 def is_for_consumers(req: falcon.Request) -> bool:
     """Return whether `consumers_token` authorizes the request. It does not cover the export of keys."""
-    return req.path in ("/consumers", "/plans", "/usage") or req.path.startswith("/consumers/")
+    if req.path == "/usage":
+        return req.method in ("GET", "HEAD")  # Bills are made from it.
+    return req.path in ("/consumers", "/plans") or req.path.startswith("/consumers/")
 
 
 class ConsumerViews:

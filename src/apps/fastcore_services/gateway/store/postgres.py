@@ -28,7 +28,7 @@ class _Transaction:
         self._connection = connection
 
     def run(self, statement: str, *parameters: object) -> list[Row]:
-        with _deadline():
+        with _deadline(self._pool):
             return self._pool.run_on(self._connection, statement, parameters)
 
     @staticmethod
@@ -51,7 +51,7 @@ class PostgresDatabase:
         return True
 
     def run(self, statement: str, *parameters: object) -> list[Row]:
-        with _deadline():
+        with _deadline(self._pool):
             self._migrate()
             return self._pool.run(statement, parameters)
 
@@ -67,7 +67,7 @@ class PostgresDatabase:
     @contextlib.contextmanager
     def _transaction(self, options: str) -> Iterator[Session]:
         with contextlib.ExitStack() as stack:
-            with _deadline():
+            with _deadline(self._pool):
                 self._migrate()
                 connection = stack.enter_context(self._pool.transaction(f"{options}; {_TIMEOUTS}"))
             transaction = _Transaction(self._pool, connection)
@@ -81,7 +81,7 @@ class PostgresDatabase:
 
 
 @contextlib.contextmanager
-def _deadline() -> Iterator[None]:
+def _deadline(pool: ConnectionPool) -> Iterator[None]:
     """Fail if the block takes too long. A frozen server still acknowledges packets, so TCP's timeouts never expire."""
     with gevent.Timeout(TIMEOUT_SECONDS) as timeout:
         try:
@@ -89,4 +89,5 @@ def _deadline() -> Iterator[None]:
         except gevent.Timeout as error:
             if error is not timeout:
                 raise
+            pool.close()  # The idle connections probably lead to the same server.
             raise StoreUnavailableError(f"the database has not replied for {TIMEOUT_SECONDS} s") from None
