@@ -9,7 +9,6 @@
 
 #define DAY_SECONDS 86400u
 #define COST_DIGITS_MAX 12 /* A million responses of the highest cost still fit in 63 bits. */
-#define HEADERS_MAX 320
 
 typedef struct usage_context {
     exchange_context context;
@@ -83,26 +82,28 @@ static void put_period(fc_text *out, fc_meter_period period)
     FC_TEXT_LIT(out, "\"");
 }
 
-/* Write one line per header and quota. Clients combine the lines of a list, including those of the rate limits. */
-static void put_headers(fc_text *out, const usage_context *c)
+/* Add one line per header and quota. Clients combine the lines of a list, including those of the rate limits. */
+static void add_headers(message *m, const usage_context *c)
 {
     for (fc_meter_period period = 0; period < FC_METER_PERIODS; period++) {
         if (!c->plan->quotas[period])
             continue;
+        fc_http1_field policy = message_begin_known(m, FC_FIELD_OTHER, SLICE("RateLimit-Policy"));
+        put_period(&m->text, period);
+        FC_TEXT_LIT(&m->text, ";q=");
+        fc_text_u64(&m->text, (uint64_t)c->plan->quotas[period]);
+        FC_TEXT_LIT(&m->text, ";w=");
+        fc_text_u64(&m->text, period_seconds(c, period));
+        message_end_header(m, policy);
+
         int64_t left = units_left(c, period);
-        FC_TEXT_LIT(out, "RateLimit-Policy: ");
-        put_period(out, period);
-        FC_TEXT_LIT(out, ";q=");
-        fc_text_u64(out, (uint64_t)c->plan->quotas[period]);
-        FC_TEXT_LIT(out, ";w=");
-        fc_text_u64(out, period_seconds(c, period));
-        FC_TEXT_LIT(out, "\r\nRateLimit: ");
-        put_period(out, period);
-        FC_TEXT_LIT(out, ";r=");
-        fc_text_u64(out, (uint64_t)MAX(left, 0));
-        FC_TEXT_LIT(out, ";t=");
-        fc_text_u64(out, seconds_until_reset(c, period));
-        FC_TEXT_LIT(out, "\r\n");
+        fc_http1_field state = message_begin_known(m, FC_FIELD_OTHER, SLICE("RateLimit"));
+        put_period(&m->text, period);
+        FC_TEXT_LIT(&m->text, ";r=");
+        fc_text_u64(&m->text, (uint64_t)MAX(left, 0));
+        FC_TEXT_LIT(&m->text, ";t=");
+        fc_text_u64(&m->text, seconds_until_reset(c, period));
+        message_end_header(m, state);
     }
 }
 
@@ -195,9 +196,6 @@ bool usage_settle(fc_exchange *ex, response *r)
         set_charge(c, 0, 0);
     else if (r->source == FROM_CACHE && c->cost_header.n)
         charge_header(c, message_find(&r->message, c->cost_header));
-    char lines[HEADERS_MAX];
-    fc_text out = fc_text_at(lines, sizeof lines);
-    put_headers(&out, c);
-    message_add_lines(&r->message, (fc_slice){lines, fc_text_len(&out)});
+    add_headers(&r->message, c);
     return true;
 }

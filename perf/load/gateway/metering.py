@@ -2,9 +2,9 @@
 
 usage: python -m perf.load.gateway.metering [--seconds S] [--pairs N] [--consumers N] [--only sqlite,postgres]
 
-Each request has the key of one of the consumers at random, whose plan has a monthly quota. The baseline has the same keys
-in its config file, so it authenticates alike but has no plan to meter. Both gateways run at once on one core, each under
-its own generator. A run of the default length includes the minutely folding of the usage. SQLite runs in the gateway, so
+Each request has the key of one of the consumers at random, whose plan has a monthly quota. The baseline has the same
+keys in its config file, so it authenticates alike but has no plan to meter. Both gateways run at once on one core, each
+under its own generator. A run of the default length includes one folding of the usage. SQLite runs in the gateway, so
 its time counts; PostgreSQL shares the generators' core, and its time is reported separately.
 """
 

@@ -27,7 +27,6 @@ from fastcore_services.gateway.store.instances import Report
 from fastcore_services.gateway.store.opening import open_database
 from fastcore_services.gateway.store.records import Change, Consumer, Key, Revocation, Version
 from fastcore_services.gateway.store.usage import Batch, Usage
-from tests.gateway.support.store_fleet import new_database
 from tests.support.postgres_server import Pooler
 
 DAY = date(2027, 1, 31)
@@ -42,12 +41,12 @@ def no_yield():
 def location(request, tmp_path):
     if request.param == "sqlite":
         yield SecretStr(str(tmp_path / "gateway.db"))
-    elif request.param == "postgres":
-        yield SecretStr(new_database(request.getfixturevalue("postgres")))
-    else:
-        server = request.getfixturevalue("postgres")
-        with contextlib.closing(Pooler(server)) as pooler:
-            yield SecretStr(new_database(server, pooler.port))
+        return
+    server = request.getfixturevalue("postgres")
+    server.run("DROP SCHEMA IF EXISTS fastcore CASCADE")
+    with contextlib.ExitStack() as stack:
+        front = stack.enter_context(contextlib.closing(Pooler(server))) if request.param == "pgbouncer" else server
+        yield SecretStr(f"postgresql://tester@127.0.0.1:{front.port}/postgres")
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ import gevent
 
 from fastcore._internal.proxy.meter import Meter
 from fastcore.metrics import Metrics
-from fastcore.shm import Region
+from fastcore.shm import Region, RegionError
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
@@ -68,7 +68,9 @@ class FleetMember:
         self.database = open_database(settings.store)
         with in_thread(directory.lock, "replica"):
             self.replica = Replica(directory.path / "replica.db", region)
-        self.meter = Meter(region, ACCOUNTS_PER_LIMIT_KEY * settings.rate_limit_keys)
+        self.meter = _open_meter(region, ACCOUNTS_PER_LIMIT_KEY * settings.rate_limit_keys)
+        self.own_report = Report()
+        """What this worker serves. The metrics use it, because reading the reports of many workers takes a while."""
         self._name = f"{socket.gethostname()}/{settings.control}"
         self._is_default_store = settings.store is None
         self._has_plans = has_plans
@@ -160,7 +162,7 @@ class FleetMember:
             self._changes.catch_up()
             if with_usage:
                 self._usage.exchange()
-            if with_report and (reports := self._directory.reports()):
+            if with_report and (reports := in_thread(self._directory.reports)):
                 with self.database.writing(is_durable=False) as session:
                     instances.report(session, self.replica.id, self._name, combine(reports.values()))
         elif not self._directory.is_loaded:
@@ -248,15 +250,18 @@ class FleetMember:
         """Return the reasons why this gateway cannot decide access as the others do."""
         if not self._directory.is_loaded:
             return [f"{NOT_LOADED}: {self.error}" if self.error else NOT_LOADED]
-        report = self._report()
-        reasons = []
+        reports = self._directory.reports().values()
+        report = combine(reports)
         if report.failed_version is not None:
-            reasons.append(f"store: cannot apply version {report.failed_version} of the configuration: {report.error}")
-        elif report.version is None and self._directory.reports():
-            reasons.append("store: the configuration is being applied")
-        elif report.plans and (missing := describe_missing_plans(report.plans, self.replica.consumers_by_plan())):
-            reasons.append(f"plans: the configuration lacks {missing}, whose requests receive 503")
-        return reasons
+            return [f"store: cannot apply version {report.failed_version} of the configuration: {report.error}"]
+        if reports and report.version is None:
+            return ["store: the configuration is being applied"]
+        return self._missing_plans(report)
+
+    def _missing_plans(self, report: Report) -> list[str]:
+        # A gateway without any plans has nothing to do with consumers.
+        missing = report.plans and describe_missing_plans(report.plans, self.replica.consumers_by_plan())
+        return [f"plans: the configuration lacks {missing}, whose requests receive 503"] if missing else []
 
     def degraded(self) -> list[str]:
         """Return the problems with which the gateway still serves traffic."""
@@ -276,7 +281,7 @@ class FleetMember:
     def publish(self) -> None:
         """Update the metrics. Gauges are summed over the workers, so only the leader sets them."""
         is_leader = self._metrics.is_leader()
-        report = self._report() if is_leader else Report()
+        report = self.own_report if is_leader else Report()
         self._version.set(report.version or 0)
         self._hash.set(int(report.hash or "0", 16))
         self._unavailable.set(int(is_leader and bool(self.error)))
@@ -300,8 +305,17 @@ class FleetMember:
 
     def _log_new_problems(self) -> None:
         """Log the problems that have no event of their own."""
-        problems = [reason for reason in self.not_ready() if reason.startswith("plans")] + self.degraded()
+        problems = self._missing_plans(self.own_report) + self.degraded()
         for problem in problems:
             if problem not in self._logged_problems:
                 log.error("%s", problem)
         self._logged_problems = problems
+
+
+def _open_meter(region: Region, capacity: int) -> Meter:
+    """Open the meter. After an upgrade in place, the shared memory has the size that the earlier release gave it."""
+    try:
+        return Meter(region, capacity)
+    except RegionError:
+        log.warning("the usage meter has room for only %d consumers until the next restart", capacity // 8)
+        return Meter(region, capacity // 8)

@@ -528,6 +528,7 @@ class Reloader:
         if self._failed_version is not None:
             report = replace(report, failed_version=self._failed_version.number, error=self._failure)
         self._directory.record_running(report)
+        self._plane.fleet.own_report = report
         gevent.spawn(self._plane.fleet.catch_up, with_report=True)
 
 

@@ -28,12 +28,9 @@ class Entry(NamedTuple):
     payload: bytes
 
 
-def lock(session: Session, counter: str) -> int:
-    """Lock a counter, such as that of a journal, until the end of the transaction. Return its value."""
-    [(value,)] = session.run(
-        "UPDATE fastcore.gateway_counters SET value = value WHERE name = %s RETURNING value", counter
-    )
-    return int(value)
+def lock(session: Session, counter: str) -> None:
+    """Lock a counter, such as that of a journal, until the end of the transaction."""
+    session.run("UPDATE fastcore.gateway_counters SET value = value WHERE name = %s", counter)
 
 
 def counter_value(session: Session, counter: str) -> int:
@@ -45,19 +42,16 @@ def set_counter(session: Session, counter: str, value: int) -> None:
     session.run("UPDATE fastcore.gateway_counters SET value = %s WHERE name = %s", value, counter)
 
 
-def append(session: Session, journal: Journal, payload: bytes, entry_id: str = "") -> int:
-    """Append an entry, by default with a random ID, and return its number. This locks the journal."""
-    [(number,)] = session.run(
-        "UPDATE fastcore.gateway_counters SET value = value + 1 WHERE name = %s RETURNING value", journal
-    )
+def append(session: Session, journal: Journal, payload: bytes, entry_id: str = "") -> None:
+    """Append an entry, by default with a random ID. This locks the journal."""
+    session.run("UPDATE fastcore.gateway_counters SET value = value + 1 WHERE name = %s", journal)
     session.run(
-        "INSERT INTO fastcore.gateway_journals VALUES (%s, %s, %s, %s)",
-        journal,
-        number,
+        "INSERT INTO fastcore.gateway_journals"
+        " SELECT name, value, %s, %s FROM fastcore.gateway_counters WHERE name = %s",
         entry_id or secrets.token_hex(8),
         payload,
+        journal,
     )
-    return int(number)
 
 
 def end(session: Session, journal: Journal) -> Cursor:

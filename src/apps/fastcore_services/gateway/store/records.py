@@ -50,7 +50,7 @@ class Version(Struct, frozen=True):
 
 
 class Change(Struct, frozen=True, omit_defaults=True):
-    """An entry in the journal of changes. It has the new state, so applying it twice is harmless."""
+    """An entry in the journal of changes. Applying it twice is harmless."""
 
     consumers: tuple[Consumer, ...] = ()
     deleted: tuple[str, ...] = ()

@@ -11,16 +11,15 @@ def add(session: Session, revocations: Collection[Revocation]) -> None:
     """Store and publish revocations with different marks. An existing one is never shortened."""
     changes.lock(session)
     new = session.rows_of(mark="text", revoked="double precision", expires="double precision")
-    stored = run_for_rows(
+    run_for_rows(
         session,
         f"INSERT INTO fastcore.gateway_revocations AS known SELECT * FROM {new} AS new WHERE true ON CONFLICT (mark)"
         " DO UPDATE SET"
         " revoked = CASE WHEN known.revoked > excluded.revoked THEN known.revoked ELSE excluded.revoked END,"
-        " expires = CASE WHEN known.expires > excluded.expires THEN known.expires ELSE excluded.expires END"
-        " RETURNING mark, revoked, expires",
+        " expires = CASE WHEN known.expires > excluded.expires THEN known.expires ELSE excluded.expires END",
         ((each.mark, each.revoked, each.expires) for each in revocations),
     )
-    changes.publish(session, Change(revocations=tuple(Revocation(*row) for row in stored)))
+    changes.publish(session, Change(revocations=tuple(revocations)))
 
 
 def page(session: Session, after: str, limit: int) -> list[Revocation]:

@@ -75,7 +75,8 @@ def fold(database: Database, maybe_yield: YieldCallback) -> None:
     last = journal.counter_value(database, "usage")
     while journal.counter_value(database, FOLDED) < last:
         with database.writing() as session:
-            folded = journal.lock(session, FOLDED)
+            journal.lock(session, FOLDED)
+            folded = journal.counter_value(session, FOLDED)
             # After a failover, the journal may be shorter than it was a moment ago.
             last = min(last, journal.counter_value(session, "usage"))
             if folded >= last:
@@ -101,16 +102,6 @@ def _batches(session: Session, after: int, last: int) -> Iterator[Batch]:
 
 def _add_totals(session: Session, day: date, totals: BatchTotals, maybe_yield: YieldCallback) -> None:
     """Add one day's totals to the rows of that day and its month, and record which keys have been used."""
-    counts = []
-    key_uses = []
-    for consumer, units, requests, keys, taken in totals:
-        if units or requests:
-            counts.append((consumer, units, requests))
-        while keys:
-            slot = keys.bit_length() - 1
-            key_uses.append((consumer, slot, taken))
-            keys ^= 1 << slot
-        maybe_yield()
     new = session.rows_of(consumer="text", units="bigint", requests="bigint")
     run_for_rows(
         session,
@@ -118,15 +109,30 @@ def _add_totals(session: Session, day: date, totals: BatchTotals, maybe_yield: Y
         f" FROM {new} AS new CROSS JOIN (SELECT '{day}' AS period UNION ALL SELECT '{month_of(day)}') AS periods"
         " WHERE true ON CONFLICT (period, consumer)"
         " DO UPDATE SET units = known.units + excluded.units, requests = known.requests + excluded.requests",
-        counts,
+        _counts(totals, maybe_yield),
     )
     new = session.rows_of(consumer="text", slot="integer", used="double precision")
     run_for_rows(
         session,
         f"INSERT INTO fastcore.gateway_key_uses AS known SELECT * FROM {new} AS new WHERE true"
         " ON CONFLICT (consumer, slot) DO UPDATE SET used = excluded.used WHERE known.used < excluded.used",
-        key_uses,
+        _key_uses(totals, maybe_yield),
     )
+
+
+def _counts(totals: BatchTotals, maybe_yield: YieldCallback) -> Iterator[tuple[str, int, int]]:
+    for consumer, units, requests, _, _ in totals:
+        if units or requests:
+            yield consumer, units, requests
+        maybe_yield()
+
+
+def _key_uses(totals: BatchTotals, maybe_yield: YieldCallback) -> Iterator[tuple[str, int, float]]:
+    for consumer, _, _, keys, taken in totals:
+        for slot in range(keys.bit_length()):
+            if keys >> slot & 1:
+                yield consumer, slot, taken
+        maybe_yield()
 
 
 # --- Reading ---
