@@ -31,6 +31,7 @@ class Progress:
         self._stream = stream or sys.stderr
         self._started = time.monotonic()
         self._tenths = 0
+        self._reported_bytes = 0
         self._bar = None
         if self._stream.isatty():
             from tqdm import tqdm  # The services import this module, and would keep another megabyte.
@@ -59,6 +60,14 @@ class Progress:
                 self._tenths = tenths
                 percent = 100 * done // total
                 print(f"{self._label}: {percent} % of {readable_bytes(total)}", file=self._stream, flush=True)
+
+    def count(self, done: int) -> None:
+        """Report that `done` bytes of an unknown total have been processed. Each doubling of them gets a line."""
+        if self._bar is not None:
+            self._bar.update(done - self._bar.n)
+        elif done > 2 * self._reported_bytes and time.monotonic() - self._started >= LINE_DELAY_SECONDS:
+            self._reported_bytes = done
+            print(f"{self._label}: {readable_bytes(done)} so far", file=self._stream, flush=True)
 
     def __enter__(self) -> Self:
         return self

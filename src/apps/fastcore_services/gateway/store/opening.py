@@ -10,14 +10,20 @@ from fastcore_services.gateway.store.database import Database
 from fastcore_services.gateway.store.sqlite import SqliteDatabase
 
 
+def sqlite_path(store: SecretStr | None) -> Path | None:
+    """Return the path of the store's file, or None if the store is in PostgreSQL."""
+    if store is None:
+        return state_directory() / "gateway.db"
+    location = store.get_secret_value()
+    return None if location.startswith(SCHEMES) else Path(location)
+
+
 def open_database(store: SecretStr | None) -> Database:
     """Return the database, without connecting to it. Raises StoreUnavailableError if its URL is malformed."""
-    if store is None:
-        return SqliteDatabase(state_directory() / "gateway.db")
-    location = store.get_secret_value()
-    if not location.startswith(SCHEMES):
-        return SqliteDatabase(Path(location))
+    if path := sqlite_path(store):
+        return SqliteDatabase(path)
+    assert store is not None
     # Imported lazily because the psycopg package is optional.
     from fastcore_services.gateway.store.postgres import PostgresDatabase
 
-    return PostgresDatabase(location)
+    return PostgresDatabase(store.get_secret_value())

@@ -143,8 +143,7 @@ def current_units(session: Session, today: date, maybe_yield: YieldCallback) -> 
     month = month_of(today)
     day_units = {row.consumer: row.units for row in _all_of(session, str(today))}
     month_units = {row.consumer: row.units for row in _all_of(session, month)}
-    unfolded = _batches(session, journal.counter_value(session, FOLDED), journal.counter_value(session, "usage"))
-    for day, totals in sum_by_day(unfolded, maybe_yield).items():
+    for day, totals in sum_by_day(unfolded_batches(session), maybe_yield).items():
         for consumer, units, *_ in totals if month_of(day) == month else ():
             month_units[consumer] = month_units.get(consumer, 0) + units
             if day == today:
@@ -155,6 +154,11 @@ def current_units(session: Session, today: date, maybe_yield: YieldCallback) -> 
         current[consumer] = day_units.get(consumer, 0), units
         maybe_yield()
     return current
+
+
+def unfolded_batches(session: Session) -> Iterator[Batch]:
+    """Yield the batches that the table does not include yet. `session` must come from `Database.reading`."""
+    return _batches(session, journal.counter_value(session, FOLDED), journal.counter_value(session, "usage"))
 
 
 def page(
