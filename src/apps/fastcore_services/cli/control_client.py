@@ -4,14 +4,15 @@ import argparse
 import io
 import json
 import math
+import re
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, BinaryIO, Protocol
 
 from pydantic import SecretStr
 
-from fastcore_client._shared.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
+from fastcore_client._shared.exits import CONFIG, FAILED, NO_INPUT, UNAVAILABLE, CommandError
 from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.http import Connection, Response
 from fastcore_services.common.config.referenced_files import describe_error, read
@@ -21,6 +22,9 @@ TIMEOUT = 15.0
 """The HTTP request timeout in seconds. It is longer than a service's internal timeout, so that its error arrives
 first.
 """
+STORE_TIMEOUT = 60.0
+"""The timeout in seconds of a request for which the service may wait several times, for its store or for its peers."""
+_EXIT_STATUSES = {422: CONFIG, 503: UNAVAILABLE}
 
 
 class _Settings(Protocol):
@@ -67,7 +71,30 @@ class ControlClient:
 
         Raises CommandError if the service is unreachable or responds with an error.
         """
-        headers = {"Content-Type": "application/json", "Host": "localhost"}
+        with self._exchange(method, path, payload, timeout, {}) as (_, stream):
+            yield stream
+
+    def call(self, method: str, path: str, payload: Any = None, headers: Mapping[str, str] | None = None) -> Any:
+        """Send a request, and return the decoded JSON of the response. Raises CommandError."""
+        with self._exchange(method, path, payload, STORE_TIMEOUT, headers or {}) as (_, stream), self._reaching():
+            return json.load(stream)
+
+    def pages(self, path: str) -> Iterator[list[Any]]:
+        """Yield each page of the list at `path`, following the Link headers. Raises CommandError."""
+        while True:
+            with self._exchange("GET", path, None, STORE_TIMEOUT, {}) as (response, stream), self._reaching():
+                page = json.load(stream)
+            yield page
+            next_link = re.search(r'<([^>]*)>; *rel="?next', response.joined("Link"))
+            if next_link is None:
+                return
+            path = next_link[1]
+
+    @contextmanager
+    def _exchange(
+        self, method: str, path: str, payload: Any, timeout: float, extra_headers: Mapping[str, str]
+    ) -> Iterator[tuple[Response, BinaryIO]]:
+        headers = {"Content-Type": "application/json", "Host": "localhost", **extra_headers}
         if self._token:
             token = self._token.get_secret_value().encode().strip()
             headers["Authorization"] = f"Bearer {token.decode('latin-1')}"
@@ -81,7 +108,7 @@ class ControlClient:
                 response = connection.request(method, path, headers.items(), body)
                 if response.status >= 400:
                     raise self._error(path, response._replace(body=stream.read()))
-            yield stream
+            yield response, stream
 
     @contextmanager
     def _reaching(self) -> Iterator[None]:
@@ -108,7 +135,7 @@ class ControlClient:
         detail = document.get("detail") or f"{self._address}: the response has status {response.status}"
         if response.status == 401:
             detail += f"; pass the {self._noun}'s config file with -c, or set its variables in the environment"
-        return CommandError(detail, UNAVAILABLE if response.status == 503 else FAILED)
+        return CommandError(detail, _EXIT_STATUSES.get(response.status, FAILED))
 
 
 def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:

@@ -2,7 +2,14 @@
 
 import argparse
 
-from fastcore_services.cli.commands import SUMMARIES, gateway_consumers, gateway_explain
+from fastcore_services.cli.commands import (
+    SUMMARIES,
+    gateway_backup,
+    gateway_config,
+    gateway_consumers,
+    gateway_explain,
+    gateway_usage,
+)
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -12,6 +19,7 @@ EXAMPLES = """\
   fastcore gateway -c gateway.yaml                 use the configured addresses (default: 127.0.0.1:8080)
   fastcore gateway -c gateway.yaml --workers 4 --listen :80 --listen [::1]:8080
   FASTCORE_GATEWAY_TIMEOUTS_CONNECT=1s fastcore gateway -c gateway.yaml
+  fastcore gateway apply gateway.yaml              give all running gateways the routes of this file
 
   kill -HUP <pid>   reload the config and replace the workers without dropping requests
   kill -TERM <pid>  finish in-flight requests and stop
@@ -25,7 +33,10 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     add_process_flags(parser)
     subcommands = parser.add_subparsers(metavar="[SUBCOMMAND]")
     gateway_explain.add(subcommands)
+    gateway_config.add(subcommands)
     gateway_consumers.add(subcommands)
+    gateway_usage.add(subcommands)
+    gateway_backup.add(subcommands)
 
 
 def run(arguments: argparse.Namespace) -> int:
