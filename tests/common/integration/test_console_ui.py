@@ -261,7 +261,7 @@ def test_config_history_names_the_client_of_a_forwarded_change(stack: Stack) -> 
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/yaml"}
     connection = http.client.HTTPConnection("127.0.0.1", stack.host.control, SECONDS, ("127.0.0.9", 0))
     with contextlib.closing(connection):
-        connection.request("PUT", "/instances/gateway/config?save=false", text, headers)
+        connection.request("PUT", "/instances/gateway/config", text, headers)
         assert connection.getresponse().status == 200
     assert "127.0.0.9 via 127.0.0.1" in json.dumps(stack.gateway.get("/config/history"))
 

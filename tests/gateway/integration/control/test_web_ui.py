@@ -1,12 +1,17 @@
 """The gateway's views of the console, tested in a real browser."""
 
 import contextlib
+import csv
+import re
 from collections.abc import Callable, Iterator
+from datetime import date
+from pathlib import Path
 
 import pytest
 
-from tests.gateway.support.config_api import put
 from tests.gateway.support.process import CONTROL_TOKEN, Gateway
+from tests.gateway.support.store_contents import add_usage
+from tests.gateway.support.store_fleet import StoreFleet, call
 from tests.support.browser import Browser, audit
 from tests.support.http1 import get
 from tests.support.ports import free_ports
@@ -162,6 +167,8 @@ def test_upstreams_and_rate_limits_show_their_state(gateway: Gateway, browser: B
         ("upstreams", "Upstream dead"),
         ("limits", "Keys in use"),
         ("consumers", "No plans are configured"),
+        ("usage", "No usage was counted"),
+        ("configuration", "No version is stored"),
         ("cache", "Purge everything"),
     ],
 )
@@ -187,13 +194,16 @@ def test_explainer_shows_the_selected_route_or_the_error(gateway: Gateway, brows
 
 
 @pytest.mark.full
-def test_consumer_is_created_and_its_key_is_revoked(start_gateway: Callable[..., Gateway], browser: Browser) -> None:
+def test_consumer_is_created_and_suspended_and_its_key_is_changed_and_revoked(
+    start_gateway: Callable[..., Gateway], browser: Browser
+) -> None:
     auth = "auth: {providers: {keys: {api_keys: {consumers: true}}}}\nplans: {free: {}, paid: {}}\n"
     gateway = start_gateway(auth + "routes: [{path: /, auth: keys, respond: {status: 200}}]", token=True)
     browser.page.add_init_script(f"if (location.port == {gateway.control}) sessionStorage.token = '{CONTROL_TOKEN}'")
     visit(browser, gateway, "consumers", "No consumer was found")
     browser.click("New consumer")
     browser.page.fill("[name=name]", "acme")
+    browser.page.fill("[name=label]", MARKUP)
     browser.click("Create", "dialog")
     browser.wait_for("It is not shown again")
     request = get("/", f"X-API-Key: {browser.page.input_value('[name=generated]')}")
@@ -203,7 +213,21 @@ def test_consumer_is_created_and_its_key_is_revoked(start_gateway: Callable[...,
     browser.page.fill("[name=plan]", "paid")
     browser.click("Save", "dialog")
     eventually(lambda: rows(browser)[0][:2] == ["acme", "paid"], "the new plan")
+    gateway.get("/consumers/acme")  # This brings the last use of the key up to date.
+    eventually(lambda: "\nused " in rows(browser)[0][3], "the last use")
+    assert rows(browser)[0][2] == "1 this month\n1 today" and MARKUP in rows(browser)[0][3]
+    browser.click("Edit")
+    browser.page.fill("[name=expires]", "2999-01-01")
+    browser.click("Save", "dialog")
+    browser.wait_for("expires in")
+    browser.click("Suspend")
+    browser.click("Suspend", "dialog")
+    browser.wait_for("acme suspended")
+    assert gateway.request(request).status == 403
     audit(browser.page)
+    browser.click("Resume")
+    browser.click("Resume", "dialog")
+    eventually(lambda: gateway.request(request).status == 200, "the end of the suspension")
     browser.click("Revoke")
     browser.click("Revoke", "dialog")
     eventually(lambda: gateway.request(request).status == 401, "the revocation")
@@ -240,16 +264,74 @@ def test_purge_and_rollback_take_effect(start_gateway: Callable[..., Gateway], s
     assert gateway.metrics()["cache_misses_total"] == 2
 
     added = "  - {path: /new, request_headers: {set: {X-A: CANARY}}, upstream: good}\n"
-    assert put(gateway, settings.replace(f'body: "{MARKUP}"', 'body: "new"') + added)[0] == 200
-    visit(browser, gateway, "history", "Configuration 2")
+    assert call(gateway, "PUT", "/config", settings.replace(f'body: "{MARKUP}"', 'body: "new"') + added)[0] == 200
+    visit(browser, gateway, "configuration", "Version 1")
     audit(browser.page)
-    assert [row[0] for row in rows(browser)] == ["Configuration 2 active", "Configuration 1"]  # After a redraw.
+    [served] = gateway.get("/gateways")[1]["gateways"]
+    assert rows(browser, "#gateways") == [[served["name"], "current", "1", served["hash"]]]
+    assert [row[0] for row in rows(browser, "#versions")] == ["Version 1 in force", "Version 0"]
     browser.click("Preview rollback")
-    browser.wait_for("Changes from configuration 2 to 1")
-    assert ["routes[5].respond.body", '"new"', f'"{MARKUP}"'] in rows(browser)
-    assert browser.sees("X-A") and not browser.sees("CANARY")
+    browser.wait_for("Changes from version 1 to 0")
+    assert MARKUP in browser.page.inner_text("#diff .good") and browser.sees("X-A") and not browser.sees("CANARY")
     audit(browser.page)
     browser.click("Roll back")
     browser.click("Roll back", "dialog")
-    browser.wait_for("rollback to 1")
-    assert "/new" not in gateway.file.read_text()
+    browser.wait_for("rollback to 0")
+    assert browser.sees("All gateways serve version 2.")
+
+    visit(browser, gateway, "changes?from=1&to=0", "Changes from version 1 to 0")
+    browser.click("Roll back")
+    browser.click("Roll back", "dialog")
+    browser.wait_for("the change is based on version 1, but 2 is in force")
+    browser.click("Cancel", "dialog")
+
+
+@pytest.mark.full
+def test_gateway_that_cannot_apply_the_version_is_shown_with_its_error(
+    tmp_path: Path, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with StoreFleet(tmp_path, str(tmp_path / "store.db")) as fleet:
+        fleet.start("")
+        monkeypatch.setenv("GREETING", "hello")
+        gateway = fleet.start("")
+        eventually(lambda: len(gateway.get("/gateways")[1]["gateways"]) == 2, "both gateways to register")
+        routes = "routes: [{path: /, respond: {status: 200, body: '${GREETING}'}}]"
+        assert call(gateway, "PUT", "/config", routes)[0] == 202
+        visit(browser, gateway, f"configuration?token={CONTROL_TOKEN}", "cannot apply version 1")
+        assert browser.sees("GREETING") and browser.sees("The gateways' configurations differ")
+        assert sorted(row[1:3] for row in rows(browser, "#gateways")) == [["current", "1"], ["failed", "0"]]
+        audit(browser.page)
+
+
+@pytest.mark.full
+def test_usage_is_downloaded_completely_or_not_at_all(tmp_path: Path, browser: Browser) -> None:
+    names = ['=1+1,"x";@y', *(f"users/{number:05}" for number in range(10_000))]
+    with StoreFleet(tmp_path, str(tmp_path / "store.db")) as fleet:
+        add_usage(fleet.location, date(2026, 3, 4), names)
+        gateway = fleet.start("")
+        visit(browser, gateway, f"usage?token={CONTROL_TOKEN}", "No usage was counted")
+        browser.page.fill("[name=from]", "March")
+        browser.click("Show")
+        eventually(lambda: browser.page.locator("main [role=alert]").count(), "the error")
+        browser.page.fill("[name=from]", "2026-03")
+        browser.click("Show")
+        browser.wait_for("users/00098")
+        browser.click("By day")
+        browser.wait_for("2026-03-04")
+        assert rows(browser)[0] == [names[0], "2026-03-04", "3", "1"]
+        browser.click("Next")
+        browser.wait_for("users/00198")
+
+        downloads = []
+        browser.page.on("download", lambda download: downloads.append(download))
+        browser.page.route(re.compile("after=.*limit=10000"), lambda route: route.fulfill(status=503), times=1)
+        browser.click("Download CSV")
+        browser.wait_for("Nothing was downloaded")
+        with browser.page.expect_download() as saved:
+            browser.click("Download CSV")
+        table = list(csv.reader(saved.value.path().read_text().splitlines()))
+        assert table[:2] == [["period", "consumer", "units", "requests"], ["2026-03-04", "'=1+1,\"x\";'@y", "3", "1"]]
+        assert [row[1] for row in table[2:]] == names[1:] and len(downloads) == 1
+        browser.click("users/00198")
+        eventually(lambda: len(rows(browser)) == 1, "the usage of one consumer")
+        audit(browser.page)

@@ -18,8 +18,8 @@ const READ_TIMEOUT_MS = 20_000;
 export const setToken = (token) => sessionStorage.setItem("token", token);
 export const hasToken = () => Boolean(sessionStorage.getItem("token"));
 
-async function request(method, path, body, root = ROOT) {
-  const headers = {};
+async function request(method, path, body, root = ROOT, extraHeaders = {}) {
+  const headers = { ...extraHeaders };
   const token = sessionStorage.getItem("token");
   // A header consists of bytes, and the server expects the token in UTF-8.
   if (token) headers.Authorization = "Bearer " + String.fromCharCode(...new TextEncoder().encode(token));
@@ -53,7 +53,8 @@ export const getFrom =
 
 export const get = getFrom(ROOT);
 export const getText = (parts) => request("GET", path(parts)).then((response) => response.text());
-export const post = (parts, body = {}) => request("POST", path(parts), body).then((response) => response.json());
+export const post = (parts, body = {}, headers = {}) =>
+  request("POST", path(parts), body, ROOT, headers).then((response) => response.json());
 export const put = async (parts, body) => void (await request("PUT", path(parts), body));
 export const remove = async (parts) => void (await request("DELETE", path(parts)));
 

@@ -1,68 +1,84 @@
-// The configuration history, the differences between two configurations, and rollback.
+// The gateways with the configuration that each serves, the stored versions, their differences, and rollback.
 
 import { get, post } from "./api.js";
 import { dangerButton } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { buttons, empty, head } from "./elements.js";
-import { moment, number } from "./format.js";
+import { buttons, empty, head, section } from "./elements.js";
+import { duration, moment, number } from "./format.js";
 import { table } from "./table.js";
 
-const CHANGES_MAX = 500;
-const SOURCES = { start: "start", reload: "reload (HUP)", file: "file edit", put: "PUT /config" };
+const LINES_MAX = 500;
+const STATE_KINDS = { current: "good", pending: "warn", silent: "warn", failed: "bad" };
+const OWN_FILES = "each gateway's own config file";
 
-export async function history() {
-  const { configurations, workers } = await get(["config", "history"]);
-  const active = configurations.at(-1)?.number;
-  const running = Object.values(workers);
-  const changesLink = (from, to, text) => h("a", { class: "button", href: `#/changes?from=${from}&to=${to}` }, text);
-  const row = (entry, i) => ({
-    key: entry.number,
-    cells: [
-      [h("b", {}, `Configuration ${entry.number}`), entry.number === active && badge("active", "good")],
-      moment(entry.at),
-      (SOURCES[entry.source] ?? entry.source) + (entry.by && ` by ${entry.by}`),
-      number(entry.routes),
-      running.filter((one) => one === entry.number).length,
-      buttons(
-        i > 0 && changesLink(configurations[i - 1].number, entry.number, "Changes"),
-        entry.number !== active && [changesLink(active, entry.number, "Preview rollback"), rollBackButton(entry.number)],
-      ),
-    ],
-  });
+export async function configuration() {
+  const [{ version, gateways }, stored] = await Promise.all([get(["gateways"]), get(["config", "history"])]);
+  const hashes = new Set(gateways.filter(({ state }) => state !== "silent").map(({ hash }) => hash));
+  const versions = [{ version: 0, source: OWN_FILES }, ...stored];
+  const rows = versions.map((entry, i) => versionRow(entry, versions[i - 1], version));
   return () => [
-    head("Config history"),
-    table(["Configuration", "Activated", "Source", "Routes", "Workers", ""], configurations.map(row).reverse()),
+    head("Configuration", hashes.size > 1 && h("span", { class: "badge bad" }, "The gateways' configurations differ")),
+    section("gateways", "Gateways", table(["Gateway", "State", "Version", "Hash"], gateways.map(gatewayRow))),
+    gateways
+      .filter(({ state }) => state === "failed")
+      .map(({ name, error }) => h("section", { class: "card failure" }, h("h2", {}, `${name} cannot apply version ${version}`), h("pre", {}, error))),
+    section(
+      "versions",
+      "Versions",
+      stored.length
+        ? table(["Version", "Stored", "Source", ""], rows.toReversed())
+        : empty(["No version is stored, so each gateway uses its own config file. ", h("code", {}, "fastcore gateway apply FILE"), " stores one."]),
+    ),
   ];
 }
 
+const gatewayRow = ({ name, state, version, hash, silent_seconds: silence }, i) => ({
+  key: `${i} ${name}`, // During an upgrade, two gateways have the same name.
+  cells: [
+    h("b", {}, name),
+    badge(state === "silent" ? `silent for ${duration(silence)}` : state, STATE_KINDS[state]),
+    version ?? "–",
+    h("code", {}, hash || "–"),
+  ],
+});
+
+function versionRow({ version, at, source, by, uses_files: usesFiles }, previous, inForce) {
+  const changesLink = (from, to, text) => h("a", { class: "button", href: `#/changes?from=${from}&to=${to}` }, text);
+  return {
+    key: `version ${version}`,
+    cells: [
+      [h("b", {}, `Version ${version}`), version === inForce && badge("in force", "good")],
+      moment(at),
+      [source, by && ` by ${by}`, usesFiles && h("small", { class: "soft" }, OWN_FILES)].filter(Boolean),
+      buttons(
+        previous?.version === version - 1 && changesLink(previous.version, version, "Changes"),
+        version !== inForce && [changesLink(inForce, version, "Preview rollback"), rollBackButton(version, inForce)],
+      ),
+    ],
+  };
+}
+
 export async function changes({ query }) {
-  const { from, to, settings } = await get(["config", "compare"], { from: query.get("from"), to: query.get("to") });
-  const value = (setting) => (setting === null ? h("span", { class: "soft" }, "not set") : h("span", {}, JSON.stringify(setting)));
-  const isEmpty = (setting) => ["null", "[]", "{}"].includes(JSON.stringify(setting));
-  const entries = Object.entries(settings).filter(([, change]) => !isEmpty(change.from) || !isEmpty(change.to));
-  const row = ([path, change]) => ({
-    key: path,
-    cells: [h("b", {}, path), value(change.from), value(change.to)],
-  });
+  const { from, to, diff } = await get(["config", "compare"], { from: query.get("from"), to: query.get("to") });
+  const line = (text) => h("span", { class: text.startsWith("+") ? "good" : "bad" }, text + "\n");
   return () => [
-    head(`Changes from configuration ${from} to ${to}`, to < from && buttons(rollBackButton(to))),
-    entries.length
-      ? h("div", { class: "changes" }, table(["Setting", "Before", "After"], entries.slice(0, CHANGES_MAX).map(row)))
-      : empty("No visible setting differs."),
-    entries.length > CHANGES_MAX && h("p", {}, `The first ${CHANGES_MAX} of ${number(entries.length)} changes are shown.`),
+    head(`Changes from version ${from} to ${to}`, to < from && buttons(rollBackButton(to, from))),
+    diff.length ? h("section", { id: "diff", class: "card" }, h("pre", {}, diff.slice(0, LINES_MAX).map(line))) : empty("No visible setting differs."),
+    diff.length > LINES_MAX && h("p", {}, `The first ${LINES_MAX} of ${number(diff.length)} lines are shown.`),
     h("p", { class: "soft" }, "Secrets are masked, so a change of a secret's value is not listed."),
   ];
 }
 
-const rollBackButton = (target) =>
+/** Renders the button for a rollback to `target`, which is refused if `inForce` is no longer the version in force. */
+const rollBackButton = (target, inForce) =>
   dangerButton("Roll back", {
-    title: `Roll back to configuration ${target}?`,
-    text: "All workers switch to it without interrupting requests. If the config file is not overwritten, the rollback lasts only until the next reload or restart.",
-    fields: [{ name: "save", label: "Overwrite the config file", type: "checkbox", checked: true }],
+    title: `Roll back to version ${target}?`,
+    text: target ? "It is stored as a new version, and all gateways switch to it without interrupting requests." : "Each gateway returns to its own config file.",
     action: "Roll back",
-    run: async (values) => {
-      const { active, number } = await post(["config", "rollback"], { number: target, save: "save" in values });
-      location.hash = "#/history";
-      return active ? `Configuration ${number} is active.` : "The rollback is not yet active in all workers.";
+    run: async () => {
+      const { active, version, gateways } = await post(["config", "rollback"], { version: target }, { "If-Match": `"${inForce}"` });
+      const isEverywhere = active && gateways.every(({ state }) => state === "current");
+      location.hash = "#/configuration";
+      return isEverywhere ? `All gateways serve version ${version}.` : `Version ${version} is stored, but not every gateway serves it.`;
     },
   });

@@ -1,7 +1,7 @@
 // Entry point of the gateway's web console: routes and navigation.
 
 import { cache } from "./cache.js";
-import { changes, history } from "./config.js";
+import { changes, configuration } from "./config.js";
 import { consumers } from "./consumers.js";
 import { explain } from "./explain.js";
 import { limits } from "./limits.js";
@@ -10,6 +10,7 @@ import { requests } from "./requests.js";
 import { route, routes } from "./routes.js";
 import { start } from "./shell.js";
 import { upstreams } from "./upstreams.js";
+import { usage } from "./usage.js";
 
 const PAGES = {
   overview: { load: overview },
@@ -19,8 +20,9 @@ const PAGES = {
   upstreams: { load: upstreams },
   limits: { load: limits },
   consumers: { load: consumers },
+  usage: { load: usage, manualRefresh: true }, // Each request makes the store add up its journal.
   cache: { load: cache },
-  history: { load: history },
+  configuration: { load: configuration },
   changes: { load: changes, manualRefresh: true },
   explain: { load: explain, manualRefresh: true },
 };
@@ -32,7 +34,8 @@ start("fastcore gateway", PAGES, (status, { name }) => [
   { to: "upstreams", name: "Upstreams", here: name === "upstreams" },
   { to: "limits", name: "Rate limits", here: name === "limits" },
   { to: "consumers", name: "Consumers", here: name === "consumers" },
+  { to: "usage", name: "Usage", here: name === "usage" },
   { to: "cache", name: "Cache", here: name === "cache" },
-  { to: "history", name: "Config history", here: name === "history" || name === "changes" },
+  { to: "configuration", name: "Config", here: name === "configuration" || name === "changes" },
   { to: "explain", name: "Explain", here: name === "explain" },
 ]);
