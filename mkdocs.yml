@@ -74,6 +74,7 @@ nav:
           - gateway/tls.md
           - gateway/authentication.md
           - gateway/consumers.md
+          - gateway/usage.md
           - gateway/forward-auth.md
           - gateway/ip-filter.md
           - gateway/limits.md
@@ -91,6 +92,7 @@ nav:
           - gateway/transformations.md
           - gateway/json-transforms.md
           - gateway/hooks.md
+          - gateway/fleet.md
           - gateway/redis.md
           - gateway/explain.md
           - gateway/reload.md
