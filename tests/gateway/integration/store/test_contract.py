@@ -136,7 +136,7 @@ def test_concurrent_writers_number_their_entries_without_gaps(database, location
 
     with ThreadPoolExecutor(4) as pool:  # These also race to create the schema.
         list(pool.map(write, range(4)))
-    entries = journal.read(database, "changes", journal.Cursor(0, ""))
+    entries = journal.read_after(database, "changes", 0, 100)
     assert [entry.cursor.number for entry in entries] == list(range(1, 33))
 
 

@@ -1,12 +1,15 @@
 """Gateways whose store is away, has lost commits, or whose workers are replaced meanwhile."""
 
 import contextlib
+import io
 import os
 import signal
 
 import psycopg
 import pytest
 
+from fastcore_services.gateway.store import backup
+from fastcore_services.gateway.store.postgres import PostgresDatabase
 from tests.gateway.support.store_fleet import StoreFleet, call, create_consumer, new_database, status_with, stored_usage
 from tests.support.processes import children
 from tests.support.relay import Relay
@@ -169,3 +172,25 @@ def test_upgrade_in_place_counts_each_request_once(fleet):
     finally:
         os.kill(new_master, signal.SIGTERM)
     eventually(lambda: len(call(other, "GET", "/gateways")[1]["gateways"]) == 2, "the new master to stop")
+
+
+@pytest.mark.full
+def test_gateway_keeps_its_state_if_the_database_is_emptied_until_a_backup_is_restored(fleet):
+    gateway = fleet.start("routes: [{path: /, respond: open}]\n")
+    assert call(gateway, "PUT", "/config", SETTINGS)[0] == 200
+    key = create_consumer(gateway, "acme", "free")
+    assert status_with(gateway, key) == 200
+    assert stored_usage(gateway, "acme") == (1, 1)
+    saved = io.BytesIO()
+    old, new = PostgresDatabase(fleet.location), PostgresDatabase(fleet.location)
+    backup.write(old, saved, lambda written: None)
+    old.run("DROP SCHEMA fastcore CASCADE")
+    new.run("SELECT 1")  # This creates the tables again, as a new worker would.
+    eventually(lambda: "emptied or replaced" in str(gateway.get("/readyz")), "the reason")
+    assert (status_with(gateway, None), status_with(gateway, key)) == (401, 200)
+    assert call(gateway, "POST", "/consumers", {"name": "new", "plan": "free"})[0] == 503
+    backup.restore(new, saved, lambda restored, total: None)
+    await_degraded(gateway, False)
+    assert stored_usage(gateway, "acme") == (2, 2)
+    old.disconnect()
+    new.disconnect()

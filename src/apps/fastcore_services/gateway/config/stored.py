@@ -76,9 +76,7 @@ def to_stored(document: Document) -> str:
 def from_stored(text: str, name: str) -> Document:
     """Return the document for a result of `to_stored`. Errors and origins refer to it by `name`."""
     data = json.loads(text)
-    # JSON has no useful lines, so every setting is at the start.
-    start = Position(name, 1, 1)
-    return Document(name, data, dict.fromkeys(_paths(data), start))
+    return Document(name, data, dict.fromkeys(_paths(data), Position(name, 0, 0)))
 
 
 def overlay(own: Document, stored: Document) -> None:

@@ -3,6 +3,7 @@
 import logging
 
 from fastcore.shm import Region
+from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.gateway.auth import caches
 from fastcore_services.gateway.auth.verification import ALL_PROVIDERS, tag
 from fastcore_services.gateway.fleet.replica import Replica
@@ -36,6 +37,7 @@ class ChangeFollower:
         while cursor is not None:
             entries = journal.read(self._database, "changes", cursor)
             if entries is None:
+                self.verify_store(self._database)
                 log.warning(
                     "store: loading everything again, because this gateway was away for long, or the database has been "
                     "restored or has lost commits"
@@ -47,6 +49,19 @@ class ChangeFollower:
             if len(entries) < journal.PAGE:
                 return
         self._load()
+
+    def verify_store(self, session: Session) -> None:
+        """Raise StoreUnavailableError if the database is no longer the store from which this gateway has its state.
+
+        Following a database that has been emptied would lock out all consumers, and replace the stored routes with
+        those of the config file, which may be open.
+        """
+        cursor, _ = self._replica.position()
+        has_state = cursor is not None and cursor.number > 0
+        if has_state and journal.counter_value(session, journal.IDENTITY) != self._replica.store_identity():
+            raise StoreUnavailableError(
+                "the database has been emptied or replaced; restore a backup into it, or restart the gateway to use it"
+            )
 
     def _apply(self, entry: journal.Entry) -> None:
         change = changes.decode(entry)
@@ -67,6 +82,7 @@ class ChangeFollower:
         with self._database.reading() as session:
             cursor = journal.end(session, "changes")
             version = versions.latest(session)
+            self._replica.set_store_identity(journal.counter_value(session, journal.IDENTITY))
             self._load_revocations(session)
             self._load_consumers(session)
         caches.clear(self._region)

@@ -130,6 +130,7 @@ class FleetMember:
             try:
                 self._usage.take_batches()
                 if self.replica.has_unsent_batches():
+                    self._changes.verify_store(self.database)
                     self._usage.send()
                 if not self.error:
                     with self.database.writing(is_durable=False) as session:
@@ -220,6 +221,7 @@ class FleetMember:
         is_committing = False
         try:
             with self.database.writing() as session:
+                self._changes.verify_store(session)
                 yield session
                 is_committing = True
         except StoreUnavailableError as error:

@@ -136,6 +136,15 @@ class Replica:
         cursor = json.loads(state.get("cursor", "null"))
         return Cursor(*cursor) if cursor else None, not state.get("is_changing")
 
+    def store_identity(self) -> int | None:
+        """Return the identity of the store from which the replica was loaded."""
+        rows = self._reader.execute("SELECT value FROM state WHERE name = 'store'").fetchall()
+        return rows[0][0] if rows else None
+
+    @_transaction
+    def set_store_identity(self, identity: int) -> None:
+        self._writer.execute("REPLACE INTO state VALUES ('store', ?)", (identity,))
+
     @_transaction
     def begin_change(self) -> None:
         """Record that the auth caches may be outdated until `end_change`."""

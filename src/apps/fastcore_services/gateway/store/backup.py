@@ -1,8 +1,8 @@
 """Copies a store to a file, and from there into an empty store in either database.
 
-A backup is in JSON Lines. The first line names the format and its version. Each further line is a row, as an object
-with the name of its table and its columns. The last line has the SHA-256 hash of all others, so a file that is cut off
-or damaged is refused.
+A backup is in JSON Lines. The first line names the format, its version and the store. Each further line is a row, as an
+object with the name of its table and its columns. The last line has the SHA-256 hash of all others, so a file that is
+cut off or damaged is refused.
 
 PostgreSQL ends a transaction that is idle for a few seconds, so both directions work in small steps, and do everything
 that may take long before or after their transaction.
@@ -72,7 +72,8 @@ def write(database: Database, file: BinaryIO, progress: Callable[[int], None]) -
     """
     counts = collections.Counter[str]()
     checksum = hashlib.sha256()
-    pending = bytearray(_line({"format": FORMAT, "version": VERSION, "created": datetime.now(UTC)}))
+    identity = journal.counter_value(database, journal.IDENTITY)
+    pending = bytearray(_line({"format": FORMAT, "version": VERSION, "created": datetime.now(UTC), "store": identity}))
     usage.fold(database, _no_yield)
     with database.reading() as session:
         for name, rows in _snapshot(session).items():
@@ -171,6 +172,9 @@ def restore(database: Database, file: BinaryIO, progress: Callable[[int, int], N
                 counts[name] += len(rows)
             progress(file.tell(), total)
         _restart_journals(session)
+        # The gateways that ran on the original accept this store in its place.
+        file.seek(0)
+        journal.set_counter(session, journal.IDENTITY, msgspec.json.decode(file.readline())["store"])
     return counts
 
 

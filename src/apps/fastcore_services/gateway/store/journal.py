@@ -14,6 +14,7 @@ from typing import Literal, NamedTuple
 from fastcore_services.gateway.store.database import Session
 
 PAGE = 32
+IDENTITY = "identity"  # The counter whose value identifies the store.
 
 Journal = Literal["changes", "usage"]
 

@@ -14,7 +14,14 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.store.database import TIMEOUT_SECONDS, Row, Session
 
-_DIALECT = {"fastcore.": "", "%s": "?", ' COLLATE "C"': "", "/* clustered */": "WITHOUT ROWID", "bytea": "blob"}
+_DIALECT = {
+    "fastcore.": "",
+    "%s": "?",
+    ' COLLATE "C"': "",
+    "/* clustered */": "WITHOUT ROWID",
+    "bytea": "blob",
+    "(random() * 1e15)::bigint": "abs(random() / 10000)",
+}
 
 
 class _Session:

@@ -3,6 +3,7 @@
 -- Named counters. Updating one locks it until the end of the transaction.
 CREATE TABLE fastcore.gateway_counters (name text PRIMARY KEY, value bigint NOT NULL);
 INSERT INTO fastcore.gateway_counters VALUES
+    ('identity', (random() * 1e15)::bigint),        -- tells this store and its restored backups from any other
     ('changes', 0), ('usage', 0),                   -- the number of each journal's last entry
     ('changes prunable', 0), ('usage prunable', 0), -- those numbers at the last maintenance
     ('usage folded', 0),                            -- the last entry that gateway_usage includes
@@ -15,7 +16,9 @@ CREATE TABLE fastcore.gateway_journals (
     payload bytea,
     PRIMARY KEY (journal, number)
 );
-INSERT INTO fastcore.gateway_journals VALUES ('changes', 0, '', NULL), ('usage', 0, '', NULL);
+INSERT INTO fastcore.gateway_journals
+SELECT name, 0, CAST((random() * 1e15)::bigint AS text), NULL FROM fastcore.gateway_counters
+WHERE name IN ('changes', 'usage');
 
 -- `document` is null for a version that returns the gateways to their own config files.
 CREATE TABLE fastcore.gateway_versions (
