@@ -414,16 +414,3 @@ void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *c
             counts->live++;
     }
 }
-
-int fc_limiter_export(const fc_limiter *l, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out)
-{
-    int n = 0;
-    uint64_t i = *cursor, entries = (l->mask + 1) * WAYS;
-    for (; i < entries && n < (int)FC_USAGE_BATCH; i++) {
-        uint64_t fingerprint = fingerprint_of(&l->entries[i]), state = state_of(&l->entries[i]);
-        if (fingerprint && !(state & CLAIM) && state > after_ns && fingerprint == fingerprint_of(&l->entries[i]))
-            out[n++] = (fc_usage_record){.fingerprint = fingerprint, .expiry = state};
-    }
-    *cursor = i < entries ? (uint32_t)i : 0;
-    return n;
-}

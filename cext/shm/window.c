@@ -77,7 +77,6 @@ static bool hit(fc_windows *t, const fc_window *w, uint64_t fingerprint, uint64_
         return false;
     window_allow_eviction(k, w->admit_when_full ? cost : 0);
     bool merge = k->count + 1 >= FC_WINDOW_EXACT && expiry <= k->opened + w->period_ns / FC_WINDOW_EXACT;
-    merge = merge || (w->coarse && expiry <= k->opened + w->period_ns / FC_WINDOW_COARSE);
     window_append(t, k, now_ns, (window_entry){.expiry = expiry, .units = cost}, merge, true);
     result->remaining -= cost;
     result->reset_ns = time_to_expiry(t, w, k, now_ns, 1);

@@ -170,31 +170,8 @@ static void test_threads_together_are_allowed_exactly_the_limit(void)
     close_table(&t);
 }
 
-static void test_exported_logs_are_restored_with_their_expiries(void)
-{
-    static fc_usage_record records[FC_USAGE_BATCH];
-    fc_windows from = table(1000, 20000), to = table(1000, 20000);
-    fc_window w = {.limit = 100, .period_ns = 300 * S, .coarse = true};
-    for (uint64_t second = 0; second < 100; second++)
-        for (uint64_t key = 1; key <= 600; key++)
-            CHECK(hit(&from, &w, key, NOW + second * S));
-    uint32_t cursor = 0, total = 0;
-    do {
-        int n = fc_windows_export(&from, &cursor, NOW, records);
-        for (int i = 0; i < 2 * n; i += 10) /* Each log has ten entries. A second import must change nothing. */
-            fc_windows_import(&to, &records[i % n], 10, NOW);
-        total += (uint32_t)n;
-    } while (cursor);
-    CHECK(total == 600 * 10);
-    for (uint64_t key = 1; key <= 600; key++)
-        CHECK(peek(&to, &w, key, NOW + 300 * S).remaining == 0 && peek(&to, &w, key, NOW + 311 * S).remaining == 11);
-    close_table(&from);
-    close_table(&to);
-}
-
 int main(void)
 {
-    test_exported_logs_are_restored_with_their_expiries();
     test_refund_removes_the_entry_of_the_refunded_request();
     test_log_of_a_busy_key_is_bounded();
     test_table_recovers_from_a_kill_at_any_instruction();

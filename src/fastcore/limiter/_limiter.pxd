@@ -33,7 +33,7 @@ cdef extern from "fc/shm/window.h" nogil:
         uint64_t limit
         uint64_t period_ns
         bint monotonic
-        bint admit_when_full, coarse
+        bint admit_when_full
     ctypedef struct fc_windows:
         void *head
         uint32_t capacity

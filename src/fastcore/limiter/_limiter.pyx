@@ -302,7 +302,7 @@ cdef class RateLimiter:
         if is_window:
             limit, period_ns = self.quota.as_window()
             self.explicit_window = fc_window(
-                limit=limit, period_ns=period_ns, monotonic=False, admit_when_full=on_table_full == "open", coarse=False
+                limit=limit, period_ns=period_ns, monotonic=False, admit_when_full=on_table_full == "open"
             )
             self.monotonic_window = self.explicit_window
             self.monotonic_window.monotonic = True

@@ -122,5 +122,3 @@ bool fc_limiter_update(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uin
                        void *ctx);
 /* Scan the table and count all entries, the unexpired ones, and those that are still being inserted (claims). */
 void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *counts);
-/* Like fc_windows_export, for a table of token buckets. A record's expiry is the key's state, and its units are 0. */
-int fc_limiter_export(const fc_limiter *l, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out);

@@ -9,8 +9,7 @@
  *     entries  24 bytes each: one is reserved for each key, and all keys share the spare ones
  *
  * Memory is bounded by merging a request into the newest entry, which then expires with that request. Merging makes
- * units count for longer, so it can only reject more requests. It happens in three cases:
- *   - The limit is `coarse`, and the newest entry is younger than period / FC_WINDOW_COARSE.
+ * units count for longer, so it can only reject more requests. It happens in two cases:
  *   - The log has FC_WINDOW_EXACT entries, and the newest is younger than period / FC_WINDOW_EXACT. Units then count
  *     for at most that much longer, and a log never has more than 2 * FC_WINDOW_EXACT + 2 entries.
  *   - No spare entry is free. Because of the key's reserved entry, units count for at most one more period.
@@ -33,7 +32,6 @@
 
 #define FC_WINDOW_VERSION 1
 #define FC_WINDOW_EXACT 1024u
-#define FC_WINDOW_COARSE 30u
 
 typedef struct fc_window {
     uint64_t limit;     /* At most 2^62. A limit of 0 rejects every request that has a cost. */
@@ -43,7 +41,6 @@ typedef struct fc_window {
      * admitted. */
     bool monotonic;
     bool admit_when_full; /* If the table is full, evict a key, or else admit the request without counting it. */
-    bool coarse;          /* Keep the log short, for long periods with many keys. */
 } fc_window;
 
 /* Process-local handle to a table of sliding windows. */
@@ -89,18 +86,3 @@ uint64_t fc_windows_count(const fc_windows *t, uint64_t now_ns);
 void fc_windows_get(fc_windows *t, uint64_t fingerprint, uint64_t now_ns, fc_window_usage *usage);
 /* Replace the key's log with a summary of a log that is stored elsewhere. Does nothing if the table is full. */
 void fc_windows_set(fc_windows *t, uint64_t fingerprint, uint64_t now_ns, const fc_window_usage *usage);
-
-/* One log entry of a key, as it is saved. */
-typedef struct fc_usage_record {
-    uint64_t fingerprint, expiry;
-    uint32_t units, eviction_cost;
-} fc_usage_record;
-
-/* The size of the buffer for fc_windows_export, in records. It holds the longest log. */
-#define FC_USAGE_BATCH (4 * FC_WINDOW_EXACT)
-
-/* Copy the entries that expire after `after_ns`, of as many keys as is quick. Start with *cursor at 0, and repeat until
- * it is 0 again. Returns the number of records, or -1 if the mutex timed out. */
-int fc_windows_export(fc_windows *t, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out);
-/* Restore the `n` exported entries of one key, unless the table has that key or is full. */
-void fc_windows_import(fc_windows *t, const fc_usage_record *records, size_t n, uint64_t now_ns);
