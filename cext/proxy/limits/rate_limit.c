@@ -156,7 +156,7 @@ static fc_limiter_limit rate_of(const fc_limit_use *use)
                               .window = &limit->window,
                               .overflow = limit->overflow,
                               .fingerprint = use->fingerprint,
-                              .cost = limit->cost,
+                              .cost = 1,
                               .overflowed = use->overflowed};
 }
 
@@ -207,11 +207,11 @@ static void refund(fc_limit_use *use, uint64_t now_ns)
         if (!use->allowance)
             fc_limiter_limit_refund(&rate, use->charged_ns);
         else if (!limit->windows)
-            fc_allowance_refund(limit->allowances, use->fingerprint, now_ns, limit->cost);
+            fc_allowance_refund(limit->allowances, use->fingerprint, now_ns, 1);
         peek(use, now_ns);
         /* The summary of a distributed sliding window does not show the refund until Redis has replied. */
-        if (use->allowance && limit->windows && use->result.remaining + limit->cost <= use->result.limit)
-            use->result.remaining += limit->cost;
+        if (use->allowance && limit->windows && use->result.remaining < use->result.limit)
+            use->result.remaining++;
         /* The peek tested whether a further request would pass. This request did pass the limit, so report it as
          * allowed. */
         use->result.allowed = true;
@@ -230,8 +230,7 @@ static bool take_units(const fc_quota_queue *queue, uint32_t rounds, fc_limit_us
         fill_distributed_result(use, now_ns, allowed, 0, now_ns + queue->retry_ns);
         return false;
     }
-    fc_allowance_result result =
-        fc_allowance_take(limit->allowances, use->fingerprint, now_ns, limit->cost, &left, &until_ns);
+    fc_allowance_result result = fc_allowance_take(limit->allowances, use->fingerprint, now_ns, 1, &left, &until_ns);
     if (result == FC_ALLOWANCE_NONE && rounds < ROUNDS_MAX)
         return true;
     use->charged = use->allowance = result == FC_ALLOWANCE_TAKEN;
@@ -345,7 +344,6 @@ static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const 
     struct scratch scratch;
     fc_quota_request *request = &wait->requests[wait->n++];
     *request = (fc_quota_request){.fingerprint = use->fingerprint,
-                                  .cost = limit->cost,
                                   .lease_ns = limit->lease_ns,
                                   .quota = limit->quota,
                                   .window_limit = limit->window.limit,

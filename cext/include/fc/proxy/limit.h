@@ -84,8 +84,7 @@ typedef struct fc_limit {
     fc_gcra quota;
     fc_windows *windows; /* If not NULL, the rate limit is `window`, and its state is here instead of in `table`. */
     fc_window window;
-    fc_windows *overflow; /* If not NULL, the table for the keys that do not fit in `table`. */
-    uint64_t cost;
+    fc_windows *overflow;   /* If not NULL, the table for the keys that do not fit in `table`. */
     fc_limiter *allowances; /* Quota that this machine has leased from Redis; NULL unless the limit is distributed. */
     /* The name under which Redis stores this limit. It changes with the configured name, key definition and quota. */
     fc_slice shared_name;
@@ -117,7 +116,7 @@ typedef struct fc_limit_use {
     uint64_t charged_ns; /* When the rate limit was charged, by the clock of Redis if `allowance` is set. */
     bool charged;
     bool overflowed; /* The request was counted in the limit's `overflow` table. */
-    bool allowance;  /* The request's cost was deducted from the quota that this machine has leased from Redis. */
+    bool allowance;  /* The request was deducted from the quota that this machine has leased from Redis. */
     /* This distributed limit has already admitted or rejected the request (see `result`), so it must not be checked a
      * second time. */
     bool decided;

@@ -27,15 +27,15 @@ typedef struct fc_quota_wait fc_quota_wait;
 
 /* A request to lease more quota from Redis for one rate limit key. */
 typedef struct fc_quota_request {
-    uint64_t fingerprint, cost, lease_ns;
+    uint64_t fingerprint, lease_ns;
     fc_gcra quota;
     uint64_t window_limit, window_ns; /* If not 0, the limit is a sliding window, and `quota` is unused. */
     /* For a sliding window, the time at which Redis charged the request. The Redis client sets it with `granted`. */
     uint64_t charged_ns;
     void *call;  /* For the Redis client. */
-    bool refund; /* Return the units that were charged at `charged_ns`. The waiter has no owner. */
+    bool refund; /* Return the unit that was charged at `charged_ns`. The waiter has no owner. */
     bool reject_when_full;
-    bool granted;               /* Set by the Redis client if Redis has charged `cost` for this request. */
+    bool granted;               /* Set by the Redis client if Redis has charged this request. */
     uint32_t name_at, name_len; /* Span of the limit's Redis name in fc_quota_wait.text. */
     /* Offset and length in fc_quota_wait.text of the request values that the limit is keyed by, such as the client
      * address. Each value has a 4-byte length prefix. */

@@ -40,7 +40,7 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
         size_t len
     ctypedef struct fc_quota_request:
         uint64_t fingerprint
-        uint64_t cost, lease_ns
+        uint64_t lease_ns
         fc_gcra quota
         uint64_t window_limit, window_ns, charged_ns
         void *call
@@ -100,7 +100,6 @@ cdef extern from "fc/proxy/limit.h" nogil:
         fc_windows *windows
         fc_window window
         fc_windows *overflow
-        uint64_t cost
         fc_limiter *allowances
         fc_slice shared_name
         uint64_t lease_ns

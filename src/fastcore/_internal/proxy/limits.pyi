@@ -43,7 +43,6 @@ class Limit:
     max_concurrent: int = 0
     by: tuple[str, ...] = ()
     ipv6_prefix: int = 64
-    cost: int = 1
     dry_run: bool = False
     send_headers: bool = False
     on_table_full: str = "refuse"

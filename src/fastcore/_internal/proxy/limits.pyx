@@ -102,7 +102,7 @@ OUTCOMES = ("admitted", "refused", "dry_run")
 class Limit:
     """A rate limit, or a concurrency limit if `max_concurrent` is set.
 
-    Requests are counted separately for each key, such as a client IP. Each request uses `cost` units of a rate limit.
+    Requests are counted separately for each key, such as a client IP. Each request uses one unit of a rate limit.
 
     Attributes:
         rate: Units allowed per `period` seconds.
@@ -111,7 +111,6 @@ class Limit:
         by: Request attributes that make up the key, such as "ip" or "header:X-Api-Key". If empty, all requests share
             one key.
         ipv6_prefix: Leading bits of an IPv6 address that are part of the key.
-        cost: Units charged per request.
         dry_run: Count violations without rejecting requests.
         send_headers: Add the RateLimit headers to the responses of admitted requests too.
         on_table_full: Whether to "admit" or "refuse" a new key when no more keys can be tracked.
@@ -127,7 +126,6 @@ class Limit:
     max_concurrent: int = 0
     by: tuple[str, ...] = ()
     ipv6_prefix: int = 64
-    cost: int = 1
     dry_run: bool = False
     send_headers: bool = False
     on_table_full: str = "refuse"
@@ -167,7 +165,7 @@ class Limit:
         if self.shared:
             lease_ns = int(self.lease * 1e9)
             lease_units = min(lease_ns // interval_ns, quota.burst // 2)
-        if lease_units * interval_ns < 5_000_000 or self.cost > quota.burst - lease_units:
+        if lease_units * interval_ns < 5_000_000:
             return quota, 0
         return Quota(self.rate, self.period, quota.burst - lease_units), lease_units * interval_ns
 
@@ -371,9 +369,6 @@ cdef class Limits:
             limit.lease_ns = lease
             limit.shared_name = self.slice(spec.shared_name())
             limit.on_redis_error = <fc_limit_fallback><int>FALLBACKS[spec.on_redis_error]
-        if not 0 < spec.cost <= quota.limit:
-            raise ValueError(f"{spec.name}: cost must be between 1 and the limit of {quota.limit}, not {spec.cost}")
-        limit.cost = spec.cost
         # Both handles refer to one table. When it is full, handle 0 admits new keys and handle 1 rejects them.
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
         if not quota.burst:  # A limit without a burst is a sliding window.

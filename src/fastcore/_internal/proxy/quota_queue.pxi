@@ -61,7 +61,7 @@ cdef void record_debt(tables *held, const fc_quota_request *request, uint64_t no
     fc_windows_set(&held.windows, key, now, &usage)
 
 
-# A call of a script in Redis that reserves quota for one key and cost, or refunds one request.
+# A call of a script in Redis that reserves quota for one key, or refunds one request.
 cdef struct script_call:
     const fc_quota_request *request  # The first one for this key.
     const char *text                 # That of its waiter.
@@ -117,7 +117,7 @@ cdef class Batch:
         return 0
 
     cdef int join_calls(self, fc_quota_wait *wait, uint32_t buckets) except -1:
-        """Add each request of `wait` to the call with its fingerprint and cost, which is created if necessary.
+        """Add each request of `wait` to the call with its fingerprint, which is created if necessary.
 
         The array of calls also holds the `buckets` chains of a hash table by fingerprint.
         """
@@ -127,8 +127,7 @@ cdef class Batch:
         for i in range(wait.n):
             request = &wait.requests[i]
             link = &self.calls[request.fingerprint % buckets].bucket
-            while link[0] and (link[0].request.fingerprint != request.fingerprint
-                               or link[0].request.cost != request.cost):
+            while link[0] and link[0].request.fingerprint != request.fingerprint:
                 link = &link[0].next
             if link[0] is NULL:
                 link[0] = self.add_call(wait, request)
@@ -153,7 +152,7 @@ cdef class Batch:
         Each has one key, which consists of `prefix`, the limit's `shared_name()`, a colon and the `redis_digest`.
         """
         cdef fc_resp_out out = fc_resp_out_growing(max=1 << 30, protocol=3)
-        cdef double arguments[12]
+        cdef double arguments[11]
         cdef script_call *call
         cdef const fc_quota_request *request
         cdef recent_key *recent
@@ -187,8 +186,7 @@ cdef class Batch:
                 fc_resp_put_raw(&out, recent.digits, 32)
                 fc_resp_put_raw(&out, b"\r\n", 2)
                 leased_requests = self.plan_lease(call, recent)
-                arguments[0] = (call.waiting + leased_requests) * request.cost
-                arguments[1] = request.cost
+                arguments[0] = call.waiting + leased_requests
                 argument_count = self.describe_usage(request, arguments)
                 fc_resp_put_blob(&out, <char *>arguments, sizeof(double) * argument_count)
             if out.failed:
@@ -200,7 +198,7 @@ cdef class Batch:
     cdef uint64_t plan_lease(self, const script_call *call, recent_key *recent) noexcept:
         """Return for how many future requests to reserve quota."""
         # Reserve at most a quarter of the burst, so that other gateways still get quota.
-        cdef uint64_t maximum = min(LEASE_UNITS_MAX, call.request.quota.burst // 4) // call.request.cost
+        cdef uint64_t maximum = min(LEASE_UNITS_MAX, call.request.quota.burst // 4)
         # Only a token bucket with a lease time reserves quota in advance.
         if call.request.window_ns or not call.request.lease_ns:
             return 0
@@ -213,7 +211,7 @@ cdef class Batch:
         return recent.leased
 
     cdef size_t describe_usage(self, const fc_quota_request *request, double *arguments) noexcept:
-        """Write a script's arguments from the third on, and return the total number of arguments.
+        """Write a script's arguments from the second on, and return the total number of arguments.
 
         They hold the limit and the usage that this machine knows of. A time takes two of them; see `put_time`.
         """
@@ -222,26 +220,26 @@ cdef class Batch:
         cdef fc_window_usage usage
         if request.window_ns:  # The limit is a sliding window, not a token bucket.
             fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
-            arguments[2] = request.window_limit
-            arguments[3] = usage.used
-            arguments[4] = usage.charged
+            arguments[1] = request.window_limit
+            arguments[2] = usage.used
+            arguments[3] = usage.charged
             # Redis keeps the key for these extra seconds, so that it outlives this machine's record of the usage. If
             # the key is missing nevertheless, Redis must have lost it.
-            arguments[5] = self.timeout // NS + 2
-            put_time(arguments + 6, request.window_ns)
-            put_time(arguments + 8, usage.newest_ns)
-            put_time(arguments + 10, request.charged_ns if request.refund else 0)
-            return 12
+            arguments[4] = self.timeout // NS + 2
+            put_time(arguments + 5, request.window_ns)
+            put_time(arguments + 7, usage.newest_ns)
+            put_time(arguments + 9, request.charged_ns if request.refund else 0)
+            return 11
         fc_limiter_peek(&held.rates[0], &request.quota, request.fingerprint, self.started, 1, &known)
         # A key that did not fit in the GCRA table may be counted in a sliding window; see `record_debt`.
         if not known.reset_ns and not request.reject_when_full:
             fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
             known.reset_ns = min(usage.newest_ns, usage.used * request.quota.interval)
-        put_time(arguments + 2, request.quota.interval)
-        put_time(arguments + 4, request.quota.span)
-        put_time(arguments + 6, known.reset_ns)
-        put_time(arguments + 8, self.timeout)
-        return 10
+        put_time(arguments + 1, request.quota.interval)
+        put_time(arguments + 3, request.quota.span)
+        put_time(arguments + 5, known.reset_ns)
+        put_time(arguments + 7, self.timeout)
+        return 9
 
     def record(self, list replies):
         """Record Redis's replies to `commands`. Raises ValueError if they do not have the expected size."""
@@ -269,7 +267,7 @@ cdef class Batch:
         cdef uint64_t wait_ns = get_time(reply + 1)
         cdef uint64_t valid_until = self.started + validity_ns(wait_ns, request.lease_ns, self.timeout)
         cdef fc_window_usage usage
-        call.admitted = min(granted_units // request.cost, call.waiting)
+        call.admitted = min(granted_units, call.waiting)
         if request.window_ns:  # The limit is a sliding window, not a token bucket.
             usage.used = <uint64_t>reply[3]
             usage.oldest_units = <uint64_t>reply[4]
@@ -285,7 +283,7 @@ cdef class Batch:
         elif request.window_ns:
             fc_limiter_reset(&held.allowances, key, now)
         else:
-            fc_allowance_grant(&held.allowances, key, now, granted_units - call.admitted * request.cost, valid_until)
+            fc_allowance_grant(&held.allowances, key, now, granted_units - call.admitted, valid_until)
 
     cpdef done(self):
         """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""

@@ -22,14 +22,14 @@ from fastcore_services.gateway.ratelimit.lua_functions import LUA_FUNCTIONS, WIN
 # The Lua script that takes quota from one rate limit key. Quota is counted in units, like the tokens of a token bucket.
 # Each duration is passed as two numbers: seconds and nanoseconds. "Usage" is the time until the quota is full again.
 #
-# Arguments: the number of units to take, the cost of one request in units, the time to refill one unit, the time to
-# refill the whole quota, the usage according to the calling gateway, and that gateway's Redis timeout.
+# Arguments: the number of units to take, the time to refill one unit, the time to refill the whole quota, the
+# usage according to the calling gateway, and that gateway's Redis timeout.
 #
 # Reply: the number of units granted, the time until the next request can be admitted (or 0), and the current usage.
 GRANT = LUA_FUNCTIONS
 GRANT += """
-local want, cost, unit_s, unit_n, span_s, span_n, reported_s, reported_n, delay_s, delay_n =
-  struct.unpack('<dddddddddd', ARGV[1])
+local want, unit_s, unit_n, span_s, span_n, reported_s, reported_n, delay_s, delay_n =
+  struct.unpack('<ddddddddd', ARGV[1])
 local now_s, now_n = server_time()
 local s, n, mark = 0, 0, 0
 local found = redis.call('GET', KEYS[1])
@@ -47,17 +47,17 @@ if mark == 0 and above(reported_s, reported_n, s, n) then
 end
 local function after(units) return pair(s + units * unit_s, n + units * unit_n) end
 local available = ((span_s - s) * 1e9 + (span_n - n)) / (unit_s * 1e9 + unit_n)
-local units = math.floor(math.max(0, math.min(want, available + 1)) / cost) * cost
+local units = math.floor(math.max(0, math.min(want, available + 1)))
 while units > 0 do
   local end_s, end_n = after(units)
   if not above(end_s, end_n, span_s, span_n) then break end
-  units = units - cost
+  units = units - 1
 end
 local wait_s, wait_n = 0, 0
 if units > 0 then
   s, n = after(units)
 else
-  local end_s, end_n = after(cost)
+  local end_s, end_n = after(1)
   wait_s, wait_n = pair(end_s - span_s, end_n - span_n)
 end
 if units > 0 or s > 0 or n > 0 then
@@ -70,17 +70,17 @@ return struct.pack('<ddddd', units, wait_s, wait_n, s, n)
 
 # The Lua script that charges waiting requests to a sliding window, or refunds one request.
 #
-# Arguments: the number of units to take, the cost of one request, the limit, the units that the gateway knows to be
-# used, 1 if it admitted some of them without Redis, and the extra TTL in seconds. Then the period, the time until the
-# reported units expire, and the expiry of the request to refund (or 0).
+# Arguments: the number of units to take, the limit, the units that the gateway knows to be used, 1 if it admitted some
+# of them without Redis, and the extra TTL in seconds. Then the period, the time until the reported units expire, and
+# the expiry of the request to refund (or 0).
 #
 # Reply: the number of units granted, the time until the next request can be admitted (or 0), the units in the window,
 # and the units of its oldest entry. Then the expiry of the granted units, and the times until the oldest and the newest
 # entry expire.
 GRANT_WINDOW = LUA_FUNCTIONS + "local now_s, now_n = server_time()" + WINDOW_FUNCTIONS
 GRANT_WINDOW += """
-local want, cost, limit, reported, charged_locally, extra_ttl, period_s, period_n, reported_s, reported_n, refund_s,
-  refund_n = struct.unpack('<dddddddddddd', ARGV[1])
+local want, limit, reported, charged_locally, extra_ttl, period_s, period_n, reported_s, reported_n, refund_s,
+  refund_n = struct.unpack('<ddddddddddd', ARGV[1])
 local w = window_load(KEYS[1], period_s, period_n)
 if reported > w.used and (charged_locally == 1 or not w.exists) then
   window_add(w, reported - w.used, pair(now_s + reported_s, now_n + reported_n))
@@ -91,18 +91,18 @@ if refund_s > 0 and not above(now_s, now_n, refund_s, refund_n) then
   while own > w.first and not above(refund_s, refund_n, window_entry(w, own - 1)) do own = own - 1 end
   if own <= w.last then
     local s, n, units = window_entry(w, own)
-    local left = math.max(0, units - cost)
+    local left = math.max(0, units - 1)
     if own == w.last then w.units = left else redis.call('LSET', w.key, own, struct.pack('<ddd', s, n, left)) end
     w.used, w.changed = w.used - units + left, true
   end
 end
-local units = math.max(0, math.min(want, math.floor((limit - w.used) / cost) * cost))
+local units = math.max(0, math.min(want, limit - w.used))
 if units > 0 then window_add(w, units, w.end_s, w.end_n) end
 window_store(w, extra_ttl)
 local oldest_s, oldest_n, oldest_units = window_expiry(w, 1)
 local newest_s, newest_n, wait_s, wait_n = 0, 0, 0, 0
 if w.used > 0 then newest_s, newest_n = w.s - now_s, w.n - now_n end
-if units < want then wait_s, wait_n = window_expiry(w, w.used + cost - limit) end
+if units < want then wait_s, wait_n = window_expiry(w, w.used + 1 - limit) end
 return struct.pack('<ddddddddddd', units, wait_s, wait_n, w.used, oldest_units, w.s, w.n, oldest_s, oldest_n, newest_s,
   newest_n)
 """
