@@ -492,7 +492,7 @@ class Gateway(ProcessSettings):
     store: Annotated[PostgresUrl, Field(min_length=1)] | None = None
     """The database of the consumers, their usage, the revocations and the applied configurations: a `postgresql://` URL
     for [several gateways](fleet.md), or the path of an SQLite file. The default is `gateway.db` in `$STATE_DIRECTORY`
-    or `var/gateway`, which is created when it is needed.
+    or `var/gateway`, which is created when it is needed. Changing it requires a restart.
     """
     workers: Annotated[int, Field(ge=0, le=1024), Whole, AutoAsZero] = 0
     """Number of worker processes. 0 or `auto` starts one per available CPU, considering CPU affinity and cgroup

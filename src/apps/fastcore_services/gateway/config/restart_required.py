@@ -35,8 +35,9 @@ LIVE = frozenset(
         "tls.client_certificates",
     }
 )
-# Settings that need a full restart: the sizes of the shared-memory tables, and the workers' account.
-RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "metric_series", "user", "group")
+# Settings that need a full restart: the sizes of the shared-memory tables, the workers' account, and the store.
+# Old and new workers share one replica and one meter, which cannot follow two stores.
+RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "metric_series", "user", "group", "store")
 
 
 def changes_needing_new_workers(old: Gateway, new: Gateway) -> list[str]:
