@@ -6,6 +6,8 @@ from pathlib import Path
 
 from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.postgres import check_postgres
+from fastcore_services.common.config.referenced_files import root_reader
+from fastcore_services.common.process.privileges import can_write
 from fastcore_services.gateway.config.model import Gateway
 
 # The start of a URL or of a libpq connection string. An error must not quote such a value, which may have a password.
@@ -29,3 +31,6 @@ def check_store(settings: Gateway) -> Iterator[Finding]:
     elif not Path(location).parent.is_dir() or Path(location).is_dir():
         # Creating the directory would hide that a volume is not mounted, and start without the revocations.
         yield ("store",), "the path must name a file in a directory that exists"
+    # `root_reader` is set while root acts as the workers' user, so `can_write` then tests that user's rights.
+    elif root_reader.get() and not (can_write(Path(location)) and can_write(Path(location).parent)):
+        yield ("store",), f"{settings.user} must be able to write the SQLite file and its directory"
