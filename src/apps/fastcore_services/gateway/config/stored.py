@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from fastcore_services.common.config import yaml_source
+from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import EMPTY_CONFIG, find_damage, is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, without_extensions
 from fastcore_services.common.config.referenced_files import reading_from
@@ -113,7 +114,8 @@ def check_own_settings(upload: Document, own: Document) -> Iterator[Problem]:
                 "each gateway, or remove it from this one"
             )
         else:
-            message = f"unknown key (stored are: {', '.join(map(yaml_source.dotted, STORED))})"
+            hint = did_you_mean(str(path[0]), Gateway.model_fields)
+            message = "unknown key" + (hint or f" (stored are: {', '.join(map(yaml_source.dotted, STORED))})")
         yield Problem(path, message, upload.position(path), upload.file)
 
 
