@@ -53,6 +53,18 @@ def test_discovered_upstream_is_explained_with_the_name_of_its_service(explain):
     assert any("Host: web.test" in lines for lines in sections.values())
 
 
+def test_cost_follows_authentication_and_plans_are_mentioned(explain):
+    settings = """
+plans: {free: {quota: 10/day}}
+auth: {providers: {keys: {api_keys: {consumers: true}}}}
+routes: [{path: /, respond: ok, auth: keys, cost: 3}]
+"""
+    sections = explain("GET", "/", settings=settings)
+    (policies,) = (lines for title, lines in sections.items() if title.startswith("Policies"))
+    assert [line.partition(":")[0] for line in policies] == ["auth", "cost", "respond"]
+    assert any("its rate limits and quota also apply" in line for line in sections["Notes"])
+
+
 def test_temporary_directory_may_be_longer_than_a_socket_address(explain, tmp_path, monkeypatch):
     (directory := tmp_path / ("x" * 200)).mkdir()
     monkeypatch.setattr("tempfile.tempdir", str(directory))
@@ -155,6 +167,7 @@ def test_no_server_is_contacted_and_no_secret_is_printed(explain, upstream, monk
     settings = """
 redis: {url: "redis://:CANARY@127.0.0.1:PORT"}
 auth: {providers: {sso: {forward_auth: {url: "http://127.0.0.1:PORT/", response_headers: [X-User]}}}}
+store: postgresql://user:CANARY@127.0.0.1:PORT/gateway
 rate_limits: {all: {rate: 1, shared: true}}
 defaults:
   rate_limits: [all]

@@ -27,6 +27,7 @@ STAGES = (
     "ip_filter",
     "rate_limits",
     "auth",
+    "cost",
     "static",
     "rewrite",
     "request_headers",
@@ -285,6 +286,8 @@ def _notes(settings: Gateway, route: Route, outcome: Outcome) -> Iterator[str]:
         yield "Authentication is assumed to succeed. Values in <> come from the user's identity."
     if route.rate_limits:
         yield "Rate limits are assumed to admit the request."
+    if route.auth and settings.plans:
+        yield "If the user has a plan, its rate limits and quota also apply, and are assumed to admit the request."
     if any(getattr(route, key) for key in WITHOUT_HOOKS):
         yield "Hooks and JSON transforms were not run. They can change or reject the request, and extend its cache key."
     if outcome.upstream and b"\r\nTransfer-Encoding: chunked\r\n" in outcome.message:
