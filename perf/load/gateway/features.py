@@ -7,7 +7,7 @@ usage: python -m perf.load.gateway.features [--seconds S] [--pairs N] [--users N
   forged         Distinct RS256 tokens with wrong signatures, compared with HAProxy.
   flood          p99 of 5,000 valid requests per second, with and without forged tokens from another address.
   forward-auth   An auth server that responds with 204, compared with nginx's auth_request.
-  api-keys       The key of one of half as many consumers at random. Each has a 30-day quota.
+  api-keys       The key of one of half as many consumers at random. Each has a monthly quota.
   introspection  10,000 opaque tokens whose results are cached, and a new token in every request.
   window, bucket A limit in Redis of 1,000 per minute, for one of 10,000 keys at random.
   json           One member is removed from a response of 2 KB.
@@ -192,8 +192,7 @@ def api_keys(rig: Rig) -> None:
     settings = """\
 control_token: 5f0c9a7e3b1d48c2a6e4
 auth: {providers: {keys: {api_keys: {consumers: true}, headers: {X-User: sub}}}}
-rate_limits: {monthly: {rate: 1000000000, period: 30d, by: [user]}}
-plans: {paid: {rate_limits: [monthly]}}
+plans: {paid: {quota: 1000000000/month}}
 """
     count = rig.options.users // 2
     control = f"127.0.0.1:{loadlib.free_port()}"

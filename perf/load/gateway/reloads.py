@@ -81,10 +81,10 @@ def still_open(sock: socket.socket) -> bool:
 class Settings:
     """Generates a configuration with many routes. `text(change)` varies one route and one upstream."""
 
-    def __init__(self, backend: int, sockets: int, routes: int, listen: int, control: int):
+    def __init__(self, backend: int, sockets: int, routes: int, listen: int, control: int, store: str):
         self.control = control
         general = f"listen: ['127.0.0.1:{listen}']\ncontrol: '127.0.0.1:{control}'\nworkers: 1\naccess_log: 'off'\n"
-        general += "control_token: benchmark\n"
+        general += f"control_token: benchmark\nstore: {store}\n"
         upstreams = "".join(f"  u{i}: {{targets: ['127.0.0.1:{backend}']}}\n" for i in range(50))
         self._start = (
             f"{general}upstreams:\n  backend: {{targets: ['127.0.0.1:{backend}']}}\n"
@@ -109,8 +109,7 @@ class Reloader:
         self.done = 0
         self.refused = 0
         self.errors: list[str] = []
-        self.propagation_ms: list[float] = []
-        self.validation_ms: list[float] = []
+        self.apply_ms: list[float] = []
         self._number = 0
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -137,11 +136,12 @@ class Reloader:
         while not self._stop.is_set():
             self._number += 1
             change = time.time_ns()
-            status, body = self.put(self.settings.text(change))
+            text = self.settings.text(change)
+            started = time.monotonic()
+            status, body = self.put(text)
             if status == 200 and body["active"]:
                 self.done += 1
-                self.propagation_ms.append(body["propagation_ms"])
-                self.validation_ms.append(body["validation_ms"])
+                self.apply_ms.append(1000 * (time.monotonic() - started))
             else:
                 self.errors.append(f"{status} {body}")
             if self._number % 5 == 0:
@@ -165,15 +165,15 @@ def main(argv: list[str] | None = None) -> int:
     errors: list[str] = []
     loaded = []
     baseline = []
-    propagation = []
-    validation = []
+    apply_ms = []
     done = 0
     refused = 0
     unsent = 0
     with loadlib.temp_directory() as directory, ExitStack() as stack:
         backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         echo = EchoTarget()
-        settings = Settings(backend.port, echo.port, args.routes, loadlib.free_port(), loadlib.free_port())
+        store = f"{directory}/gateway.db"
+        settings = Settings(backend.port, echo.port, args.routes, loadlib.free_port(), loadlib.free_port(), store)
         service = gateway(directory, settings)
         stack.enter_context(loadlib.running(service, directory))
         sockets = [stack.enter_context(closing(open_socket(service.port))) for _ in range(args.sockets)]
@@ -191,8 +191,7 @@ def main(argv: list[str] | None = None) -> int:
             errors += reloader.errors
             done += reloader.done
             refused += reloader.refused
-            propagation += reloader.propagation_ms
-            validation += reloader.validation_ms
+            apply_ms += reloader.apply_ms
             print(
                 f"{done} reloads, {refused} refused, p99 {load.p99_ms:.2f} -> {reload_run.p99_ms:.2f} ms",
                 file=sys.stderr,
@@ -210,16 +209,15 @@ def main(argv: list[str] | None = None) -> int:
     print(loadlib.HEADER)
     print(row)
     print(
-        f"{done} reloads applied, {refused} rejected; median validation {statistics.median(validation):.0f} ms, median "
-        f"propagation {statistics.median(propagation):.1f} ms (max {max(propagation):.1f}); {len(errors)} errors; "
+        f"{done} reloads applied, {refused} rejected; median time until active "
+        f"{statistics.median(apply_ms):.0f} ms (max {max(apply_ms):.0f}); {len(errors)} errors; "
         f"{unsent} requests were not sent because the generator could not keep up",
         file=sys.stderr,
     )
     raw = {
         "loaded": loaded,
         "baseline": baseline,
-        "propagation_ms": propagation,
-        "validation_ms": validation,
+        "apply_ms": apply_ms,
         "errors": errors,
     }
     loadlib.write_results("reloads", [row], raw, proxies.versions())
