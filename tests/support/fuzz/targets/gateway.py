@@ -151,7 +151,28 @@ class Gateway(Target):
         for group in (self._http1, self._http2, self._upstreams, self._transforms, self._stored, self._policies):
             yield from group()
         yield from self._guarded_paths()
+        yield from self._usage()
         yield from self._edge()
+
+    def _usage(self) -> Iterator[Seed]:
+        def bearer(subject: str, plan: str = '"metered"') -> str:
+            claims = f'{{"iss":"i","aud":"a","sub":"{subject}","exp":9999999999,"plan":{plan}}}'
+            return f"Authorization: Bearer <<{claims}>>"
+
+        metered = request("/usage", bearer("metered"))
+        for cost in ("7", "0", "9" * 12, "9" * 20, "-1", "1\r\nX-Tokens: 2"):
+            yield exchange(metered, response(f"X-Tokens: {cost}")), b"RateLimit"
+        cacheable = response("X-Tokens: 7", "Cache-Control: max-age=9")
+        cached = request("/usage/cached", bearer("metered"))
+        yield exchange(cached, cacheable) + steps("c", cached), b"; hit"
+        yield exchange(metered, response("X-Tokens: 7", "X-Accel-Redirect: /private/a")), b"text "
+        yield exchange(metered, "invalid\r\n\r\n"), b" 502 "
+        answer = headers(":status: 200", "x-tokens: 7", ends=True)
+        yield steps("c", request("/usage/http2", bearer("metered"))) + steps("v", answer), b"RateLimit"
+        yield steps("c", request("/usage/down", bearer("metered"))), b"RateLimit"
+        yield steps("c", request("/usage/down", bearer("tiny", '["other","tiny"]'))), b" 429 "
+        yield steps("c", request("/usage", bearer("unknown", '"other"'))), b" 403 "
+        yield exchange(request("/usage", bearer("consumer")), response("X-Tokens: 7")), b"hello"
 
     def _guarded_paths(self) -> Iterator[Seed]:
         def bearer(more: str = "") -> str:

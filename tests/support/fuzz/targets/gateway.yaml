@@ -14,14 +14,18 @@ forwarded: true
 access_log: {path: /dev/null, subject: true}
 tracing: {export: "http://127.0.0.1:$closed/v1/traces", sample: 0.01}
 buffering: {directory: .}
-reload: {watch: false}
+watch_files: false
+store: gateway.db
 cache: {memory: 8MB}
 hooks: {directory: $hooks}
 rate_limits:
   rate: {rate: 2, period: 1h, by: [ip, route, "header:X-Key"], send_headers: always}
   user: {rate: 1000000, by: [user, "claim:scope", "header:X-User"]}
   busy: {concurrent: 1, by: [route]}
-plans: {free: {rate_limits: [user]}}
+plans:
+  free: {rate_limits: [user]}
+  metered: {quota: [500000000000000/day, 900000000000000/month]}
+  tiny: {quota: 1/day}
 auth:
   providers:
     jwt:
@@ -95,6 +99,9 @@ routes:
     upstream: http1
     hooks: {on_request: "hook_functions:uppercase_body", on_response: "hook_functions:rewrite", request_body: 32KB, response_body: 32KB, timeout: 1m}
   - {path: /auth, upstream: http1, auth: {providers: [jwt, key, query, basic, certificate]}, cache: {per_user: true}}
+  - {path: /usage, upstream: http1, auth: jwt, cost: "header:X-Tokens", cache: {per_user: true}, error_pages: {502: /private/a}}
+  - {path: /usage/http2, upstream: http2, auth: jwt, cost: "header:X-Tokens"}
+  - {path: /usage/down, upstream: down, auth: jwt, cost: 2}
   - {path: /signed, upstream: http1, auth: signed}
   - {path: /admin/, upstream: http1, auth: {providers: [key]}}
   - {path: /claims, upstream: http1, auth: {providers: [jwt, key], claims: {sub: [user]}}, request_headers: {set: {X-Sub: "{claim.sub}"}}}
