@@ -1,4 +1,4 @@
-"""Several gateways that share one Redis, in front of an upstream whose every response is different."""
+"""Several gateways that share one Redis and one store, in front of an upstream whose every response is different."""
 
 import contextlib
 import itertools
@@ -51,17 +51,18 @@ class Fleet(contextlib.ExitStack):
             reply = build_response(body, f"Cache-Tag: {request.target}", *request.fields.all("X-Reply"), status=status)
             wire.send(reply.removesuffix(body) if request.start.startswith("HEAD") else reply)
 
-    def settings(self, redis: dict[str, Any], *, shared: bool = True, auth: str = "") -> str:
+    def settings(self, redis: dict[str, Any], *, shared: bool = True) -> str:
         keys = f"[{{alg: HS256, key: '${{file:{self.directory}/secret}}'}}]"
         return f"""
 access_log: "off"
+store: {self.directory}/gateway.db
 redis: {json.dumps({"timeout": "10s", **redis})}
 # constant: redis.Redis.RETRY_SECONDS = 0.05
 cache: {{shared: {json.dumps(shared)}}}
 rate_limits:
   two: {{rate: 2, period: 1h, shared: true}}
   many: {{rate: 100000, shared: true}}
-auth: {{providers: {{jwt: {{jwt: {{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: {keys}}}}}}}, {auth}}}
+auth: {{providers: {{jwt: {{jwt: {{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: {keys}}}}}}}}}
 upstreams: {{u: {{targets: ['{self._upstream.address}']}}}}
 routes:
 - {{path: /limited, upstream: u, rate_limits: [two]}}
@@ -73,7 +74,7 @@ routes:
 
     def start(self, redis: dict[str, Any], workers: int = 1, *, ready: bool = True, **options: Any) -> Gateway:
         gateway = Gateway(self.directory, self.settings(redis, **options), workers=workers, ready=ready)
-        self.callback(gateway.stop)
+        self.callback(lambda: gateway.process.returncode is None and gateway.stop())
         gateway.wait_log("Listening at")
         gateway.get("/healthz")  # The reply shows that a worker has started.
         return gateway
@@ -114,9 +115,9 @@ def purge(gateway: Gateway, *, shared: bool = True, **selector: Any) -> None:
     assert (status, reply["shared"]) == (200 if shared else 202, shared), reply
 
 
-def revoke(gateway: Gateway, *, shared: bool = True, **selector: str) -> None:
+def revoke(gateway: Gateway, **selector: str) -> None:
     status, reply = post_control(gateway, "/tokens/revoke", selector)
-    assert (status, reply["shared"]) == (200 if shared else 202, shared), reply
+    assert status == 200, reply
 
 
 def settle(*gateways: Gateway) -> None:

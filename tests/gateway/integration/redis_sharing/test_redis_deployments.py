@@ -91,20 +91,19 @@ def test_sharing_continues_after_a_slot_migration(tmp_path: Path) -> None:
     with contextlib.closing(RedisCluster(tmp_path)) as cluster, Fleet(tmp_path) as fleet:
         a, b = (fleet.start({"url": cluster.url, "cluster": True}) for _ in range(2))
         with traffic(a, b):
-            for name in ("purges", "revocations"):
-                cluster.move(crc16_slot(name), 0.2)
+            cluster.move(crc16_slot("purges"), 0.2)
         check_sharing(a, b)
 
 
 def test_sharing_continues_after_the_only_seed_node_fails_over(tmp_path: Path) -> None:
     with contextlib.closing(RedisCluster(tmp_path)) as cluster, Fleet(tmp_path) as fleet:
-        seed = cluster.nodes[1]  # It has the slots of the purges and the revocations.
+        seed = cluster.nodes[1]  # It has the slot of the purges.
         replica = cluster.add_replica(seed)
         a, b = (fleet.start({"url": seed.url, "cluster": True}) for _ in range(2))
         check_sharing(a, b)
         with traffic(a, b):
             seed.stop()
-            eventually(lambda: all(each.metrics()["redis_unavailable"] == 3 for each in (a, b)), "the outage")
+            eventually(lambda: all(each.metrics()["redis_unavailable"] == 2 for each in (a, b)), "the outage")
             replica.client().execute_command("CLUSTER", "FAILOVER", "TAKEOVER")
             settle(a, b)
         check_sharing(b, a)
@@ -159,7 +158,7 @@ def test_purged_entry_does_not_return_with_an_old_snapshot_of_redis(tmp_path: Pa
         server.start()
         b = fleet.start({"url": server.url})
         assert fetch(b, path).body != body
-        eventually(lambda: not accepts(b, credential), "the revocation is in Redis again")
+        assert not accepts(b, credential)
 
 
 def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> None:
@@ -185,7 +184,7 @@ def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> Non
             assert operations(a, "skipped") == skipped + 2, "neither the lookup nor the store may wait for Redis"
             assert not accepts(a, credential) and a.get("/readyz")[0] == 200
             purge(a, tag=path, shared=carries_purges)
-            revoke(a, sub="unused-subject", shared=carries_purges)
+            revoke(a, sub="unused-subject")
             end()
             check_sharing(a, b)
 
@@ -200,7 +199,7 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
         path = new_path()
         credential = new_token()
         relay.cut()
-        b = Gateway(tmp_path, fleet.settings({"url": f"redis://127.0.0.1:{relay.port}", "wait_for_revocations": False}))
+        b = Gateway(tmp_path, fleet.settings({"url": f"redis://127.0.0.1:{relay.port}"}))
         b.stop()  # From here on, `b` is only a client for the ports of its config file.
         stock = StockGunicorn("gateway", b.file, b.control, ["-b", f"127.0.0.1:{b.port}"])
         fleet.callback(stock.stop)
@@ -209,7 +208,7 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
         body = store(a, path)
         relay.cut()
         purge(b, tag=path, shared=False)
-        revoke(b, token=credential, shared=False)
+        revoke(b, token=credential)
         stock.reload()
         relay.restore()
         eventually(lambda: fetch(a, path).body != body and not accepts(a, credential), "the changes are shared")

@@ -1,4 +1,4 @@
-"""G23: gateways with one Redis share cached responses, purges and revocations."""
+"""Gateways share cached responses and purges through Redis, and revocations through their store."""
 
 import contextlib
 import os
@@ -67,7 +67,7 @@ def connected(a: Gateway, b: Gateway, relay: Relay) -> None:
 
 def disconnect(relay: Relay, gateway: Gateway) -> None:
     relay.cut()
-    eventually(lambda: gateway.metrics()["redis_unavailable"] == 3, "all features have noticed the outage")
+    eventually(lambda: gateway.metrics()["redis_unavailable"] == 2, "all features have noticed the outage")
 
 
 def key_of(server: RedisServer, path: str) -> bytes:
@@ -304,11 +304,12 @@ def test_disconnected_gateway_catches_up_and_keeps_its_other_entries(a: Gateway,
     unrelated = fetch(b, other).body
     purge(a, tag=path)
     revoke(a, token=credential)
-    assert accepts(b, credential) and fetch(b, path).body == body
+    eventually(lambda: not accepts(b, credential), "the revocation, which does not need Redis")
+    assert fetch(b, path).body == body
     status, health = b.get("/readyz")
     assert (status, health["status"], health["degraded"]) == (200, "ready", True)
     assert "Redis is unavailable for purges" in health["reasons"]
-    b.wait_log("revocations: Redis is unavailable")
+    b.wait_log("purges: Redis is unavailable")
     relay.restore()
     eventually(lambda: fetch(b, path).body != body and not accepts(b, credential), "the gateway has caught up")
     assert fetch(b, other).body == unrelated
@@ -320,7 +321,7 @@ def test_unshared_changes_survive_their_worker_and_are_shared_later(a: Gateway, 
     body = store(a, path)
     disconnect(relay, b)
     purge(b, tag=path, shared=False)
-    revoke(b, token=credential, shared=False)
+    revoke(b, token=credential)
     os.kill(b.worker, signal.SIGKILL)
     assert not accepts(b, credential)
     relay.restore()
@@ -373,11 +374,9 @@ def test_new_gateway_without_shared_cache_gets_earlier_revocations_and_later_pur
 ) -> None:
     path = new_path()
     credential = new_token()
-    file = fleet.directory / "revoked"
     revoke(a, token=credential)
-    late = fleet.start({"url": server.url}, shared=False, auth=f"revocations: {file}")
+    late = fleet.start({"url": server.url}, shared=False)
     assert not accepts(late, credential)
-    eventually(lambda: file.exists() and file.read_text(), "the revocation is saved")
     shared = store(a, path)
     body = fetch(late, path).body
     assert shared != body
