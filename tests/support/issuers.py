@@ -85,7 +85,6 @@ def settings(
     upstream: RawUpstream,
     *,
     jwt: str = "jwks_refresh: 6s",
-    auth: str = "",
     route: str = "",
     more: str = "",
     log: str = "{path: '-', subject: true}",
@@ -99,7 +98,6 @@ def settings(
     return f"""
 access_log: {log}
 auth:
-  {auth}
   providers:
     main:
       jwt: {{issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}', leeway: 0s, {jwt}}}

@@ -29,7 +29,9 @@ class ServiceProcess(LoggedProcess):
         self.file = file
         self.control = control
         self._command = command
-        self._environment = environment or {}
+        # A gateway would otherwise serve the configuration that a developer has stored in the checkout's var/gateway.
+        state = {"STATE_DIRECTORY": str(file.parent / "state")} if command == "gateway" else {}
+        self._environment = state | (environment or {})
         super().__init__()
         self.up = threading.Event()
         """Set while the service is running and ready."""

@@ -7,6 +7,7 @@ import base64
 import contextlib
 import json
 import os
+import sqlite3
 import subprocess
 import sys
 import urllib.error
@@ -154,8 +155,8 @@ control: '127.0.0.1:{control}'
 control_token: {self.token}
 workers: 1
 {settings}
+store: {directory}/gateway.db
 auth:
-  revocations: {directory}/revoked
   providers:
     login: {{jwt: {{issuer: [tests], audience: [api], keys: [{{alg: HS256, key: '${{file:{directory}/secret}}'}}]}}}}
 upstreams: {{app: {{targets: ['127.0.0.1:{control}']}}}}
@@ -230,18 +231,6 @@ def test_unsynced_key_file_survives_a_power_cut_once_the_gateway_has_loaded_it(
 
 
 @ONLY_XFS
-def test_copied_revocation_file_survives_a_power_cut_once_the_gateway_has_loaded_it(
-    disk: PowerDisk, cleanup: contextlib.ExitStack
-) -> None:
-    gateway = Gateway(disk.path, "")
-    (disk.path / "revoked").write_text(line := '{"mark": "00", "at": 0, "until": 1}\n')
-    gateway.start()
-    cleanup.callback(gateway.kill)
-    cut_power(disk, gateway)
-    assert (disk.path / "revoked").read_text() == line
-
-
-@ONLY_XFS
 def test_repointed_config_symlink_survives_a_power_cut_once_the_gateway_has_loaded_the_config(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:
@@ -267,16 +256,17 @@ def test_config_history_and_token_revocations_and_rotated_audit_log_survive_a_po
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:
     audit = disk.path / "audit.log"
-    gateway = start_gateway(disk, cleanup, f"audit_log: {audit}\nreload: {{directory: {disk.path}/state/history}}")
+    gateway = start_gateway(disk, cleanup, f"audit_log: {audit}")
     gateway.protect_route()
     audit.rename(disk.path / "audit.log.1")
     gateway.post("/tokens/revoke", {"provider": "login", "sub": "mallory"})
     cut_power(disk, gateway)
     assert json.loads(audit.read_text())["path"] == "/tokens/revoke"
-    assert json.loads((disk.path / "revoked").read_text().splitlines()[0])["mark"]
+    with contextlib.closing(sqlite3.connect(disk.path / "gateway.db")) as store:
+        assert store.execute("SELECT count(*) FROM gateway_revocations").fetchall() == [(1,)]
     gateway.start()
     assert gateway.status() == 401
-    gateway.post("/config/rollback", {"number": 1})
+    gateway.post("/config/rollback", {"version": 0})
     assert gateway.status() != 401
 
 

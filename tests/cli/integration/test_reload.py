@@ -44,7 +44,7 @@ class Service(ServiceProcess):
         self.port, control = free_ports(2)
         self.settings: dict[str, Any] = {"listen": [f"127.0.0.1:{self.port}"], "control": f"127.0.0.1:{control}"}
         self.settings |= {
-            "gateway": {"workers": 1, "reload": {"watch": False}},
+            "gateway": {"workers": 1, "watch_files": False},
             "realtime": {"workers": 1},
             "tasks": {"data": str(directory / "data")},
             "kv": {"data": str(directory / "data"), "limits": {"request": "1MB"}},

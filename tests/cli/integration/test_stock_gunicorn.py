@@ -25,7 +25,6 @@ from tests.support.waiting import SECONDS, eventually
 
 SECRET = "a-secret-of-at-least-thirty-two-bytes"
 TOKEN = "control_token: admin\n"
-PUT_HEADERS = {"Content-Type": "application/yaml", "Authorization": "Bearer admin"}
 BURST = 10
 
 Start = Callable[..., StockGunicorn]
@@ -168,7 +167,7 @@ def test_gateway_finishes_an_in_flight_request_after_a_signal_stops_its_worker(
 
 
 @pytest.mark.full
-def test_put_config_moves_the_admin_port_only_if_the_new_port_is_free(
+def test_edit_moves_the_admin_port_only_if_the_new_port_is_free(
     start: Start, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     port, control, moved = free_ports(3)
@@ -176,16 +175,14 @@ def test_put_config_moves_the_admin_port_only_if_the_new_port_is_free(
         "gateway", gateway_settings(tmp_path, control, upstream.serve(), TOKEN), control, "-b", f"127.0.0.1:{port}"
     )
 
-    def put(new_control: int) -> int:
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", control, timeout=SECONDS)) as admin:
-            text = gateway_settings(tmp_path, new_control, upstream, TOKEN)
-            admin.request("PUT", "/config", text, PUT_HEADERS)
-            return admin.getresponse().status
-
     workers = gateway.workers()
-    assert put(upstream.port) == 422 and gateway.workers() == workers
-    assert put(moved) == 200
-    assert request(moved, "GET", "/readyz")[0] == request(port, "GET", "/open")[0] == 200
+    (tmp_path / "gateway.yaml").write_text(gateway_settings(tmp_path, upstream.port, upstream, TOKEN))
+    gateway.wait_log("new settings refused")
+    assert gateway.workers() == workers
+    (tmp_path / "gateway.yaml").write_text(gateway_settings(tmp_path, moved, upstream, TOKEN))
+    gateway.control = moved
+    eventually(gateway.ready, "a new worker serves the new port")
+    assert request(port, "GET", "/open")[0] == 200
 
 
 @pytest.mark.full
@@ -213,7 +210,7 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
     start: Start, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     port, control = free_ports(2)
-    settings = gateway_settings(tmp_path, control, upstream.serve(), "reload: {watch: false}\n")
+    settings = gateway_settings(tmp_path, control, upstream.serve(), "watch_files: false\n")
     gateway = start("gateway", settings, control, "-b", f"127.0.0.1:{port}")
     assert [request(port, "GET", "/api", **bearer("ann"))[0] for _ in range(BURST)] == [200] * BURST
 
@@ -359,11 +356,8 @@ def test_non_root_workers_bind_unix_sockets_and_refuse_api_config_changes_that_n
         (file := directory / "gateway.yaml").write_text(settings)
         gateway = StockGunicorn("gateway", file, control, ["-b", f"127.0.0.1:{port}", "--user", "nobody"])
         servers.callback(gateway.stop)
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", control, timeout=SECONDS)) as admin:
-            admin.request("PUT", "/config", settings + "server_name: renamed\n", PUT_HEADERS)
-            response = admin.getresponse()
-            assert response.status == 409 and f"send HUP to process {gateway.process.pid}" in response.read().decode()
-        assert file.read_text() == settings
+        file.write_text(settings + "server_name: renamed\n")
+        gateway.wait_log(f"send HUP to process {gateway.process.pid}")
 
 
 def test_realtime_publication_reaches_clients_connected_to_different_gunicorn_workers(start: Start) -> None:

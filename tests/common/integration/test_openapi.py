@@ -31,7 +31,7 @@ routes: [{name: app, path: /, upstream: app, rate_limits: [few], cache: true}]
 # These operations have rules that JSON Schema cannot state, such as the syntax of a cursor, a URL or a cron expression.
 # They may therefore refuse a request that conforms to the document.
 HAS_FURTHER_RULES = {
-    "gateway": "^(POST|PUT) /(cache/purge|consumers|explain|tokens/revoke|limits/reset)",
+    "gateway": "^(POST|PUT) /(cache/purge|consumers|explain|tokens/revoke|limits/reset|usage)|^GET /usage",
     "tasks": "^(GET|POST) /(jobs|history|workflows|batches|bulk/.*)$|^PUT /schedules/{name}$|/queues/{queue}/",
     "realtime": "^DELETE /|/channels/",
     "kv": "^POST /(commands|keys/(scan|prefixes|value))",
@@ -101,7 +101,8 @@ def test_control_plane_conforms_to_its_document(name: str, tmp_path: Path) -> No
     with running(name, tmp_path) as service:
         url = f"http://127.0.0.1:{service.control}/openapi.json"
         # These would take the gateway out of service.
-        excluded = ["--exclude-name=PUT /config", "--exclude-name=POST /drain"] if name == "gateway" else []
+        disruptive = ("PUT /config", "POST /config/apply", "POST /drain")
+        excluded = [f"--exclude-name={each}" for each in disruptive] if name == "gateway" else []
         header = f"Authorization: Bearer {TOKEN}"
         lenient = HAS_FURTHER_RULES[name]
         populate(name, service)

@@ -34,7 +34,7 @@ tracing:
   export_interval: 50ms
   export_timeout: 200ms
   sample: 1
-redis: {{url: 'redis://:CANARY-4@127.0.0.1:{closed}/0', wait_for_revocations: false}}
+redis: {{url: 'redis://:CANARY-4@127.0.0.1:{closed}/0'}}
 rate_limits: {{shared: {{rate: 1000, shared: true}}}}
 auth:
   providers:
@@ -141,10 +141,11 @@ def upstream() -> Iterator[socket.socket]:
 @pytest.fixture(scope="module")
 def gateway(tmp_path_factory: pytest.TempPathFactory, upstream: socket.socket) -> Iterator[Service]:
     directory = tmp_path_factory.mktemp("gateway")
+    (directory / "state").mkdir(mode=0o700)
     secret = directory / "secret"
     secret.write_text("CANARY-{file}\n")
     settings = GATEWAY.format(closed=free_ports(1)[0], upstream=upstream.getsockname()[1], secret=secret, digest=DIGEST)
-    settings = f"control_token: CANARY-token\nreload: {{directory: {directory}/history}}\n{settings}"
+    settings = f"control_token: CANARY-token\nstore: {directory}/state/gateway.db\n{settings}"
     service = Service("gateway", directory, settings)
     service.token = "CANARY-token"
     yield service
@@ -184,7 +185,7 @@ def test_gateway_shows_no_secret_in_admin_responses_or_logs(gateway: Service) ->
     assert request(gateway.port, "GET", "/opaque", Authorization="Bearer CANARY-client")[0] == 503
     paths = gateway.get("/openapi.json")["paths"]
     outputs = [gateway.admin("GET", path)[1] for path, methods in paths.items() if "get" in methods and "{" not in path]
-    outputs.append(gateway.admin("GET", "/config?number=1")[1])
+    outputs.append(gateway.admin("GET", "/config?version=0")[1])
     status, refusal = gateway.admin("PUT", "/config", changed.replace("CANARY-15", "'CANARY{'"))
     assert status == 422
     gateway.wait_log("Failed to export")
@@ -192,7 +193,7 @@ def test_gateway_shows_no_secret_in_admin_responses_or_logs(gateway: Service) ->
     shown = gateway.get("/config")
     assert shown["routes[0].request_headers.set.Authorization"]["value"] == MASK
     assert shown["routes[0].request_headers.set.X-Client"]["value"] == "{client.ip}"
-    assert_private(gateway.file.with_name("history"))
+    assert_private(gateway.file.with_name("state"))
 
 
 def test_explanations_comparisons_and_searches_reveal_no_referenced_value(gateway: Service) -> None:
@@ -201,12 +202,13 @@ def test_explanations_comparisons_and_searches_reveal_no_referenced_value(gatewa
         assert status == 200 and MASK in explanation
         assert_no_canary(explanation)
     assert gateway.get("/statistics/routes?search=/hook/c")["matching"] == 0
-    before = gateway.get("/config/history")["active"]
-    shifted = gateway.file.read_text().replace("routes:\n", "routes:\n  - {path: /first, respond: first}\n")
-    assert gateway.admin("PUT", "/config", shifted)[0] == 200
+    before = gateway.get("/gateways")["version"]
+    # A difference shows only the routes that have changed, so remove them all.
+    status, preview = gateway.admin("PUT", "/config", "routes: []")
+    assert status == 200 and gateway.post("/config/rollback", {})["active"]
     status, changes = gateway.admin("GET", f"/config/compare?from={before}&to={before + 1}")
-    assert status == 200 and "redirect.to" in changes
-    assert_no_canary(changes)
+    assert status == 200 and "/redirect" in changes
+    assert_no_canary(preview + changes)
 
 
 @pytest.mark.parametrize(("secret", "masked"), [("CANARY-12", f"'{MASK}'"), ("k=CANARY-7", MASK)])

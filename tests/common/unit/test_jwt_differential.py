@@ -11,6 +11,7 @@ import struct
 import time
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -24,7 +25,6 @@ from fastcore.shm import Region
 from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.jwk import ALGORITHMS
 from fastcore_services.gateway.auth.demands import Demands
-from fastcore_services.gateway.auth.revocations import Revocations
 from fastcore_services.gateway.auth.verification import NEVER, CachingVerifier, JwtVerifier
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.realtime.config.settings import Tokens
@@ -176,7 +176,7 @@ class GatewayPair:
         provider = Provider.model_validate({"jwt": {**policy, "keys": key_settings()}, "headers": HEADERS})
         assert provider.jwt is not None
         region = Region()
-        verified, refused, table, index = (SharedCache(region, section=name, capacity=1 << 20) for name in "abcd")
+        verified, refused = (SharedCache(region, section=name, capacity=1 << 20) for name in "ab")
         self._scopes = provider.jwt.scopes
         self._reference = gateway.JwtVerifier(provider.jwt, reference_keys())
         self._verifier = JwtVerifier(provider.jwt, KeySet(static_keys(provider.jwt)))
@@ -188,14 +188,14 @@ class GatewayPair:
             remote=None,
             verified=verified,
             refused=refused,
-            revocations=Revocations(table, index),
+            replica=SimpleNamespace(has_revocations=bytes(1)),
             counter=Metrics(region).counter("verified", ""),
         )
 
     def compiled(self, token: bytes) -> tuple[Any, ...]:
         packed = self._compiled.verify(os.urandom(32), token)
         assert packed is not None
-        expires, *lengths, reason = struct.unpack_from("Q16x4H2xB", packed)
+        expires, *lengths, reason = struct.unpack_from("Q16x4H4xB", packed)
         if REASONS[reason] != "ok":
             raise CredentialError(REASONS[reason])
         subject, grants, claims, fields = struct.unpack_from("".join(f"{n}s" for n in lengths), packed, 40)

@@ -3,9 +3,13 @@
 import contextlib
 import http.client
 import json
+from pathlib import Path
 from typing import Any
 
+from fastcore_services.common.process.process_directory import memory_directory
+from fastcore_services.gateway.reload.shared_directory import PREFIX, RUNNING
 from tests.gateway.support.process import Gateway
+from tests.support.logged_process import LoggedProcess
 from tests.support.waiting import SECONDS
 
 
@@ -26,3 +30,14 @@ def put(gateway: Gateway, settings: str, query: str = "", **fields: str) -> tupl
 
 def post(gateway: Gateway, path: str, **document: Any) -> tuple[int, Any]:
     return control(gateway, "POST", path, json.dumps(document), Content_Type="application/json")[:2]
+
+
+def shared_directory(gateway: LoggedProcess) -> Path:
+    (directory,) = memory_directory().glob(f"{PREFIX}{gateway.process.pid}-*")
+    return directory
+
+
+def serving_workers(gateway: LoggedProcess) -> set[int]:
+    """Return the workers that follow changes of the configuration. One that drains does not."""
+    suffixes = (file.name.removeprefix(RUNNING) for file in shared_directory(gateway).glob(f"{RUNNING}*"))
+    return {int(suffix) for suffix in suffixes if suffix.isdigit()}

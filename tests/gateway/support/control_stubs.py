@@ -1,8 +1,10 @@
-"""Stand-ins for the data plane and the reloader, for unit tests of the gateway's control plane."""
+"""Stand-ins for the data plane and the stored versions, for unit tests of the gateway's control plane."""
 
+import contextlib
 import os
 import time
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from fastcore import __version__
@@ -13,13 +15,33 @@ from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.data.routing import describe_routes
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.ratelimit.limits import describe_limits
-from fastcore_services.gateway.reload.history import Entry
+from fastcore_services.gateway.reload.compiled import Compiled
 from fastcore_services.gateway.statistics.counts import RouteCounts
 from fastcore_services.gateway.statistics.history import TrafficHistory
+from fastcore_services.gateway.store.database import Session
+from fastcore_services.gateway.store.sqlite import SqliteDatabase
+
+
+class StoreOnly:
+    """A `FleetMember` that has an SQLite store, but neither a replica nor a meter."""
+
+    def __init__(self, file: Path):
+        self.database = SqliteDatabase(file)
+
+    def change(self) -> contextlib.AbstractContextManager[Session]:
+        return self.database.writing()
+
+    def catch_up(self) -> bool:
+        return True
+
+    def fold_usage(self) -> None:
+        pass
 
 
 class ControlOnly:
-    """A data plane that has settings but no traffic."""
+    """A data plane that has settings but no traffic. A test that needs a store sets `fleet`."""
+
+    fleet: StoreOnly
 
     def __init__(self, settings: Gateway):
         self.settings = settings
@@ -69,14 +91,8 @@ class ControlOnly:
     def purge_cache(self, selector: dict[str, str], soft: bool) -> bool:
         return False
 
-    def consumers(self) -> None:
-        return None
-
     def auth_providers(self) -> list[dict[str, Any]]:
         return [{"name": name} for name in self.settings.auth.providers]
-
-    def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
-        return None
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         metrics = Metrics(series_max=64, slots_max=1)
@@ -86,33 +102,25 @@ class ControlOnly:
 
 
 class FixedConfiguration:
-    """A configuration that never changes."""
+    """Stands in for `Rollouts` and its `Reloader`, with a configuration that never changes."""
 
-    number = 0
+    draining = False
 
     def __init__(self, loaded: Loaded[Gateway]):
         self._loaded = loaded
+        self.reloader = self
 
-    def editable(self, number: int) -> Any:
-        return {}
+    def describe(self, number: int | None) -> tuple[dict[str, Any], Compiled]:
+        return describe_settings(self._loaded), Compiled("", b"", (), "")
 
-    def describe(self, number: int | None = None) -> dict[str, Any]:
-        if number:
-            raise KeyError(number)
-        return describe_settings(self._loaded)
-
-    def entries(self) -> list[Entry]:
+    def history(self) -> list[Any]:
         return []
 
-    def running(self) -> dict[int, int]:
-        return {}
+    def gateways(self) -> dict[str, Any]:
+        return {"version": 0, "gateways": []}
 
-    def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
-        if before or after:
-            raise KeyError(before or after)
-        return {}
+    def compare(self, before: int | None, after: int | None) -> dict[str, Any]:
+        return {"from": 0, "to": 0, "diff": []}
 
     def explain(self, request: Request) -> dict[str, Any]:
         raise OSError("the helper process died")
-
-    draining = False

@@ -22,7 +22,8 @@ BASE: dict[str, Any] = {
     "control_token": "first-token",
     "workers": 1,
     "hooks": {"directory": "$hooks"},
-    "redis": {"url": "redis://$closed", "wait_for_revocations": False},
+    "redis": {"url": "redis://$closed"},
+    "store": "$own/gateway.db",
     "rate_limits": {"wide": {"rate": 1_000_000}},
     "auth": {"providers": {"keys": {"api_keys": {"header": "X-Key", "keys": [API_KEY]}}}},
     "upstreams": {"main": {"targets": ["$target"]}, "other": {"targets": ["$other_target"]}},
@@ -83,6 +84,9 @@ changes(
     control_token="second-token",
     control_token_alternate="alternate-token",
     metrics_token="scraper-token",
+    consumers_token="sign-up-token",
+    store="$own/other.db",
+    watch_files=False,
     control_hosts=["admin.test"],
     workers=2,
     user="root",
@@ -161,7 +165,6 @@ changes(
     concurrent=Also(1000, rate=None),
     by=["header:X-Probe"],
     ipv6_prefix=48,
-    cost=2,
     dry_run=True,
     send_headers="always",
     on_table_full="refuse",
@@ -181,9 +184,10 @@ changes(
 )
 changes("ip_filter", allow=["127.0.0.0/8"], deny=["127.0.0.0/8"])
 changes("routes.0", ip_filter={"allow": ["192.0.2.0/24"]})
-changes("auth", memory="32MB", revocations="$own/revocations")
+changes("auth", memory="32MB")
 PROTECTED = {"routes.0.auth": "keys"}
 changes("auth.providers.keys", PROTECTED, forward=True)
+changes("auth.providers.keys", {**PROTECTED, "plans.free": {}}, plan_claim="tier")
 changes(
     "auth.providers.keys.api_keys",
     PROTECTED,
@@ -193,6 +197,7 @@ changes(
 )
 changes("auth.providers.keys.api_keys", {**PROTECTED, "plans.free": {}}, consumers=True)
 changes("plans.free", {"rate_limits.own": {"rate": 1, "by": ["user"]}}, rate_limits=["own"])
+changes("plans.free", quota=["500/day", "10000/month"])
 changes("auth.providers.keys.api_keys.keys.0", PROTECTED, sha256="1" * 64, subject="eve", scopes=["read"])
 TOKENS = {"auth.providers.tokens.jwt": JWT, "routes.0.auth": "tokens"}
 changes("auth.providers.tokens", TOKENS, headers={"X-Mail": "mail"})
@@ -278,7 +283,6 @@ changes(
     subject="dns",
     allowed=["a.test"],
 )
-changes("redis", {"auth.revocations": "$own/revocations"}, wait_for_revocations=True)
 changes("redis.sentinel", {"redis.sentinel.master": "a"}, master="b", username=Also("u", password="p"), password="p")
 changes("cache", memory="128MB", shared=True)
 changes("tracing", service_name="other", sample=1.0, trust=False, export="http://$closed/v1/traces")
@@ -291,7 +295,6 @@ changes(
 )
 changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", interval="1s", format="dogstatsd")
 changes("statsd", {"statsd.address": "$closed", "statsd.format": "dogstatsd"}, tags={"env": "test"})
-changes("reload", watch=False, directory="$own/history")
 changes(
     "defaults.security_headers",
     hsts="1d",
@@ -395,6 +398,7 @@ changes(
     security_headers=True,
     compress={"min_bytes": 1},
     rate_limits=["wide"],
+    cost="header:X-Tokens",
     importance="low",
     access_log=False,
     retries=False,

@@ -4,10 +4,10 @@ import falcon
 import falcon.testing
 import pytest
 
-from fastcore_services.gateway.control.config import _expected_number
+from fastcore_services.gateway.control.config import _expected_version
 
 
 @pytest.mark.parametrize("tag", ["²", "9" * 5000], ids=["superscript", "long"])
-def test_digits_that_are_not_a_configuration_number_fail_the_precondition(tag: str) -> None:
+def test_digits_that_are_not_a_version_fail_the_precondition(tag: str) -> None:
     with pytest.raises(falcon.HTTPPreconditionFailed):
-        _expected_number(falcon.testing.create_req(headers={"If-Match": f'"{tag}"'}))
+        _expected_version(falcon.testing.create_req(headers={"If-Match": f'"{tag}"'}))

@@ -1,6 +1,9 @@
 """Admin API endpoints and their access control."""
 
 import json
+import time
+from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 import falcon.testing
@@ -10,10 +13,12 @@ from prometheus_client.openmetrics import parser as openmetrics
 
 from fastcore._internal.wsgi import ClientDisconnectedError
 from fastcore_services.common.config.loader import Loaded
+from fastcore_services.gateway.auth.verification import tag, token_tag
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.app import create_app
-from tests.gateway.support.control_stubs import ControlOnly, FixedConfiguration
+from fastcore_services.gateway.store import revocations
+from tests.gateway.support.control_stubs import ControlOnly, FixedConfiguration, StoreOnly
 
 TEXT = """\
 upstreams:
@@ -22,6 +27,7 @@ routes:
   - {name: root, path: "/", upstream: hello, methods: [GET]}
   - {exact: "/x", upstream: hello}
 """
+PROVIDER = "auth: {providers: {p: {api_keys: {header: X-K, keys: [{sha256: '" + "0" * 64 + "', subject: a}]}}}}\n"
 
 
 def load(text: str = TEXT) -> Loaded[Gateway]:
@@ -50,6 +56,14 @@ def service(text: str = TEXT) -> StubService:
 def client(text: str = TEXT, stub: StubService | None = None) -> falcon.testing.TestClient:
     app = create_app(stub or service(text), FixedConfiguration(load(text)))
     return falcon.testing.TestClient(app, headers={"Host": "localhost:8081"})
+
+
+@pytest.fixture
+def running(tmp_path: Path) -> StubService:
+    """Return a service with an auth provider and a store."""
+    stub = service(TEXT + PROVIDER)
+    stub.fleet = StoreOnly(tmp_path / "gateway.db")
+    return stub
 
 
 def test_livez_reports_alive() -> None:
@@ -107,9 +121,12 @@ def test_status_reports_readiness_workers_and_uptime() -> None:
     assert status["uptime_seconds"] >= 0
 
 
-def test_openapi_document_lists_endpoints_that_all_respond() -> None:
-    api = client()
-    document = api.simulate_get("/openapi.json").json
+def test_openapi_document_lists_endpoints_that_all_respond(running: StubService) -> None:
+    consumers = "plans: {free: {}}\nauth: {providers: {p: {api_keys: {consumers: true}}}}"
+    running.settings = settings(f"{TEXT}control_token: secret\n{consumers}")
+    api = client(stub=running)
+    token = {"Authorization": "Bearer secret"}
+    document = api.simulate_get("/openapi.json", headers=token).json
     assert document["openapi"] == "3.1.0"
     assert {"/livez", "/readyz", "/metrics", "/config", "/routes", "/upstreams", "/openapi.json", "/"} <= set(
         document["paths"]
@@ -117,8 +134,8 @@ def test_openapi_document_lists_endpoints_that_all_respond() -> None:
     for path, operations in document["paths"].items():
         if "post" in operations or "{" in path:
             continue
-        assert api.simulate_get(path).status_code == 200, path
-        head = api.simulate_head(path)
+        assert api.simulate_get(path, headers=token).status_code == 200, path
+        head = api.simulate_head(path, headers=token)
         assert (head.status_code, head.content) == (200, b""), path
 
 
@@ -236,17 +253,10 @@ def test_only_loopback_clients_are_allowed_when_no_token_is_configured(peer: str
     assert client().simulate_get("/livez", remote_addr=peer).status_code == status
 
 
-class RevokingService(StubService):
-    def __init__(self) -> None:
-        super().__init__(settings())
-        self.calls: list[tuple[dict[str, str], float | None]] = []
-        self.error: Exception | None = None
-
-    def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
-        self.calls.append((selector, seconds))
-        if self.error:
-            raise self.error
-        return 1_800_000_000.0
+def stored_revocations(stub: StubService) -> dict[bytes, float]:
+    """Return the duration of each revocation in seconds, by its mark."""
+    stored = revocations.page(stub.fleet.database, "", 10)
+    return {bytes.fromhex(each.mark): round(each.expires - each.revoked) for each in stored}
 
 
 def post_revoke(stub: StubService, document: Any, **headers: str) -> falcon.testing.Result:
@@ -256,13 +266,13 @@ def post_revoke(stub: StubService, document: Any, **headers: str) -> falcon.test
     )
 
 
-def test_revoke_returns_expiry_of_revocation() -> None:
-    running = RevokingService()
+def test_revoke_returns_expiry_of_revocation(running: StubService) -> None:
+    started = int(time.time())
     response = post_revoke(running, {"jti": "1", "provider": "p", "for": "1h"})
-    assert response.status_code == 200
-    assert response.json == {"revoked": "jti", "until": "2027-01-15T08:00:00+00:00"}
+    assert (response.status_code, response.json["revoked"]) == (200, "jti")
+    assert started <= datetime.fromisoformat(response.json["until"]).timestamp() - 3600 <= time.time()
     assert post_revoke(running, {"token": "abc"}).status_code == 200
-    assert running.calls == [({"jti": "1", "provider": "p"}, 3600.0), ({"token": "abc"}, None)]
+    assert stored_revocations(running) == {tag("jti", "p", "1"): 3600, token_tag(b"abc"): 366 * 86_400}
 
 
 @pytest.mark.parametrize(
@@ -270,32 +280,24 @@ def test_revoke_returns_expiry_of_revocation() -> None:
     [{}, [], "no JSON", {"jti": ""}, {"jti": 1}, {"jti": "1", "sub": "2"}, {"jti": "1", "x": "y"}, {"provider": "p"},
      {"jti": "1", "for": "soon"}, {"token": "a" * 20_000}],
 )  # fmt: skip
-def test_invalid_revoke_request_gets_400(document: Any) -> None:
-    running = RevokingService()
+def test_invalid_revoke_request_gets_400(running: StubService, document: Any) -> None:
     response = post_revoke(running, document)
-    assert response.status_code == 400 and running.calls == []
+    assert response.status_code == 400 and not stored_revocations(running)
     assert response.headers["content-type"] == "application/problem+json"
 
 
-def test_revocation_errors_map_to_http_statuses() -> None:
-    from fastcore_services.gateway.auth.revocations import TableBusyError, TableFullError
-
-    running = RevokingService()
-    for error, status in ((TableFullError(), 507), (TableBusyError(), 503), (KeyError("p"), 400)):
-        running.error = error
-        assert post_revoke(running, {"jti": "1"}).status_code == status
+def test_revocation_errors_map_to_http_statuses(running: StubService, tmp_path: Path) -> None:
+    assert post_revoke(running, {"jti": "1", "provider": "unknown"}).status_code == 400
     assert post_revoke(service(), {"jti": "1"}).status_code == 409
+    running.fleet = StoreOnly(tmp_path)  # SQLite cannot open a directory.
+    assert post_revoke(running, {"jti": "1"}).status_code == 503
 
 
-def test_cross_site_request_cannot_revoke_credentials() -> None:
-    running = RevokingService()
+def test_cross_site_request_cannot_revoke_credentials(running: StubService) -> None:
     assert post_revoke(running, {"jti": "1"}, **{"Content-Type": "text/plain"}).status_code == 415
     assert post_revoke(running, {"jti": "1"}, Host="evil.test").status_code == 421
-    assert running.calls == []
+    assert not stored_revocations(running)
 
 
 def test_auth_providers_are_listed() -> None:
-    text = (
-        TEXT + "auth: {providers: {p: {api_keys: {header: X-K, keys: [{sha256: '" + "0" * 64 + "', subject: a}]}}}}\n"
-    )
-    assert client(text).simulate_get("/auth").json == [{"name": "p"}]
+    assert client(TEXT + PROVIDER).simulate_get("/auth").json == [{"name": "p"}]

@@ -13,7 +13,7 @@ def test_withdrawal_invalidates_no_local_tag() -> None:
     peers.stamp.return_value = (0, 0)
     peers.read_outbox.return_value = []
     changes.exchange.side_effect = [
-        Page(Cursor(), records, False, 0, 0) for records in ([purges.WITHDRAWN + bytes(16), purges.HARD + tag], [])
+        Page(Cursor(), records, False) for records in ([purges.WITHDRAWN + bytes(16), purges.HARD + tag], [])
     ]
     with mock.patch.object(purges, "SharedCache") as shared:
         shared.return_value.get.return_value = None

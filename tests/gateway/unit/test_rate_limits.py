@@ -84,7 +84,6 @@ def test_invalid_shared_limit_settings_are_rejected() -> None:
         (Limit("a", rate=1000, burst=8, shared=True), 8, 0),
         (Limit("a", rate=5, burst=500, shared=True), 500, 0),
         (Limit("a", rate=5, burst=500, shared=True, lease=0.5), 498, 400),
-        (Limit("a", rate=100, burst=10, cost=6, shared=True), 10, 0),
         (Limit("a", rate=100, burst=10, shared=True, lease=0), 10, 0),
     ],
 )
@@ -113,7 +112,7 @@ def test_every_rate_limit_error_is_reported_with_location() -> None:
   zero: {rate: 0}
   none: {by: ip}
   both: {rate: 1, concurrent: 1}
-  odd: {concurrent: 5, burst: 3, period: 2s, cost: 2}
+  odd: {concurrent: 5, burst: 3, period: 2s}
   many: {concurrent: 1000000}
   source: {rate: 1, by: [ip, port]}
   nameless: {rate: 1, by: "header:"}
@@ -123,7 +122,7 @@ def test_every_rate_limit_error_is_reported_with_location() -> None:
   prefix: {rate: 1, by: [ip], ipv6_prefix: 129}
   useless: {rate: 1, by: [user], ipv6_prefix: 48}
   dear: {rate: 5, cost: 6}
-  year: {rate: 5, period: 400d}
+  long: {rate: 5, period: 25h}
   full: {rate: 5, on_table_full: wait}
   "bad name": {rate: 5}""",
         """\
@@ -139,7 +138,6 @@ routes:
         "4:3: rate_limits.both: a limit must have either rate or concurrent",
         "5:24: rate_limits.odd.burst: burst has no effect with concurrent",
         "5:34: rate_limits.odd.period: period has no effect with concurrent",
-        "5:46: rate_limits.odd.cost: cost has no effect with concurrent",
         "6:10: rate_limits.many.concurrent: must be at most 1024, not 1000000",
         "7:30: rate_limits.source.by[1]: invalid rate limit key 'port': must be one of ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
         "8:23: rate_limits.nameless.by[0]: rate limit key 'header:' must include the header name after the colon, "
@@ -150,8 +148,8 @@ routes:
         "11:20: rate_limits.twice.by: ip is listed twice",
         "12:31: rate_limits.prefix.ipv6_prefix: must be at most 128, not 129",
         "13:34: rate_limits.useless.ipv6_prefix: ipv6_prefix has no effect without `by: [ip]`",
-        "14:19: rate_limits.dear.cost: cost 6 must not exceed the limit of 5",
-        "15:19: rate_limits.year.period: the duration '400d' must not be longer than a year",
+        "14:19: rate_limits.dear.cost: this setting has been removed; divide `rate` and `burst` by the cost",
+        "15:19: rate_limits.long.period: ",
         "16:19: rate_limits.full.on_table_full: 'wait' is not one of admit, refuse; did you mean admit?",
         "17:3: rate_limits['bad name']: 'bad name' is not a valid name: it must have 1 to 64 letters, digits, '_', '-' or '.', and start",
         "18:32: defaults.rate_limits[1]: unknown rate limit 'deer'; did you mean dear?",
@@ -189,7 +187,7 @@ def test_gateway_and_python_library_produce_the_same_ratelimit_policy_header() -
 
 def test_limit_gets_separate_counters_when_its_name_quota_or_key_changes() -> None:
     limit = Limit("a", rate=10, by=("ip",))
-    same = [Limit("a", rate=10.0, by=("ip",)), Limit("a", rate=10, by=("ip",), dry_run=True, send_headers=True, cost=2)]
+    same = [Limit("a", rate=10.0, by=("ip",)), Limit("a", rate=10, by=("ip",), dry_run=True, send_headers=True)]
     others = [
         Limit("b", rate=10, by=("ip",)), Limit("a", rate=11, by=("ip",)), Limit("a", rate=10, period=2, by=("ip",)),
         Limit("a", rate=10, burst=5, by=("ip",)), Limit("a", rate=10), Limit("a", rate=10, by=("ip",), ipv6_prefix=48),
@@ -209,7 +207,6 @@ def test_limits_constructor_raises_value_error_for_invalid_rate_limit_definition
         (Limit("a", rate=1, by=("header",)), "invalid key source"),
         (Limit("a", rate=1, by=("ip",) * 9), "at most 8 parts"),
         (Limit("a", rate=1, by=("ip",), ipv6_prefix=129), "prefix"),
-        (Limit("a", rate=1, cost=2), "cost must be between 1 and the limit"),
         (Limit("a", max_concurrent=CONCURRENT_MAX + 1), "max_concurrent"),
         (Limit("a", rate=1, period=1e11, burst=1), "146 years"),
     ]:

@@ -1,20 +1,25 @@
-"""The shared-memory revocation table: matching, expiry and behaviour when full."""
+"""The revocations in a gateway's replica: matching and expiry."""
 
 import hashlib
+import time
+from pathlib import Path
 
 import pytest
 
-from fastcore.sharedcache import SharedCache
-from fastcore_services.gateway.auth import revocations
-from fastcore_services.gateway.auth.revocations import Revocations, TableFullError
+from fastcore.shm import Region
 from fastcore_services.gateway.auth.verification import tag, token_tag
-from tests.gateway.support.locked_table import LockedTable
+from fastcore_services.gateway.fleet.replica import Replica
+from fastcore_services.gateway.store.records import Revocation
 from tests.support.tokens import b64, private, token
 
 
-def make_revocations(capacity: int = 1 << 17) -> Revocations:
-    index = SharedCache(capacity=revocations.INDEX_MEMORY, shards=1, tag_slots=1)
-    return Revocations(SharedCache(capacity=capacity, shards=1, tag_slots=1), index)
+@pytest.fixture
+def replica(tmp_path: Path) -> Replica:
+    return Replica(tmp_path / "replica.db", Region())
+
+
+def revoke(replica: Replica, *marks: bytes, at: float = 1000.5, seconds: float = 60) -> None:
+    replica.put_revocations([Revocation(mark.hex(), at, time.time() + seconds) for mark in marks])
 
 
 def test_revocations_of_different_token_ids_subjects_tokens_or_providers_have_distinct_lookup_keys() -> None:
@@ -24,21 +29,20 @@ def test_revocations_of_different_token_ids_subjects_tokens_or_providers_have_di
     assert tag("jti", "a", "b\0c") == tag("jti", "a\0b", "c")
 
 
-def test_revoking_one_token_does_not_revoke_other_tokens() -> None:
-    revoked = make_revocations()
-    revoked.add(token_tag(b"key"), 60)
+def test_revoking_one_token_does_not_revoke_other_tokens(replica: Replica) -> None:
+    revoke(replica, token_tag(b"key"))
     subject = tag("sub", "p", "alice")
-    assert revoked.covers([token_tag(b"key")], [subject], None)
-    assert not revoked.covers([token_tag(b"other"), tag("jti", "p", "1")], [subject], None)
+    assert replica.is_revoked([token_tag(b"key")], [subject], None)
+    assert replica.is_revoked([token_tag(b"key")], [subject], 2000.0), "the time of issue is irrelevant"
+    assert not replica.is_revoked([token_tag(b"other"), tag("jti", "p", "1")], [subject], None)
 
 
-def test_subject_revocation_does_not_cover_tokens_issued_later() -> None:
-    revoked = make_revocations()
+def test_subject_revocation_does_not_cover_tokens_issued_later(replica: Replica) -> None:
     subject = tag("sub", "p", "alice")
-    revoked.add(subject, 60, now=1000.5)
-    assert revoked.covers([], [subject], 1000.0)
-    assert revoked.covers([], [subject], None)
-    assert not revoked.covers([], [subject], 1001.0)
+    revoke(replica, subject, at=1000.5)
+    assert replica.is_revoked([], [subject], 1000.0)
+    assert replica.is_revoked([], [subject], None)
+    assert not replica.is_revoked([], [subject], 1001.0)
 
 
 def test_tag_keeps_the_format_of_saved_revocations() -> None:
@@ -61,42 +65,15 @@ def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
     assert token_tag(first) == token_tag(second) != token_tag(token("ES256", sub="bob"))
 
 
-def test_adding_to_a_full_revocation_table_raises_and_evicts_nothing() -> None:
-    revoked = make_revocations(1 << 17)
-    marks = [tag("jti", "p", str(number)) for number in range(1000)]
-    added = []
-    with pytest.raises(TableFullError):
-        for mark in marks:
-            revoked.add(mark, 60)
-            added.append(mark)
-    assert 200 < len(added) < 256
-    assert all(revoked.covers([mark], [], None) for mark in added)
+def test_expired_revocation_has_no_effect_and_is_dropped_by_the_next(replica: Replica) -> None:
+    revoke(replica, b"expired", seconds=-1)
+    assert not replica.is_revoked([b"expired"], [], None)
+    revoke(replica, b"next")
+    assert replica._reader.execute("SELECT mark FROM revocations").fetchall() == [(b"next",)]
 
 
-def test_space_of_expired_revocations_is_reused() -> None:
-    revoked = make_revocations(1 << 17)
-    for number in range(1000):
-        revoked.add(tag("jti", "p", str(number)), 1e-6)
-    assert len(revoked) < 256
-
-
-def test_revocation_can_be_extended_while_the_table_is_full() -> None:
-    revoked = make_revocations()
-    with pytest.raises(TableFullError):
-        for number in range(1000):
-            revoked.add(b"%d" % number, 60, now=1000.0)
-    revoked.add(b"0", 60, now=2000.0)
-    assert revoked.covers([], [b"0"], 1500.0)
-
-
-def test_revoking_fails_while_the_table_is_locked_and_keeps_the_earlier_revocation(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(revocations, "LOCK_SECONDS", 0.0)
-    revoked = make_revocations()
-    revoked.add(b"earlier", 60)
-    revoked._table = LockedTable(revoked._table)  # type: ignore[assignment]
-    for mark in (b"earlier", b"new"):
-        with pytest.raises(revocations.TableBusyError):
-            revoked.add(mark, 60)
-    assert revoked.covers([b"earlier"], [], None)
+def test_later_revocation_extends_an_earlier_one_but_never_shortens_it(replica: Replica) -> None:
+    revoke(replica, b"subject", at=1000.0)
+    revoke(replica, b"subject", at=2000.0, seconds=-1)
+    revoke(replica, b"subject", at=1200.0)
+    assert replica.is_revoked([], [b"subject"], 1500.0)

@@ -13,7 +13,7 @@ LIMITS = Limits(REGION, SPECS, capacity=1024)
 def construct() -> None:
     Limits(REGION, SPECS, capacity=1024)
     with suppress(ValueError):
-        Limits(REGION, [Limit("a", rate=1, cost=9)])
+        Limits(REGION, [Limit("a", rate=1, by=("port",))])
 
 
 @operation("reset, inspect and reclaim")

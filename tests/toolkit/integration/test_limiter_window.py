@@ -22,10 +22,16 @@ from tests.support.seeds import SEED
 
 
 class ScriptWindow:
-    """The gateway's script behind the methods of `RateLimits`. It runs on the caller's clock instead of Redis's."""
+    """The gateway's script behind the methods of `RateLimits`.
 
-    SCRIPT = GRANT_WINDOW.replace("now_n = server_time()", "now_n = tonumber(ARGV[2]), tonumber(ARGV[3])").replace(
-        "\nwindow_store(w, extra_ttl)", "\nif want > 0 then window_store(w, extra_ttl) end"
+    It runs on the caller's clock instead of Redis's, and grants all the units of a call or none, like a request's cost.
+    """
+
+    SCRIPT = (
+        GRANT_WINDOW.replace("now_n = server_time()", "now_n = tonumber(ARGV[2]), tonumber(ARGV[3])")
+        .replace("\nwindow_store(w, extra_ttl)", "\nif want > 0 then window_store(w, extra_ttl) end")
+        .replace("\nif units > 0 then", "\nif units < want then units = 0 end\nif units > 0 then")
+        .replace("w.used + 1 - limit", "w.used + want - limit")
     )
 
     def __init__(self, client: redis.Redis, quota: Quota):
@@ -34,18 +40,18 @@ class ScriptWindow:
         self._prefix = uuid.uuid4().hex
 
     def hit(self, key: str, cost: int = 1, now: float = 0) -> list[Any]:
-        units, wait_s, wait_n, used, _, _, _, oldest_s, oldest_n, _, _ = self._call(key, cost, cost, now)
+        units, wait_s, wait_n, used, _, _, _, oldest_s, oldest_n, _, _ = self._call(key, cost, now)
         reset_after = oldest_s + oldest_n / 1e9
         retry_after = wait_s + (wait_n + 1) / 1e9
         return [Result(units > 0, self._quota.rate - used, reset_after, retry_after)]
 
     def test(self, key: str, cost: int, now: float) -> bool:
-        return self._call(key, 0, cost, now)[3] + cost <= self._quota.rate
+        return self._call(key, 0, now)[3] + cost <= self._quota.rate
 
-    def _call(self, key: str, want: int, cost: int, now: float) -> tuple[float, ...]:
+    def _call(self, key: str, want: int, now: float) -> tuple[float, ...]:
         limit = int(self._quota.rate)
         period = int(self._quota.period)
-        arguments = struct.pack("<12d", want, cost, limit, 0, 0, 3600, period, 0, 0, 0, 0, 0)
+        arguments = struct.pack("<11d", want, limit, 0, 0, 3600, period, 0, 0, 0, 0, 0)
         return struct.unpack("<11d", self._run([self._prefix + key], [arguments, *divmod(round(now * 1e9), 10**9)]))
 
 

@@ -1,8 +1,6 @@
 """Requests that are parked during credential verification, and expiry and revocation of cached auth results."""
 
 import contextlib
-import json
-import os
 import signal
 import threading
 import time
@@ -11,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.verification import tag
+from fastcore_services.gateway.store import revocations
+from fastcore_services.gateway.store.records import Revocation
+from fastcore_services.gateway.store.sqlite import SqliteDatabase
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import (
@@ -238,8 +238,7 @@ def test_revocations_survive_restart(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path, is_default: bool
 ) -> None:
     state = tmp_path / "state"
-    file = state / "revocations" if is_default else tmp_path / "revoked"
-    text = settings(issuer, upstream) if is_default else settings(issuer, upstream, auth=f"revocations: {file}")
+    text = settings(issuer, upstream) + ("" if is_default else f"store: {tmp_path}/gateway.db\n")
     revoked = make_token(sub="gone", iat=time.time() - 10)
     kept = make_token(sub="kept", jti="7")
     gateway = start_gateway(text, workers=2, state=state)
@@ -255,101 +254,53 @@ def test_revocations_survive_restart(
         send_tagged(restarted, "/token", bearer(make_token(sub="gone", iat=time.time()))).status == 200
     )  # Issued after the revocation.
     assert (state / ".gitignore").exists() == is_default
-    while not file.is_dir():
-        file.unlink()
-        with contextlib.suppress(FileExistsError):  # A worker may create the file again in between.
-            file.mkdir()
-    status, result = revoke(restarted, jti="7")
-    assert (status, "not saved" in result["detail"]) == (202, True)
-    assert send_tagged(restarted, "/token", bearer(kept)).status == 401
+
+
+def store_revocations(file: Path, token_ids: list[str]) -> None:
+    now = time.time()
+    with SqliteDatabase(file).writing() as session:
+        revocations.add(session, [Revocation(tag("jti", "main", each).hex(), now, now + 3600) for each in token_ids])
 
 
 @pytest.mark.full
-def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
+def test_gateway_accepts_no_credentials_until_it_can_read_the_revocations(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
-    """The master's check of the file does not cover a replacement worker, or one that runs as another user."""
-    file = tmp_path / "revoked"
-    gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=1)
     revoked = bearer(make_token(jti="revoked"))
     valid = bearer(make_token(jti="valid"))
-    RevocationFile(str(tmp_path / "saved")).append(tag("jti", "main", "revoked"), time.time(), time.time() + 600)
-    file.symlink_to(tmp_path)  # Unlike missing permissions, a directory also stops root.
-    os.kill(gateway.worker, signal.SIGKILL)
-    gateway.wait_log("auth.revocations: ")
+    store_revocations(tmp_path / "saved.db", ["revoked"])
+    (tmp_path / "damaged.db").write_text("not a database" * 100)  # Unlike missing permissions, this also stops root.
+    (file := tmp_path / "gateway.db").symlink_to("damaged.db")
+    gateway = start_gateway(settings(issuer, upstream) + f"store: {file}\n", ready=False)
+    gateway.wait_log("all requests receive 503")
     assert [send_tagged(gateway, "/token", each).status for each in (revoked, valid)] == [503, 503]
-    assert send_tagged(gateway, "/open").status == 200 and gateway.get("/readyz")[0] == 503
-    (tmp_path / "saved").replace(file)
+    assert gateway.get("/readyz")[0] == 503
+    (tmp_path / "link").symlink_to("saved.db")
+    (tmp_path / "link").replace(file)
     eventually(lambda: gateway.get("/readyz")[0] == 200, "ready")
     assert [send_tagged(gateway, "/token", each).status for each in (revoked, valid)] == [401, 200]
 
 
 @pytest.mark.full
-def test_saved_revocations_are_enforced_even_if_they_exceed_the_table_capacity(
+def test_many_stored_revocations_are_enforced_and_more_can_be_added(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
-    file = tmp_path / "revoked"
-    times = {"at": time.time(), "until": time.time() + 3600}
-    marks = [tag("jti", "main", str(number)).hex() for number in range(10_000)]
-    file.write_text("".join(json.dumps({"mark": mark, **times}) + "\n" for mark in marks))
-    gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=2)
-    assert {
-        send_tagged(gateway, "/token", bearer(make_token(jti=str(number)))).status for number in range(0, 10_000, 250)
-    } == {401}
-    assert send_tagged(gateway, "/token", bearer(make_token(jti="valid"))).status == 200
-    assert revoke(gateway, jti="valid")[0] == 507
+    store_revocations(file := tmp_path / "gateway.db", [str(number) for number in range(25_000)])
+    gateway = start_gateway(settings(issuer, upstream) + f"store: {file}\n", workers=2)
+    tokens = [make_token(jti=str(number)) for number in range(0, 25_000, 500)]
+    assert {send_tagged(gateway, "/token", bearer(each)).status for each in tokens} == {401}
+    valid = bearer(make_token(jti="valid"))
+    assert send_tagged(gateway, "/token", valid).status == 200
+    assert revoke(gateway, jti="valid")[0] == 200
+    assert send_tagged(gateway, "/token", valid).status == 401
 
 
 @pytest.mark.full
-def test_revocation_made_before_a_revocation_file_was_configured_survives_a_restart(
+def test_reload_that_would_lose_revocations_by_selecting_another_store_is_refused(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
-    gateway = start_gateway(settings(issuer, upstream), workers=1)
+    gateway = start_gateway(settings(issuer, upstream))
     assert revoke(gateway, jti="revoked")[0] == 200
-    text = settings(issuer, upstream, auth=f"revocations: {tmp_path / 'revoked'}")
-    gateway.write(text)
-    gateway.process.send_signal(signal.SIGHUP)
-    eventually(lambda: RevocationFile(str(tmp_path / "revoked")).load(time.time()), "the revocation is saved")
-    gateway.stop()
-    restarted = start_gateway(text, workers=1)
-    assert [send_tagged(restarted, "/token", bearer(make_token(jti=each))).status for each in ("revoked", "valid")] == [
-        401,
-        200,
-    ]
-
-
-@pytest.mark.full
-def test_revocation_file_can_be_in_a_directory_that_the_gateway_creates(
-    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
-) -> None:
-    file = tmp_path / "state/revoked"
-    text = settings(issuer, upstream, auth=f"revocations: {file}")
-    gateway = start_gateway(f"{text}\nreload: {{directory: {tmp_path / 'state/history'}}}\n", workers=1)
-    assert revoke(gateway, jti="revoked")[0] == 200 and file.exists()
-
-
-@pytest.mark.full
-def test_revocations_are_saved_to_a_newly_configured_file_even_without_auth_providers(
-    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
-) -> None:
-    gateway = start_gateway(settings(issuer, upstream), workers=1)
-    assert revoke(gateway, jti="revoked")[0] == 200
-    gateway.write(f"auth: {{revocations: {tmp_path}/new}}\n")
-    gateway.process.send_signal(signal.SIGHUP)
-    eventually(lambda: RevocationFile(str(tmp_path / "new")).load(time.time()), "the revocation is saved")
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("watch", [True, False], ids=["watcher", "hup"])
-@pytest.mark.parametrize("had_file", [True, False], ids=["moved", "unwritable"])
-def test_reload_that_could_lose_revocations_is_refused(
-    start_gateway: Callable[..., Gateway], tmp_path: Path, watch: bool, had_file: bool
-) -> None:
-    text = f"reload: {{watch: {json.dumps(watch)}}}\n"
-    gateway = start_gateway(text + (f"auth: {{revocations: {tmp_path}/old}}\n" if had_file else ""), workers=1)
-    if not had_file:
-        (tmp_path / "new").symlink_to("/proc/revoked")  # Not even root can create a file there.
-    gateway.write(text + f"auth: {{revocations: {tmp_path}/new}}\n")
-    if not watch:
-        gateway.process.send_signal(signal.SIGHUP)
-    gateway.wait_log("auth.revocations: a reload cannot move" if had_file else "auth.revocations: cannot write")
+    gateway.write(settings(issuer, upstream) + f"store: {tmp_path}/other.db\n")
+    gateway.wait_log("changing store needs a restart")
+    assert send_tagged(gateway, "/token", bearer(make_token(jti="revoked"))).status == 401

@@ -23,7 +23,9 @@ def keys_of(name: str) -> list[dict[str, str]]:
 
 
 def provider(name: str) -> str:
-    return json.dumps({"api_keys": {"query": name, "keys": keys_of(name)}, "headers": {"X-User": "sub"}})
+    # Without `plan_claim: false`, a subject with the name of a consumer would be that consumer.
+    api_keys = {"query": name, "keys": keys_of(name)}
+    return json.dumps({"api_keys": api_keys, "headers": {"X-User": "sub"}, "plan_claim": False})
 
 
 def respond(wire: Wire) -> None:
@@ -48,6 +50,7 @@ def gateway(
         gateway = start_shared_gateway(
             f"""
 redis: {redis.url}
+store: {tmp_path_factory.mktemp("store")}/gateway.db
 auth:
   providers:
     staff: {provider("staff")}

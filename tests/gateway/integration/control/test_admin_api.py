@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.gateway.support.config_api import control, post, put
+from tests.gateway.support.config_api import control, post, put, serving_workers
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.waiting import eventually
@@ -30,7 +30,7 @@ def audit(tmp_path: Path) -> Path:
 @pytest.fixture
 def gateway(start_gateway: Callable[..., Gateway], audit: Path) -> Gateway:
     gateway = start_gateway(SETTINGS.format(audit=audit, token="one"), workers=2)
-    eventually(lambda: len(control(gateway, "GET", "/config/history", **TOKEN)[1]["workers"]) == 2)
+    eventually(lambda: len(serving_workers(gateway)) == 2)
     return gateway
 
 
@@ -52,7 +52,7 @@ def test_every_mutating_admin_request_is_audited(gateway: Gateway, audit: Path) 
     assert post_json(gateway, "/drain", {"on": True}, Authorization="Bearer wrong") == 401
     assert put(gateway, SETTINGS.format(audit=audit, token="one") + "  - {path: /x, respond: x}\n", **TOKEN)[0] == 200
     assert put(gateway, "nonsense: 1", **TOKEN)[0] == 422
-    assert post_json(gateway, "/config/rollback", {"number": 1}) == 200
+    assert post_json(gateway, "/config/rollback", {"version": 0}) == 200
     control(gateway, "GET", "/config", **TOKEN)  # Reads are not audited.
     entries = audit_entries(audit)
     assert [(line["method"], line["path"], line["status"]) for line in entries] == [
@@ -68,8 +68,8 @@ def test_every_mutating_admin_request_is_audited(gateway: Gateway, audit: Path) 
     ]
     assert {line["by"] for line in entries} == {"127.0.0.1"}
     assert (entries[0]["limit"], entries[0]["key"]) == ("few", {"ip": "192.0.2.7"})
-    assert (entries[6]["before"], entries[6]["number"]) == (1, 2)
-    assert (entries[8]["to"], entries[8]["number"]) == (1, 3)
+    assert (entries[6]["version"], entries[6]["changed"]) == (1, True)
+    assert (entries[8]["to"], entries[8]["version"]) == (0, 2)
     assert "a-secret" not in audit.read_text()
     assert audit.stat().st_mode & 0o777 == 0o600
 
@@ -96,11 +96,10 @@ def test_audit_entries_go_to_server_log_by_default(start_gateway: Callable[..., 
 @pytest.mark.full
 def test_reload_changes_audit_log_path(gateway: Gateway, audit: Path, tmp_path: Path) -> None:
     other = tmp_path / "other.log"
-    assert put(gateway, SETTINGS.format(audit=other, token="one"), **TOKEN)[0] == 200
-    eventually(lambda: post_json(gateway, "/drain", {"on": False}) == 200 and other.exists())
-    assert [line["path"] for line in audit_entries(audit)] == ["/config"] or len(
-        audit_entries(audit)
-    ) > 1  # A worker may briefly still use the old path.
+    gateway.write(SETTINGS.format(audit=other, token="one"))
+    gateway.wait_log("configuration 2 is active (file)", times=2)
+    assert [post_json(gateway, "/drain", {"on": False}) for _ in range(8)] == [200] * 8
+    assert (len(audit_entries(audit)), len(audit_entries(other))) == (0, 8)
 
 
 def test_drain_fails_readiness_but_keeps_serving_and_can_be_undone(gateway: Gateway) -> None:

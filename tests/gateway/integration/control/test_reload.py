@@ -5,19 +5,14 @@ import json
 import os
 import signal
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from fastcore_services.common.process.process_directory import memory_directory
-from fastcore_services.gateway.reload.history import PREFIX
-from tests.gateway.support.config_api import control, post, put
+from tests.gateway.support.config_api import control, post, put, serving_workers, shared_directory
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import Wire, build_response, get
 from tests.support.issuers import ISSUER, Issuer, make_token
@@ -65,12 +60,12 @@ def gateway(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> G
 
 def start_with_two_workers(start: Callable[..., Gateway], targets: dict[str, str], token: bool = False) -> Gateway:
     gateway = start(ROUTES.format(**targets), workers=2, token=token)
-    eventually(lambda: len(control(gateway, "GET", "/config/history")[1]["workers"]) == 2, "both workers serve")
+    eventually(lambda: len(serving_workers(gateway)) == 2, "both workers serve")
     return gateway
 
 
 def active_version(gateway: Gateway) -> int:
-    number: int = control(gateway, "GET", "/config/history")[1]["active"]
+    number: int = gateway.get("/status")[1]["config_version"]
     return number
 
 
@@ -78,49 +73,46 @@ def body(gateway: Gateway, path: str) -> bytes:
     return gateway.request(get(path)).body
 
 
-def test_put_config_activates_in_every_worker_and_saves_file(gateway: Gateway, targets: dict[str, str]) -> None:
-    settings = ROUTES.format(**{**targets, "b": targets["c"]}) + "  - {name: new, path: /new, upstream: a}\n"
-    status, result = put(gateway, settings)
-    assert status == 200, result
-    assert result["active"] and result["saved"] and result["number"] == 2
-    assert sorted(result["workers"].values()) == [2, 2]
-    for _ in range(8):  # New connections reach either worker.
-        assert [body(gateway, path) for path in ("/first", "/other", "/new")] == [b"a", b"c", b"a"]
-    assert gateway.file.read_text() == gateway.text(settings)
-    assert (gateway.file.stat().st_mode & 0o777) == 0o644
-    gateway.wait_log("configuration 2 is active (put)", times=2)
-
-
-@pytest.mark.full
-def test_sighup_discards_a_config_that_was_applied_through_the_api_without_saving(
+def test_put_config_activates_in_every_worker_and_leaves_the_file_alone(
     gateway: Gateway, targets: dict[str, str]
 ) -> None:
     before = gateway.file.read_text()
-    status, result = put(gateway, ROUTES.format(**{**targets, "a": targets["c"]}), "?save=false")
-    assert (status, result["saved"]) == (200, False)
-    assert body(gateway, "/first") == b"c"
-    assert result["propagation_ms"] >= 0
+    settings = ROUTES.format(**{**targets, "b": targets["c"]}) + "  - {name: new, path: /new, upstream: a}\n"
+    status, result = put(gateway, settings)
+    assert status == 200, result
+    assert result["active"] and result["changed"] and result["version"] == 1
+    assert [(each["state"], each["version"]) for each in result["gateways"]] == [("current", 1)]
+    for _ in range(8):  # New connections reach either worker.
+        assert [body(gateway, path) for path in ("/first", "/other", "/new")] == [b"a", b"c", b"a"]
     assert gateway.file.read_text() == before
+    gateway.wait_log("version 1 is active", times=2)
+
+
+@pytest.mark.full
+def test_sighup_keeps_a_config_that_was_applied_through_the_api(gateway: Gateway, targets: dict[str, str]) -> None:
+    assert put(gateway, ROUTES.format(**{**targets, "a": targets["c"]}))[0] == 200
+    old_workers = serving_workers(gateway)
     gateway.process.send_signal(signal.SIGHUP)
-    eventually(lambda: body(gateway, "/first") == b"a")
+    eventually(lambda: old_workers.isdisjoint(children(gateway.process.pid)), "the old workers have exited")
+    assert body(gateway, "/first") == b"c"
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     ("settings", "problem"),
     [
-        ("routes: [{path: /x, upstream: nobody}]\n", "gateway-{port}.yaml:4:21: routes[0].upstream: "),
-        ("routes: [\n", "gateway-{port}.yaml:5:1: "),
-        ("routs: []\n", "gateway-{port}.yaml:4:1: routs: unknown key; did you mean routes?"),
+        ("routes: [{path: /x, upstream: nobody}]\n", "<request>:4:21: routes[0].upstream: "),
+        ("routes: [\n", "<request>:5:1: "),
+        ("routs: []\n", "<request>:4:1: routs: unknown key; did you mean routes?"),
     ],
 )
 def test_invalid_config_is_rejected_and_changes_nothing(gateway: Gateway, settings: str, problem: str) -> None:
     before = gateway.file.read_text()
     status, result = put(gateway, settings)
     assert (status, result["title"]) == (422, HTTPStatus(422).phrase)
-    assert problem.format(port=gateway.port) in result["detail"]
+    assert problem in result["detail"]
     assert gateway.file.read_text() == before
-    assert active_version(gateway) == 1
+    assert active_version(gateway) == 0
     assert [body(gateway, path) for path in ("/first", "/other")] == [b"a", b"b"]
     assert gateway.metrics()["config_rejected_total"] == 1
 
@@ -152,32 +144,29 @@ def test_file_watcher_applies_valid_changes_and_rejects_invalid_ones(gateway: Ga
 def test_file_change_needs_sighup_when_watch_is_disabled(
     start_gateway: Callable[..., Gateway], targets: dict[str, str]
 ) -> None:
-    gateway = start_gateway("reload: {watch: false}\n" + ROUTES.format(**targets), token=True)
-    gateway.write("reload: {watch: false}\n" + ROUTES.format(**{**targets, "a": targets["c"]}))
-    # Changing reload.watch needs new workers.
-    assert put(gateway, ROUTES.format(**targets) + "# touched\n", "?save=false")[0] == 409
+    gateway = start_gateway("watch_files: false\n" + ROUTES.format(**targets), token=True)
+    gateway.write("watch_files: false\n" + ROUTES.format(**{**targets, "a": targets["c"]}))
+    # A watcher would apply the edit while this request is being checked.
+    assert put(gateway, ROUTES.format(**targets), "?dry_run=true")[1]["diff"] == []
     assert body(gateway, "/first") == b"a"
     gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: body(gateway, "/first") == b"c")
 
 
 @pytest.mark.full
-def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway, targets: dict[str, str]) -> None:
+def test_setting_that_needs_new_workers_is_refused_by_put_and_applied_by_an_edit(
+    gateway: Gateway, targets: dict[str, str]
+) -> None:
     settings = "server_name: other\n" + ROUTES.format(**targets)
-    status, result = put(gateway, settings, "?save=false")
-    assert status == 409
-    assert "changing server_name needs new workers" in result["detail"]
-    before = children(gateway.process.pid)
     status, result = put(gateway, settings)
-    assert (status, result["active"], result["worker_restart_keys"], result["saved"]) == (
-        200,
-        True,
-        ["server_name"],
-        True,
-    )
-    assert len(result["workers"]) == 2 and before.isdisjoint(map(int, result["workers"]))
-    assert active_version(gateway) == 2
-    setting = eventually(lambda: control(gateway, "GET", "/config")[1].get("server_name"))
+    assert status == 422
+    assert "server_name: this setting is not stored" in result["detail"]
+    before = children(gateway.process.pid)
+    gateway.write(settings)
+    gateway.wait_log("starting new workers to apply server_name")
+    eventually(lambda: before.isdisjoint(children(gateway.process.pid)), "the old workers have exited")
+    assert len(serving_workers(gateway)) == 2
+    setting = control(gateway, "GET", "/config")[1]["server_name"]
     assert (setting["value"], setting["origin"]) == ("other", f"{gateway.file}:4:1")
 
 
@@ -193,26 +182,23 @@ def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway
     ],
     ids=["refused by the master", "worker fails"],
 )
-def test_put_config_returns_422_and_restores_the_config_file_if_the_reload_fails(
+def test_old_workers_keep_serving_and_accept_further_edits_if_a_reload_fails(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path, setting: str, reason: str
 ) -> None:
-    base = "control_token: secret\n"
-    token = {"Authorization": "Bearer secret"}
-    gateway = start_gateway(base + ROUTES.format(**targets))
+    gateway = start_gateway(ROUTES.format(**targets))
     # A hook that passes validation, but ends any worker that loads it.
     (tmp_path / "picky.py").write_text(
         "import os, sys\ndef __getattr__(name):\n    if 'fastcore.worker' in sys.modules:\n"
         "        os._exit(1)\n    return lambda request: None\n"
     )
-    text = gateway.file.read_text()
     workers = children(gateway.process.pid)
-    changed = f"{base}upstreams: {{a: {{targets: ['{targets['c']}']}}}}\n" + setting % {"directory": tmp_path}
-    status, result = put(gateway, changed, **token)
-    assert status == 422 and reason in result["detail"]
-    assert gateway.file.read_text() == text
+    changed = f"upstreams: {{a: {{targets: ['{targets['c']}']}}}}\n" + setting % {"directory": tmp_path}
+    gateway.write(changed)
+    gateway.wait_log(reason)
     eventually(lambda: children(gateway.process.pid) == workers, "only the old workers are left")
-    assert (gateway.get("/config/history", **token)[1]["active"], body(gateway, "/first")) == (1, b"a")
-    assert put(gateway, f"{base}server_name: other\n" + ROUTES.format(**targets), **token)[0] == 200
+    assert body(gateway, "/first") == b"a"
+    gateway.write("server_name: other\n" + ROUTES.format(**{**targets, "a": targets["b"]}))
+    eventually(lambda: body(gateway, "/first") == b"b", "the next edit")
 
 
 @pytest.mark.full
@@ -224,8 +210,10 @@ def test_gateway_stays_ready_after_a_reload_adds_unresolvable_or_unresponsive_up
         f"silent: {{targets: ['{make_upstream().address}'], health_check: {{timeout: 1m, interval: 2m}}}}, "
     )
     settings = ROUTES.format(**targets).replace("upstreams: {", "upstreams: {" + added)
-    for more in ("", "server_name: other\n"):
-        assert put(gateway, more + settings + "  - {path: /unknown, upstream: unknown}\n")[0] == 200
+    settings += "  - {path: /unknown, upstream: unknown}\n"
+    for more, message in (("", "configuration 2 is active"), ("server_name: other\n", "reload complete")):
+        gateway.write(more + settings)
+        gateway.wait_log(message, times=1 if more else 2)
         assert gateway.get("/readyz")[0] == 200
         assert (gateway.request(get("/unknown")).status, body(gateway, "/first")) == (503, b"a")
 
@@ -254,37 +242,40 @@ def test_config_versions_can_be_listed_compared_and_rolled_back(
     token = {"Authorization": "Bearer first-secret"}
     gateway.wait_log("configuration 2 is active (file)", times=2)
     assert control(gateway, "GET", "/config/history")[0] == 401
-    history = control(gateway, "GET", "/config/history", **token)[1]
-    assert history["active"] == 2
-    status, result = put(gateway, f"{settings}access_log: /nowhere/log\n", **token)
-    assert status == 422 and "access_log.path: cannot open /nowhere/log: No such file or directory" in result["detail"]
-    assert [(each["number"], each["source"], each["by"], each["routes"]) for each in history["configurations"]] == [
-        (1, "start", "", 2),
-        (2, "file", "", 2),
-    ]
-    status, result, _ = control(gateway, "GET", "/config/compare?from=1&to=2", **token)
+    assert control(gateway, "GET", "/config/history", **token)[1] == []
+    assert put(gateway, ROUTES.format(**{**targets, "a": targets["b"]}), **token)[0] == 200
+    status, result, _ = control(gateway, "GET", "/config/compare?from=0&to=1", **token)
     assert status == 200
-    assert result["settings"]["upstreams.a.targets[0].address"] == {"from": targets["a"], "to": targets["c"]}
-    assert "first-secret" not in json.dumps(result)
+    removed, added = result["diff"]
+    assert removed.startswith("-upstreams.a: ") and targets["c"] in removed
+    assert added.startswith("+upstreams.a: ") and targets["b"] in added
     assert control(gateway, "GET", "/config/compare?from=1&to=7", **token)[0] == 404
     status, result, tag = control(gateway, "GET", "/config", **token)
-    assert (status, tag) == (200, '"2"')
+    assert status == 200 and tag.startswith('"1-')
     assert result["control_token"]["value"] == "**********"
-    assert result["upstreams.a.targets[0].address"]["origin"].startswith(f"{gateway.file}:")
-    status, result, tag = control(gateway, "GET", "/config?number=1", **token)
-    assert (result["upstreams.a.targets[0].address"]["value"], tag) == (targets["a"], '"1"')
-    status, result, _ = control(
-        gateway, "POST", "/config/rollback", '{"number": 1}', Content_Type="application/json", **token
-    )
-    assert (status, result["number"]) == (200, 3)
-    assert body(gateway, "/first") == b"a"
-    eventually(lambda: control(gateway, "GET", "/config/history")[0] == 200)  # The rollback removed the token.
-    assert post(gateway, "/config/rollback", number=9)[0] == 404
-    for invalid in ({}, {"number": "1"}, {"number": 1, "safe": True}, {"number": True}):
-        assert post(gateway, "/config/rollback", **invalid)[0] == 400, invalid
-    last = control(gateway, "GET", "/config/history")[1]["configurations"][-1]
-    assert (last["source"], last["by"]) == ("rollback to 1", "127.0.0.1")
-    for status, refusal in (post(gateway, "/config/rollback", number=1), put(gateway, ROUTES.format(**targets))):
+    assert result["control_token"]["origin"].startswith(f"{gateway.file}:")
+    assert result["upstreams.a.targets[0].address"]["origin"].startswith("version 1")
+    status, result, tag = control(gateway, "GET", "/config?version=0", **token)
+    assert result["upstreams.a.targets[0].address"]["value"] == targets["c"] and tag.startswith('"0-')
+
+    def roll_back(document: dict[str, object]) -> int:
+        fields = {"Content_Type": "application/json", **token}
+        return control(gateway, "POST", "/config/rollback", json.dumps(document), **fields)[0]
+
+    assert (roll_back({"version": 0}), body(gateway, "/first")) == (200, b"c")
+    assert (roll_back({}), body(gateway, "/first")) == (200, b"b")
+    assert roll_back({"version": 9}) == 404
+    for invalid in ({"version": "1"}, {"version": 1, "safe": True}, {"version": True}):
+        assert roll_back(invalid) == 400, invalid
+    history = control(gateway, "GET", "/config/history", **token)[1]
+    assert [(each["version"], each["source"], each["by"], each["uses_files"]) for each in history] == [
+        (1, "apply <request>", "127.0.0.1", False),
+        (2, "rollback to 0", "127.0.0.1", True),
+        (3, "rollback to 1", "127.0.0.1", False),
+    ]
+    gateway.write(ROUTES.format(**targets))
+    gateway.wait_log("configuration 3 is active (file)", times=2)
+    for status, refusal in (post(gateway, "/config/rollback", version=1), put(gateway, ROUTES.format(**targets))):
         assert status == 403 and "set control_token" in refusal["detail"]
 
 
@@ -302,27 +293,17 @@ def test_rollback_restores_the_initial_config_of_a_gateway_started_without_confi
         "FASTCORE_GATEWAY_LISTEN": f"127.0.0.1:{listen}",
         "FASTCORE_GATEWAY_CONTROL": f"127.0.0.1:{admin}",
         "FASTCORE_GATEWAY_WORKERS": "1",
+        "STATE_DIRECTORY": str(tmp_path),
         "FASTCORE_GATEWAY_CONTROL_TOKEN": WithoutFile.token,
     }
     gateway = WithoutFile("gateway", tmp_path, admin, environment)
     try:
         gateway.request("PUT", "/config", {"routes": [{"path": "/", "respond": "hello"}]})
-        assert gateway.post("/config/rollback", {"number": 1})["active"]
-        assert [each["routes"] for each in gateway.get("/config/history")["configurations"]] == [0, 1, 0]
+        assert len(gateway.get("/routes")) == 1
+        assert gateway.post("/config/rollback", {"version": 0})["active"]
+        assert gateway.get("/routes") == []
     finally:
         gateway.stop()
-
-
-@pytest.mark.full
-def test_history_keeps_only_the_last_ten_configurations(
-    start_gateway: Callable[..., Gateway], targets: dict[str, str]
-) -> None:
-    gateway = start_gateway(ROUTES.format(**targets), token=True)
-    for number in range(12):
-        assert put(gateway, f"{ROUTES.format(**targets)}  - {{path: /{number}, upstream: a}}\n")[0] == 200
-    numbers = [each["number"] for each in control(gateway, "GET", "/config/history")[1]["configurations"]]
-    assert numbers == list(range(4, 14))
-    assert control(gateway, "GET", "/config?number=3")[0] == 404
 
 
 @pytest.mark.full
@@ -331,7 +312,7 @@ def test_put_config_with_outdated_if_match_gets_412(gateway: Gateway, targets: d
     assert put(gateway, ROUTES.format(**targets) + "  - {path: /mine, upstream: a}\n", If_Match=tag)[0] == 200
     status, result = put(gateway, ROUTES.format(**targets) + "  - {path: /yours, upstream: a}\n", If_Match=tag)
     assert status == 412
-    assert "based on configuration 1, but configuration 2 is active" in result["detail"]
+    assert "based on version 0, but 1 is in force" in result["detail"]
     assert gateway.request(get("/yours")).status == 404
     assert put(gateway, ROUTES.format(**targets), If_Match='"x"')[0] == 412
 
@@ -341,7 +322,7 @@ def test_put_config_validates_content_type_and_body(gateway: Gateway) -> None:
     assert control(gateway, "PUT", "/config", "{}", Content_Type="application/x-www-form-urlencoded")[0] == 415
     status, result, _ = control(gateway, "PUT", "/config", "[]")
     assert (status, "the file must be a mapping" in result["detail"]) == (422, True)
-    status, result, _ = control(gateway, "PUT", "/config?save=false", "\n")
+    status, result, _ = control(gateway, "PUT", "/config", "\n")
     assert (status, "must not be empty" in result["detail"]) == (422, True)
     settings = {
         "listen": [f"127.0.0.1:{gateway.port}"],
@@ -407,18 +388,15 @@ def test_hostnames_of_new_upstream_are_resolved_before_activation(gateway: Gatew
 
 
 @pytest.mark.full
-def test_replacement_worker_uses_the_active_config_even_if_it_was_not_saved_to_the_file(
-    gateway: Gateway, targets: dict[str, str]
-) -> None:
+def test_replacement_worker_uses_the_stored_version(gateway: Gateway, targets: dict[str, str]) -> None:
     settings = ROUTES.format(**{**targets, "a": targets["c"]})
-    status, result = put(gateway, settings, "?save=false")
-    assert status == 200
-    for pid in result["workers"]:
-        os.kill(int(pid), signal.SIGKILL)
+    assert put(gateway, settings)[0] == 200
+    for pid in serving_workers(gateway):
+        os.kill(pid, signal.SIGKILL)
     gateway.wait_log("Booting worker", times=4)
     eventually(lambda: gateway.get("/readyz")[0] == 200)
     assert {body(gateway, "/first") for _ in range(20)} == {b"c"}
-    assert active_version(gateway) == 2
+    assert active_version(gateway) == 1
 
 
 def test_reload_adds_changes_and_removes_route_authentication(
@@ -490,44 +468,31 @@ def test_no_request_fails_during_repeated_reloads(gateway: Gateway, targets: dic
 
 
 @pytest.mark.full
-def test_config_history_survives_a_restart_and_startup_fails_if_other_users_can_read_it(
-    start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Any
+def test_versions_survive_a_restart_in_a_file_that_other_users_cannot_read(
+    start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path
 ) -> None:
-    """The directory must have mode 0700 because configurations contain secrets."""
-    directory = tmp_path / "history"
-    settings = f"reload: {{directory: {directory}}}\n{ROUTES.format(**targets)}"
-    gateway = start_gateway(settings, token=True)
-    assert put(gateway, settings + "  - {path: /x, upstream: a}\n")[0] == 200
+    """A configuration can contain secrets."""
+    state = tmp_path / "state"
+    gateway = start_gateway(ROUTES.format(**targets), token=True, state=state)
+    assert put(gateway, ROUTES.format(**targets) + "  - {path: /x, upstream: a}\n")[0] == 200
+    assert {file.stat().st_mode & 0o777 for file in state.glob("gateway.db*")} == {0o600}
     gateway.stop()
-    assert directory.stat().st_mode & 0o777 == 0o700
-    restarted = start_gateway(settings)
-    history = control(restarted, "GET", "/config/history")[1]
-    assert [each["source"] for each in history["configurations"]] == ["start", "put", "start"]
-    restarted.stop()
-    directory.chmod(0o755)
-    refused = subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(restarted.file)],
-        capture_output=True,
-        text=True,
-    )
-    assert refused.returncode == 78
-    assert (
-        f"reload.directory: cannot use the configuration history: {directory}: "
-        "the directory must be owned by the user that runs the gateway and have mode 0700" in refused.stderr
-    )
+    restarted = start_gateway(ROUTES.format(**targets), state=state)
+    assert body(restarted, "/x") == b"a"
+    assert [each["version"] for each in control(restarted, "GET", "/config/history")[1]] == [1]
 
 
 @pytest.mark.full
-def test_startup_removes_the_temporary_config_history_left_by_a_killed_gateway(
+def test_startup_removes_the_shared_directory_left_by_a_killed_gateway(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path
 ) -> None:
     gateway = start_gateway(ROUTES.format(**targets))
-    (directory,) = memory_directory().glob(f"{PREFIX}{gateway.process.pid}-*")
+    directory = shared_directory(gateway)
     killed = Gateway(tmp_path, ROUTES.format(**targets))
     assert directory.is_dir()
     assert gateway.stop() == 0
     assert not directory.exists()
-    (directory,) = memory_directory().glob(f"{PREFIX}{killed.process.pid}-*")
+    directory = shared_directory(killed)
     assert directory.is_dir()  # Checked before the kill, because afterwards any other test's gateway may remove it.
     os.killpg(killed.process.pid, signal.SIGKILL)
     killed.process.wait(SECONDS)
@@ -550,11 +515,11 @@ def test_half_written_config_file_is_not_loaded(start_gateway: Callable[..., Gat
 
 
 @pytest.mark.full
-def test_rollback_honors_save_parameter_and_if_match(start_gateway: Callable[..., Gateway]) -> None:
+def test_rollback_honors_if_match(start_gateway: Callable[..., Gateway]) -> None:
     gateway = start_gateway("routes: [{path: /, respond: old}]", token=True)
     assert put(gateway, "routes: [{path: /, respond: new}]")[0] == 200
     saved = gateway.file.read_text()
-    for tag, status, expected in (('"1"', 412, b"new"), ('"2"', 200, b"old")):
+    for tag, status, expected in (('"0"', 412, b"new"), ('"1"', 200, b"old")):
         headers = {"Content_Type": "application/json", "If_Match": tag}
-        assert control(gateway, "POST", "/config/rollback?save=false", '{"number": 1}', **headers)[0] == status
+        assert control(gateway, "POST", "/config/rollback", '{"version": 0}', **headers)[0] == status
         assert (body(gateway, "/"), gateway.file.read_text()) == (expected, saved)

@@ -24,11 +24,14 @@ import trustme
 from pydantic import BaseModel
 
 from fastcore_services.common.config.loader import describe_settings
+from fastcore_services.common.config.yaml_source import Document
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
+from fastcore_services.gateway.config.stored import overlay
 from fastcore_services.gateway.explain.report import explain_active
 from fastcore_services.gateway.explain.request import build_request, parse_url
+from tests.gateway.support.config_api import serving_workers
 from tests.gateway.support.http2_target import Http2Target
 from tests.gateway.support.process import HOOKS_DIRECTORY
 from tests.gateway.support.setting_values import BASE, CHANGES, JWKS, Change
@@ -49,9 +52,9 @@ PROBES = (
 VOLATILE = {"date", "x-request-id", "request_id", "traceparent", "connection", "ratelimit", "content-length", "age"}
 METHODS = ("put", "file", "hup")
 SHORT = {
-    "put": ("routes.0.upstream", "cache.memory", "listen"),
+    "put": ("routes.0.upstream", "plans.free.quota", "ip_filter.deny"),
     "file": ("routes.0.rewrite.path", "rate_limit_keys", "control"),
-    "hup": ("tls.listen", "auth.memory", "server_name"),
+    "hup": ("tls.listen", "auth.memory", "listen"),
 }
 
 Settings = dict[str, Any]
@@ -122,8 +125,7 @@ class Instance(ServiceProcess):
         super().__init__("gateway", file, self.port("$control"))
 
     def text(self, settings: Settings) -> str:
-        reload = {"watch": self.method != "hup", **settings.get("reload", {})}
-        return render({**settings, "reload": reload}, self.placeholders)
+        return render({"watch_files": self.method != "hup", **settings}, self.placeholders)
 
     def port(self, address: str) -> int:
         return int(self.placeholders[address.lstrip("$")].rpartition(":")[2])
@@ -149,19 +151,16 @@ class Instance(ServiceProcess):
 
     def reload(self, settings: Settings) -> bool:
         """Change to `settings`. Return True once every worker serves them, or False once they have been refused."""
-        before = self.admin(self.settings, "GET", "/config/history")[1]["active"]
+        old_workers = serving_workers(self)
         logged = len(self.log)
 
         def outcome() -> str:
-            with contextlib.suppress(OSError, json.JSONDecodeError):  # Old workers may still require HTTPS.
-                status, history = self.admin(settings, "GET", "/config/history")
-                if status == 200 and min(history["workers"].values(), default=0) > before:
-                    return "active"
-            return (
-                "refused"
-                if any("settings refused" in line or "reload refused" in line for line in self.log[logged:])
-                else ""
-            )
+            log = "".join(self.log[logged:])
+            if "settings refused" in log or "reload refused" in log:
+                return "refused"
+            if "reload complete" in log:
+                return "active" if old_workers.isdisjoint(serving_workers(self)) else ""
+            return "active" if log.count("is active (file)") >= len(old_workers) else ""
 
         if self.method == "put":
             status, result = self.admin(self.settings, "PUT", "/config", self.text(settings))
@@ -229,8 +228,7 @@ def change_under_traffic(directory: Path, placeholders: dict[str, str], method: 
                 for result, *allowed in zip(results, old, new, strict=True):
                     assert result in allowed, change.path
             assert gateway.results() == new, change.path
-            needs_redis = change.key == "consumers"  # They cannot be loaded, because the test's Redis is down.
-            assert gateway.admin(gateway.settings, "GET", "/readyz")[0] == (503 if needs_redis else 200), change.path
+            assert gateway.admin(gateway.settings, "GET", "/readyz")[0] == 200, change.path
             for address in gateway.settings["listen"]:
                 assert isinstance(address, dict) or gateway.probe(PROBES[-1], address) == new[-1], change.path
             for address in gateway.settings.get("tls", {}).get("listen", ()):
@@ -238,6 +236,13 @@ def change_under_traffic(directory: Path, placeholders: dict[str, str], method: 
                     ("127.0.0.1", gateway.port(address)), timeout=SECONDS
                 )
             old = new
+
+
+def without_stored(settings: Settings) -> Settings:
+    """Return the settings that only the config file can change."""
+    document = Document("", dict(settings))
+    overlay(document, Document("", {}))
+    return dict(document.data)
 
 
 def schema_settings(annotation: Any) -> set[str]:
@@ -316,15 +321,16 @@ def test_representative_subset_of_settings_can_be_changed_by_reload_while_reques
 def test_every_setting_can_be_changed_by_reload_under_traffic(
     tmp_path: Path, placeholders: dict[str, str], method: str
 ) -> None:
-    """Changes that need new workers use HUP, which is the cheapest way. PUT and the file take turns with the others."""
+    """Changes that need new workers use HUP, which is the cheapest way. PUT and the file share the stored ones."""
 
     def load(settings: Settings) -> Any:
         return load_settings("test.yaml", text=render(settings, values), environ={}).settings
 
     def method_of(number: int, change: Change) -> str:
-        if change.path == "reload.watch":  # Only PUT works with either value.
-            return "put"
-        return "hup" if changes_needing_new_workers(base, load(change.settings())) else METHODS[number % 2]
+        changed = load(change.settings())
+        if changes_needing_new_workers(base, changed):
+            return "hup"
+        return METHODS[number % 2] if without_stored(change.settings()) == without_stored(BASE) else "file"
 
     values = {**placeholders, **addresses(), "own": placeholders["dir"]}
     base = load(BASE)

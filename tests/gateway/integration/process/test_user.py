@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.gateway.support.config_api import control, serving_workers, shared_directory
 from tests.gateway.support.pebble import Pebble
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
@@ -44,9 +45,9 @@ def running(directory: Path, settings: str, **options: Any) -> Iterator[Gateway]
         gateway.stop()
 
 
-def put(gateway: Gateway, settings: str, query: str = "?save=false") -> int:
+def put(gateway: Gateway, settings: str) -> int:
     headers = {"Content-Type": "application/yaml", "Authorization": "Bearer secret"}
-    url = f"http://127.0.0.1:{gateway.control}/config{query}"
+    url = f"http://127.0.0.1:{gateway.control}/config"
     body = gateway.text(settings).encode()
     try:
         response = urllib.request.urlopen(urllib.request.Request(url, body, headers, method="PUT"), timeout=SECONDS)
@@ -74,12 +75,11 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
     first = issue(pem)
     settings = (
         f"user: nobody\ncontrol_token: '${{file:{home}/private/secret}}'\naccess_log: {log}\npid_file: {home}/pid\n"
-        f"auth: {{revocations: {home}/own/revoked}}\n"
+        f"store: {home}/own/gateway.db\n"
         f"tls: {{listen: '127.0.0.1:{port}', certificate: {pem}, key: {pem}}}\nroutes: [{{path: /, respond: BODY}}]\n"
     )
     with running(home / "private", settings) as gateway:
         assert ssl.get_server_certificate(("127.0.0.1", port)) == first
-        assert put(gateway, settings, "") == 409
         assert put(gateway, settings.replace("BODY", "{file: /etc/shadow}")) == 422
         assert put(gateway, settings.replace("BODY", "put")) == 200
         (worker,) = children(gateway.process.pid)
@@ -94,6 +94,8 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
         eventually(log.exists, "the log is reopened")
         second = issue(pem)
         eventually(lambda: ssl.get_server_certificate(("127.0.0.1", port)) == second, "the new certificate")
+        fields = {"Content_Type": "application/json", "Authorization": "Bearer secret"}
+        assert control(gateway, "POST", "/config/rollback", '{"version": 0}', **fields)[0] == 200
         gateway.write(settings.replace("BODY", "edited"))
         eventually(lambda: gateway.request(get()).body == b"edited", "the new config")
         rejected = count_rejected(gateway)
@@ -135,12 +137,14 @@ def test_workers_cannot_make_the_master_run_code_or_read_files(home: Path) -> No
         f"assert os.environ['HOME'] == {NOBODY.pw_dir!r}\n"
     )
     settings = (
-        f"user: nobody\nreload: {{directory: {own}/history}}\nhooks: {{directory: {own}}}\n"
+        f"user: nobody\nhooks: {{directory: {own}}}\n"
         f"upstreams: {{u: {{targets: '127.0.0.1:1'}}}}\nroutes:\n- {{path: /, respond: {{file: {own}/page}}}}\n"
         "- {path: /hook, upstream: u, hooks: {on_request: 'hook:run'}}\n"
     )
     with running(home, settings) as gateway:
-        (own / "history/1.settings").write_text(f"cos\nseteuid\n(I0\ntRcos\nmkdir\n(V{home}/exploited\ntR.")
+        (shared_directory(gateway) / "1.settings").write_text(
+            f"cos\nseteuid\n(I0\ntRcos\nmkdir\n(V{home}/exploited\ntR."
+        )
         gateway.process.send_signal(signal.SIGHUP)
         gateway.wait_log("reload complete")
         assert not (home / "exploited").exists()
@@ -171,9 +175,8 @@ def test_unprivileged_workers_obtain_a_certificate(home: Path) -> None:
         ("", "access_log: HOME/log", "access_log.path: cannot open"),
         ("", "buffering: {directory: HOME}", "can create files"),
         ("", "audit_log: HOME/log", "must be able to write"),
-        ("", "auth: {revocations: HOME/revoked}", "must be able to write"),
+        ("", "store: HOME/gateway.db", "must be able to write"),
         ("", "auth: {providers: {p: {basic: {file: HOME/private/secret}}}}", "workers must be able to read"),
-        ("", "reload: {directory: HOME/history}", "reload.directory"),
         ("", "tls: {listen: ':1', acme: {domains: a.test, agree_to_terms: true, storage: HOME/a}}", "cannot write to"),
     ],
 )
@@ -285,11 +288,11 @@ def test_edit_applies_while_an_old_worker_is_draining(home: Path, user: str) -> 
             "routes: [{path: /, respond: BODY}, {path: /slow, upstream: u}]"
         )
         with running(home, settings) as gateway, gateway.connect() as client:
-            old = str(gateway.worker)
+            old = gateway.worker
             client.send(get("/slow"))
             with backend.accept()[0]:
                 gateway.process.send_signal(signal.SIGHUP)
-                eventually(lambda: old not in gateway.get("/config/history")[1]["workers"], "the old worker drains")
+                eventually(lambda: old not in serving_workers(gateway), "the old worker drains")
                 new = gateway.worker
                 gateway.write(settings.replace("BODY", "edited"))
                 eventually(lambda: gateway.request(get()).body == b"edited")

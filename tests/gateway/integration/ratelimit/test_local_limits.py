@@ -55,7 +55,6 @@ def gateway(start_shared_gateway: Callable[..., Gateway], serving: RawUpstream) 
   query: {rate: 1, period: 60s, by: ["query:key", route]}
   cookie: {rate: 1, period: 60s, by: ["cookie:sid", route]}
   host: {rate: 1, period: 60s, by: [host, route]}
-  costly: {rate: 10, period: 60s, cost: 4, by: [route], send_headers: always}
   everybody: {rate: 1, period: 60s}
 auth: {providers: {nobody: {basic: {users: {ann: '$apr1$fastcore$muf5hFdubV.rx8nDalaM8.'}}}}}
 """,
@@ -70,7 +69,6 @@ auth: {providers: {nobody: {basic: {users: {ann: '$apr1$fastcore$muf5hFdubV.rx8n
   - {name: query, path: /query, upstream: u, rate_limits: [query]}
   - {name: cookie, path: /cookie, upstream: u, rate_limits: [cookie]}
   - {name: host, path: /host, upstream: u, rate_limits: [host]}
-  - {name: costly, path: /costly, upstream: u, rate_limits: [costly]}
   - {name: reset, path: /reset, upstream: u, rate_limits: [narrow, header]}
   - {name: free, path: /free, upstream: u, rate_limits: []}
   - {name: default, path: /, upstream: u}
@@ -145,14 +143,6 @@ def test_request_rejected_by_a_per_user_limit_consumes_no_quota_of_the_routes_ot
             refused = client.read_response()
             assert (refused.status, refused.problem["violated-policies"]) == (429, ["by_user"])
             assert parsed(refused, "RateLimit")["wide"]["r"] == 4
-
-
-def test_each_request_consumes_configured_cost(gateway: Gateway) -> None:
-    with gateway.connect() as client:
-        for status, remaining in ((200, 6), (200, 2), (429, 2)):
-            client.send(get("/costly"))
-            response = client.read_response()
-            assert (response.status, parsed(response, "RateLimit")["costly"]["r"]) == (status, remaining)
 
 
 def test_default_limit_applies_unless_route_opts_out(gateway: Gateway) -> None:
@@ -487,4 +477,4 @@ def test_check_bound_helper_raises_if_admitted_requests_exceed_the_rate_limit() 
 def test_metrics_have_bounded_labels(gateway: Gateway) -> None:
     text = gateway.get("/metrics")[1]
     samples = set(re.findall(r"^fastcore_gateway_limit_requests_total(\{.*\}) ", text, re.MULTILINE))
-    assert len(samples) == 13 * 3, "there must be one series per limit and outcome"
+    assert len(samples) == 12 * 3, "there must be one series per limit and outcome"

@@ -190,14 +190,16 @@ def test_request_rejected_by_one_shared_limit_is_not_charged_to_others(gateways:
     assert gateway.request(get("/", "h: 1")).problem["violated-policies"] == ["narrow", "here"]
 
 
-def test_shared_per_user_limit_applies_to_requests_with_bodies(gateways: Callable[..., Gateway]) -> None:
+def test_shared_per_user_limit_applies_to_requests_with_bodies(
+    gateways: Callable[..., Gateway], tmp_path: Path
+) -> None:
     digest = hashlib.sha256(b"key").hexdigest()
     auth = f"auth: {{providers: {{keys: {{api_keys: {{header: X-Key, keys: [{{sha256: {digest}, subject: ann}}]}}}}}}}}"
     gateway = gateways(
         "k: {rate: 2, period: 1h, by: user, shared: true}, all: {rate: 10, period: 1h, shared: true}",
         "k, all",
         ", auth: keys",
-        auth,
+        f"store: {tmp_path}/gateway.db\n{auth}",
     )
     body = b"x" * 100_000
     with gateway.connect() as client:

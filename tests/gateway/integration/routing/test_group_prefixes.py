@@ -143,10 +143,13 @@ def test_each_kind_of_reload_warns_once_about_the_routes_that_it_opens(
     gateway = start_gateway(with_open(), workers=2, token=True)
     gateway.write(with_open("edited"))
     gateway.wait_log(f"{EXPOSED}edited (path /edited)")
-    unwatched = "reload: {watch: false}\n"
-    assert put(gateway, with_open("edited", "put", more=unwatched))[0] == 200
-    gateway.wait_log(f"{EXPOSED}put (path /put)")
-    gateway.write(with_open("edited", "put", "signalled", more=unwatched))
+    unwatched = "watch_files: false\n"
+    gateway.write(with_open("edited", more=unwatched))
+    gateway.wait_log("reload complete")
+    gateway.write(with_open("edited", "signalled", more=unwatched))
     gateway.process.send_signal(signal.SIGHUP)
     gateway.wait_log(f"{EXPOSED}signalled (path /signalled)")
+    gateway.wait_log("reload complete", times=2)
+    assert put(gateway, with_open("edited", "put", "signalled"))[0] == 200
+    gateway.wait_log(f"{EXPOSED}put (path /put)")
     assert sum(EXPOSED in line for line in gateway.log) == 3

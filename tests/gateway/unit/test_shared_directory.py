@@ -1,4 +1,4 @@
-"""The configuration history, and the compiled form in which workers receive a configuration."""
+"""The directory through which workers receive a configuration, and its compiled form."""
 
 import os
 import pickle
@@ -13,9 +13,10 @@ from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime import file_watch
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
+from fastcore_services.gateway.reload import operations
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
-from fastcore_services.gateway.reload.compiler import _describe, _Launch
-from fastcore_services.gateway.reload.history import History
+from fastcore_services.gateway.reload.shared_directory import KEPT, SharedDirectory
+from fastcore_services.gateway.store.instances import Report
 from tests.support.forks import run_in_child
 
 TEXT = """\
@@ -28,8 +29,9 @@ routes:
 
 
 @pytest.fixture
-def history(tmp_path: Path) -> History:
-    return History(tmp_path / "history")
+def shared(tmp_path: Path) -> SharedDirectory:
+    (tmp_path / "shared").mkdir(mode=0o700)
+    return SharedDirectory(tmp_path / "shared")
 
 
 def compiled(more: str = "") -> Compiled:
@@ -40,53 +42,54 @@ def settings(text: str) -> Gateway:
     return compile_text(text, "g.yaml").settings({}, no_yield)[0]
 
 
-def test_history_tracks_current_version_and_drops_oldest(history: History) -> None:
-    assert history.current() is None
-    first = history.add(compiled(), source="start", keep=2)
-    assert (first.number, first.routes, history.current()) == (1, 2, first)
-    second = history.add(compiled("  - {path: /c, upstream: u}\n"), source="put", by="192.0.2.1", keep=2)
-    third = history.add(compiled(), source="rollback to 1", keep=2)
-    assert history.entries() == [second, third]
-    assert third.digest == first.digest != second.digest
-    assert history.load(2).text.endswith("/c, upstream: u}\n")
+def test_directory_tracks_current_configuration_and_drops_oldest(shared: SharedDirectory) -> None:
+    assert shared.current() is None
+    first = shared.activate(compiled(), source="start")
+    assert (first.number, shared.current()) == (1, first)
+    assert shared.activate(compiled(), source="reload") == first
+    edits = [compiled(f"  - {{path: /c{number}, upstream: u}}\n") for number in range(KEPT - 1)]
+    entries = [shared.activate(each, source="file") for each in (*edits, compiled())]
+    assert shared.entries() == entries
+    assert entries[-1].digest == first.digest != entries[0].digest
+    assert shared.load(2).text.endswith("/c0, upstream: u}\n")
     with pytest.raises(KeyError):
-        history.load(1)
-    assert History(history.directory).entries() == [second, third]
+        shared.load(1)
+    assert SharedDirectory(shared.path).entries() == entries
 
 
-def test_history_tracks_config_version_of_live_workers_only(history: History) -> None:
-    history.record_running(3)
-    assert history.running() == {os.getpid(): 3}
-    assert run_in_child(lambda: history.record_running(2)) == 0
-    assert len(list(history.directory.glob("running-*"))) == 2
-    assert history.running() == {os.getpid(): 3}  # The exited child's record is removed.
-    assert len(list(history.directory.glob("running-*"))) == 1
-    history.record_stopped()
-    history.record_stopped()
-    assert history.running() == {}
+def test_directory_tracks_config_version_of_live_workers_only(shared: SharedDirectory) -> None:
+    shared.record_running(Report(version=3))
+    assert shared.reports() == {os.getpid(): Report(version=3)}
+    assert run_in_child(lambda: shared.record_running(Report(version=2))) == 0
+    assert len(list(shared.path.glob("running-*"))) == 2
+    assert shared.reports() == {os.getpid(): Report(version=3)}  # The exited child's record is removed.
+    assert len(list(shared.path.glob("running-*"))) == 1
+    shared.record_stopped()
+    shared.record_stopped()
+    assert shared.reports() == {}
 
 
-def test_dead_worker_is_not_confused_with_a_new_process_that_reuses_its_pid(history: History) -> None:
-    history.record_running(1)
-    (history.directory / f"running-{os.getpid()}").rename(history.directory / "running-1")
-    history.record_running(2)
-    assert history.running() == {os.getpid(): 2}
+def test_dead_worker_is_not_confused_with_a_new_process_that_reuses_its_pid(shared: SharedDirectory) -> None:
+    shared.record_running(Report(version=1))
+    (shared.path / f"running-{os.getpid()}").rename(shared.path / "running-1")
+    shared.record_running(Report(version=2))
+    assert shared.reports() == {os.getpid(): Report(version=2)}
 
 
-def test_world_readable_history_directory_is_rejected(tmp_path: Path) -> None:
+def test_world_readable_directory_is_rejected(tmp_path: Path) -> None:
     directory = tmp_path / "open"
     directory.mkdir(mode=0o755)
     with pytest.raises(PermissionError, match="have mode 0700"):
-        History(directory)
+        SharedDirectory(directory)
 
 
-def test_only_one_process_at_a_time_can_hold_the_lock_for_changing_the_config(history: History) -> None:
-    lock = history.lock_changes()
+def test_only_one_process_at_a_time_can_hold_the_lock_for_changing_the_config(shared: SharedDirectory) -> None:
+    lock = shared.lock_changes()
     read, write = os.pipe()
     pid = os.fork()
     if pid == 0:
         lock.close()  # The inherited descriptor would keep the parent's lock held.
-        history.lock_changes()
+        shared.lock_changes()
         os.write(write, b"mine")
         os._exit(0)
     os.set_blocking(read, False)
@@ -119,7 +122,7 @@ def test_config_digest_is_independent_of_hash_seed() -> None:
 
 
 def describe(text: str, file: str | None) -> dict[str, Any]:
-    return _describe(_Launch(file, None), Compiled(text, b"", (), ""))
+    return operations.describe(operations.Launch(file, None), Compiled(text, b"", (), ""))
 
 
 def test_empty_config_file_gives_the_same_settings_as_no_config_file() -> None:
@@ -169,21 +172,12 @@ def test_config_changes_that_require_restarting_the_workers_are_detected(more: s
     assert changes_needing_new_workers(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
 
 
-def test_config_history_with_an_empty_index_file_raises_until_the_file_is_deleted(tmp_path: Path) -> None:
-    history = History(tmp_path / "history")
-    (history.directory / "index.json").touch()
-    with pytest.raises(OSError, match=r"delete it .*index\.json"):
-        history.entries()
-    (history.directory / "index.json").unlink()
-    assert history.entries() == []
-
-
-def test_saved_config_whose_pickle_refers_to_an_unknown_module_is_not_loaded(history: History) -> None:
+def test_saved_config_whose_pickle_refers_to_an_unknown_module_is_not_loaded(shared: SharedDirectory) -> None:
     # Pickle protocol 3 stores the module path without a length, so it can be replaced in place.
     saved = pickle.dumps(compiled(), 3).replace(Compiled.__module__.encode(), b"moved.module", 1)
-    (history.directory / "1.settings").write_bytes(saved)
+    (shared.path / "1.settings").write_bytes(saved)
     with pytest.raises(KeyError):
-        history.load(1)
+        shared.load(1)
 
 
 def test_showing_a_saved_config_with_an_unknown_key_is_an_error_that_names_the_key() -> None:
