@@ -29,14 +29,15 @@ auth: {providers: {keys: {api_keys: {consumers: true}}}}
 routes: [{name: app, path: /, upstream: app, rate_limits: [few], cache: true}]
 """
 # These operations have rules that JSON Schema cannot state, such as the syntax of a cursor, a URL or a cron expression.
-# They may therefore refuse a request that conforms to the document.
+# They may therefore refuse a request that conforms to the document. JSON Schema also takes 1.0 for an integer.
 HAS_FURTHER_RULES = {
-    "gateway": "^(POST|PUT) /(cache/purge|consumers|explain|tokens/revoke|limits/reset|usage)|^GET /usage",
+    "gateway": "^(POST|PUT) /(cache/purge|config/rollback|consumers|explain|tokens/revoke|limits/reset|usage)|^GET /usage",
     "tasks": "^(GET|POST) /(jobs|history|workflows|batches|bulk/.*)$|^PUT /schedules/{name}$|/queues/{queue}/",
     "realtime": "^DELETE /|/channels/",
     "kv": "^POST /(commands|keys/(scan|prefixes|value))",
 }
 CONFIG = """\
+hooks = "tests.support.openapi_hooks"
 checks.negative_data_rejection.expected-statuses = ["4xx"]
 checks.positive_data_acceptance.expected-statuses = ["2xx", "401", "403", "404", "409", "422"]
 [[operations]]
