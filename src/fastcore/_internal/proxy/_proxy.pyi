@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from typing import Any, Final, final
 
 from fastcore._internal.proxy.limits import Limits, QuotaQueue
-from fastcore._internal.proxy.resilience import Health
 from fastcore._internal.proxy.meter import Meter
+from fastcore._internal.proxy.resilience import Health
 from fastcore._internal.proxy.router import Router
 from fastcore._internal.proxy.spans import SpanQueue
 from fastcore._internal.tls import Context
