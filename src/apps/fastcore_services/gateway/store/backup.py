@@ -215,6 +215,8 @@ def _lock_empty_store(session: Session) -> None:
     journal.lock(session, usage.FOLDED)
     last_batch = journal.counter_value(session, "usage")
     last_folded = journal.counter_value(session, usage.FOLDED)
+    # Even on a new store, a gateway notes here that it has looked for the state of version 0.1.
+    session.run("DELETE FROM fastcore.gateway_imports")
     used = [name for name in TABLES if session.run(f"SELECT 1 FROM fastcore.gateway_{name} LIMIT 1")]
     if last_folded < last_batch and "usage" not in used:
         used.append("usage")
