@@ -224,6 +224,7 @@ nav:
       - deployment/compose.md
       - deployment/systemd.md
       - deployment/kubernetes.md
+      - deployment/upgrade.md
       - deployment/checklist.md
       - deployment/sizing.md
       - deployment/scaling.md

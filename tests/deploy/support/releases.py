@@ -36,8 +36,7 @@ YEAR_2100_MS = 4_102_444_800_000
 API_KEY = "the-key-of-a-customer"
 GATEWAY = """
 auth: {providers: {customers: {api_keys: {consumers: true}}}}
-rate_limits: {monthly: {rate: 1000, period: 30d, by: [user]}}
-plans: {paid: {rate_limits: [monthly]}}
+plans: {paid: {quota: 1000/month}}
 routes: [{path: /, auth: {providers: customers, claims: {plan: [paid]}}, respond: {status: 200}}]
 """
 LIBRARY = "#!lua name=release\nredis.register_function('answer', function() return 42 end)"

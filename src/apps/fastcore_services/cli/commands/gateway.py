@@ -8,6 +8,7 @@ from fastcore_services.cli.commands import (
     gateway_config,
     gateway_consumers,
     gateway_explain,
+    gateway_import,
     gateway_usage,
 )
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
@@ -37,6 +38,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     gateway_consumers.add(subcommands)
     gateway_usage.add(subcommands)
     gateway_backup.add(subcommands)
+    gateway_import.add(subcommands)
 
 
 def run(arguments: argparse.Namespace) -> int:

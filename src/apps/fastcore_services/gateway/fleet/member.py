@@ -29,6 +29,7 @@ from fastcore_services.gateway.fleet.replica import Replica
 from fastcore_services.gateway.fleet.reports import combine, describe_missing_plans
 from fastcore_services.gateway.fleet.turn import Turn
 from fastcore_services.gateway.fleet.usage_exchange import TIME_SLICE_SECONDS, UsageExchange
+from fastcore_services.gateway.legacy.importer import import_at_start
 from fastcore_services.gateway.reload.shared_directory import SharedDirectory
 from fastcore_services.gateway.store import instances, maintenance, usage
 from fastcore_services.gateway.store.database import TIMEOUT_SECONDS, Session
@@ -72,6 +73,7 @@ class FleetMember:
         self.own_report = Report()
         """What this worker serves. The metrics use it, because reading the reports of many workers takes a while."""
         self._name = f"{socket.gethostname()}/{settings.control}"
+        self._initial_settings = settings
         self._is_default_store = settings.store is None
         self._has_plans = has_plans
         self._directory = directory
@@ -159,6 +161,8 @@ class FleetMember:
 
     def _do_round(self, *, with_usage: bool, with_report: bool) -> None:
         self._usage.follow_calendar()
+        if not self._directory.is_loaded:
+            import_at_start(self.database, self._initial_settings)
         if self._uses_store():
             self._changes.catch_up()
             if with_usage:
