@@ -12,6 +12,7 @@ from tests.support.contracts.monitoring import MonitoringContract
 from tests.support.http1 import get
 from tests.support.issuers import ISSUER, Issuer
 from tests.support.ports import free_ports
+from tests.support.redis_server import RedisServer
 from tests.support.upstream import RawUpstream, respond_ok_forever
 
 SETTINGS = """\
@@ -24,7 +25,8 @@ tls:
   acme: {{domains: b.test, agree_to_terms: true, storage: {storage}, directory_url: 'https://127.0.0.1:{closed_port}'}}
 tracing: {{export: 'http://127.0.0.1:{closed_port}/v1/traces', sample: 1}}
 auth: {{providers: {{main: {{jwt: {{issuer: '{issuer}', audience: api, jwks_url: '{url}'}}}}}}}}
-redis: {{url: 'redis://127.0.0.1:{closed_port}/0', wait_for_revocations: false}}
+redis: {redis}
+store: {store}
 rate_limits: {{few: {{rate: 1000, by: ip}}, everywhere: {{rate: 1000, shared: true}}}}
 defaults:
   rate_limits: [few]
@@ -49,10 +51,13 @@ def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: 
     target = RawUpstream().serve(respond_ok_forever)
     certificate = trustme.CA().issue_cert("a.test")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "a.pem")
+    redis = RedisServer(tmp_path)
     tls, closed_port = free_ports(2)
     gateway = start_gateway(
         SETTINGS.format(
             log=tmp_path / "log",
+            store=tmp_path / "gateway.db",
+            redis=redis.url,
             tls=tls,
             storage=tmp_path / "acme",
             closed_port=closed_port,
@@ -68,6 +73,7 @@ def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: 
         gateway.request(get(path))
     yield gateway.get("/metrics")[1]
     target.close()
+    redis.close()
 
 
 class TestMonitoring(MonitoringContract):

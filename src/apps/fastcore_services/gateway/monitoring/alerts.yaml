@@ -102,6 +102,32 @@ groups:
           summary: A worker failed to apply a configuration change and runs an older configuration
           runbook_url: docs/deployment/runbooks/gateway.md#gatewayconfigapplyfailed
 
+      - alert: GatewayConfigsDiffer
+        # Gateways that are meant to differ must be in different jobs or namespaces.
+        expr: |
+          max by (job, namespace) (fastcore_gateway_config_hash) != min by (job, namespace) (fastcore_gateway_config_hash)
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "The gateways of the job {{ $labels.job }} serve different configurations"
+          runbook_url: docs/deployment/runbooks/gateway.md#gatewayconfigsdiffer
+
+      - alert: GatewayStoreUnavailable
+        expr: sum by (instance) (fastcore_gateway_store_unavailable) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: The gateway cannot use its store
+          runbook_url: docs/deployment/runbooks/gateway.md#gatewaystoreunavailable
+
+      - alert: GatewayMeterNearlyFull
+        expr: max by (instance) (fastcore_gateway_meter_used_percent) > 80
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The usage meter is nearly full
+          runbook_url: docs/deployment/runbooks/gateway.md#gatewaymeternearlyfull
+
       - alert: GatewayCertificateExpiring
         expr: |
           max by (instance, file) (fastcore_gateway_tls_certificate_not_after_seconds) > 0
@@ -165,7 +191,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: The gateway cannot share purges, revocations or cached responses
+          summary: The gateway cannot share purges or cached responses
           runbook_url: docs/deployment/runbooks/gateway.md#gatewayredisunavailable
 
       - alert: GatewaySpansLost

@@ -139,6 +139,36 @@ tests:
       - expr: ALERTS{alertname="GatewayConfigApplyFailed",alertstate="firing"}
         eval_time: 5m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayConfigApplyFailed", alertstate="firing", instance="g", severity="page"}', value: 1}]
+  - name: GatewayConfigsDiffer fires for a gateway that stays behind, but not for a rollout or another fleet
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_config_hash{job="stuck",instance="a"}', values: '7x5 9x20'}
+      - {series: 'fastcore_gateway_config_hash{job="stuck",instance="b"}', values: '7x26'}
+      - {series: 'fastcore_gateway_config_hash{job="rollout",instance="c"}', values: '3x12 4x13'}
+      - {series: 'fastcore_gateway_config_hash{job="rollout",instance="d"}', values: '3x20 4x5'}
+      - {series: 'fastcore_gateway_config_hash{job="rollout",namespace="staging",instance="e"}', values: '5x26'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayConfigsDiffer",alertstate="firing"}
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayConfigsDiffer", alertstate="firing", job="stuck", severity="page"}', value: 1}]
+  - name: GatewayStoreUnavailable
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_store_unavailable{instance="g"}', values: '0x5 1x10'}
+      - {series: 'fastcore_gateway_store_unavailable{instance="h"}', values: '0x15'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayStoreUnavailable",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayStoreUnavailable", alertstate="firing", instance="g", severity="page"}', value: 1}]
+  - name: GatewayMeterNearlyFull
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_meter_used_percent{instance="g"}', values: '81x30'}
+      - {series: 'fastcore_gateway_meter_used_percent{instance="h"}', values: '80x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayMeterNearlyFull",alertstate="firing"}
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayMeterNearlyFull", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
   - name: GatewayCertificateExpiring
     interval: 1m
     input_series:
