@@ -130,6 +130,7 @@ test-upgrade: dev ## upgrade that deployment under load, from the revision FROM 
 	@tools/system-packages test
 	rm -rf build/earlier && mkdir -p build/earlier
 	set -o pipefail; git archive $(or $(FROM),$$(git describe --tags --abbrev=0)) | tar -x -C build/earlier
+	@PYTHON=$(CURDIR)/$(PY) build/earlier/tools/system-packages build
 	cd build/earlier && $(CURDIR)/$(PY) setup.py -q build --build-lib lib
 	FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib $(PY) -m pytest -s tests/deploy/chaos -k high-availability
 

@@ -23,6 +23,7 @@ spec:
             - {name: CONTROL_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: CONTROL_TOKEN}}}
             - {name: METRICS_TOKEN, valueFrom: {secretKeyRef: {name: fastcore, key: METRICS_TOKEN}}}
             - {name: KV_PASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: KV_PASSWORD}}}
+            - {name: PGPASSWORD, valueFrom: {secretKeyRef: {name: fastcore, key: POSTGRES_PASSWORD}}}
           ports:
             - {name: http, containerPort: 8080}
             - {name: control, containerPort: 8081}
@@ -36,8 +37,11 @@ spec:
             limits: {memory: 512Mi}
           volumeMounts:
             - {name: config, mountPath: /etc/fastcore, readOnly: true}
+            - {name: shm, mountPath: /dev/shm}
       volumes:
         - {name: config, configMap: {name: gateway}}
+        # The workers share a copy of the consumers and revocations here. What it uses counts towards the memory limit.
+        - {name: shm, emptyDir: {medium: Memory, sizeLimit: 256Mi}}
 ---
 apiVersion: v1
 kind: Service

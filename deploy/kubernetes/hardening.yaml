@@ -16,6 +16,5 @@
     capabilities: {drop: [ALL]}
 - {op: add, path: /spec/template/spec/automountServiceAccountToken, value: false}
 - {op: add, path: /spec/template/spec/enableServiceLinks, value: false}
-# /dev/shm needs no volume. The services keep their shared memory in a memfd, which counts towards the memory limit.
 - {op: add, path: /spec/template/spec/volumes/-, value: {name: tmp, emptyDir: {}}}
 - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tmp, mountPath: /tmp}}

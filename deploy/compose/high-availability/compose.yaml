@@ -32,10 +32,13 @@ x-gateway: &gateway
   command: [gateway, -c, /etc/fastcore/gateway.yaml]
   # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
   volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp"]
+  shm_size: 256mb  # The workers share a copy of the consumers and revocations in /dev/shm.
   healthcheck: *ready
-  depends_on: [app-1, app-2, realtime-1, realtime-2]  # Compose also stops a service before its dependencies.
+  # Compose also stops a service before its dependencies, so a gateway can still save its last usage.
+  depends_on: [app-1, app-2, realtime-1, realtime-2, postgres]
 x-gateway-environment: &gateway-environment
   <<: *shared-secrets
+  PGPASSWORD: ${POSTGRES_PASSWORD:?}
   READY_URL: http://127.0.0.1:8081/readyz
 
 # Replace the image, volume and commands of the application and its workers with your own.

@@ -6,7 +6,10 @@ metrics_token: ${METRICS_TOKEN}
 workers: 2
 access_log: "-"
 
-# The gateways share rate limits, purges and token revocations through the key-value store.
+# Consumers, their usage, revocations and applied configurations. The password comes from PGPASSWORD.
+store: postgresql://fastcore@postgres/fastcore
+
+# The gateways share rate limits and purges through the key-value store.
 redis:
   url: ["redis://:${KV_PASSWORD}@kv-1:6380", "redis://:${KV_PASSWORD}@kv-2:6380", "redis://:${KV_PASSWORD}@kv-3:6380"]
   sentinel: {master: mymaster, password: "${KV_PASSWORD}"}

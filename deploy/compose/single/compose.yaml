@@ -44,6 +44,7 @@ services:
     command: [gateway, -c, /etc/fastcore/gateway.yaml]
     # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
     volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp", "gateway:/var/lib/fastcore"]
+    shm_size: 256mb  # The workers share a copy of the consumers and revocations in /dev/shm.
     environment: {<<: *token, READY_URL: "http://127.0.0.1:8081/readyz"}
     healthcheck: *ready
     depends_on: [app, realtime]
@@ -100,6 +101,6 @@ networks:
 
 volumes:
   buffers:
-  gateway:  # token revocations
+  gateway:
   tasks:
   kv:

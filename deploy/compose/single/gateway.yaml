@@ -4,6 +4,7 @@ control_token: ${CONTROL_TOKEN}
 metrics_token: ${METRICS_TOKEN}
 workers: 2
 access_log: "-"
+store: /var/lib/fastcore/gateway.db  # consumers, their usage, revocations and applied configurations
 
 upstreams:
   # A container can get a new address when it restarts, so the names are resolved often.

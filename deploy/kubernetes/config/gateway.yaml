@@ -7,7 +7,10 @@ workers: 2  # Without a CPU limit, the default would be one for each CPU of the 
 buffering: {total_memory_bytes: 160MB}  # For each worker. Raise it together with the pod's memory limit.
 # Behind an ingress controller or a load balancer that sends X-Forwarded-For, list its network in `trusted_proxies`.
 
-# The gateways share rate limits, purges and token revocations through the key-value store.
+# Consumers, their usage, revocations and applied configurations.
+store: postgresql://fastcore@postgres/fastcore  # Name your database here. The password comes from PGPASSWORD.
+
+# The gateways share rate limits and purges through the key-value store.
 redis:
   url:
     - redis://:${KV_PASSWORD}@kv-1.kv-nodes:6380

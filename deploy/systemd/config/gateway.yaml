@@ -1,7 +1,7 @@
 listen: [":80"]
 control_token: ${file:control.secret}
 access_log: "-"
-reload: {directory: /var/lib/fastcore-gateway/history}
+# The default `store` is gateway.db in the unit's state directory. Several machines need a postgresql:// URL.
 
 console:
   - {service: tasks, url: "http://127.0.0.1:7420"}

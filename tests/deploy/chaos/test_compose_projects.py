@@ -1,5 +1,7 @@
 """The Compose projects lose no acknowledged order when they run as local processes, under load and faults.
 
+The gateways also keep a consumer, a revocation and usage, although their root file system is read-only.
+
 `make test-endurance` runs the high-availability project for 90 minutes, and checks it for leaks as well.
 `make test-upgrade` starts it on the build of an earlier revision, which the rolling restart replaces.
 """

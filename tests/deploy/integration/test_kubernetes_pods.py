@@ -3,6 +3,7 @@
 import json
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -23,6 +24,26 @@ jobs = App()
 def ship():
     return "shipped"
 """
+SOLD = """
+auth: {providers: {customers: {api_keys: {consumers: true}}}}
+plans: {paid: {quota: 100/month}}
+routes: [{path: /, auth: customers, respond: {status: 200}}]
+"""
+
+
+def start_postgres(network: PodNetwork) -> str:
+    """Return the URL of a new server. It names a Unix socket, which the pods can reach from their own networks."""
+    postgres = PostgresServer()
+    network.callback(postgres.close)
+    return f"postgresql://tester@/postgres?host={postgres.directory}&port={postgres.port}"
+
+
+def administer(pod: Pod, path: str, *options: str) -> Any:
+    url = f"http://{pod.address}:{manifests.port_number(pod.workload, 'control')}{path}"
+    token = manifests.secrets()["CONTROL_TOKEN"]
+    result = pod.run("curl", "-s", "--fail-with-body", "--oauth2-bearer", token, *options, url)
+    assert result.returncode == 0, result.stdout
+    return json.loads(result.stdout)
 
 
 def redis_cli(pod: Pod, *command: str) -> str:
@@ -46,7 +67,7 @@ def test_kv_bootstraps_and_its_clients_follow_a_rolling_update_that_changes_ever
     with PodNetwork(tmp_path) as network:
         nodes = {index: network.start("kv", index) for index in (1, 2, 3)}
         realtime = network.start("realtime")
-        gateway = network.start("gateway")
+        gateway = network.start("gateway", FASTCORE_GATEWAY_STORE=start_postgres(network))
         for node in nodes.values():
             node.wait_for("startupProbe", "livenessProbe")
         assert not nodes[1].passes("readinessProbe")
@@ -70,13 +91,30 @@ def test_kv_bootstraps_and_its_clients_follow_a_rolling_update_that_changes_ever
         eventually(lambda: connected.search(read_metrics(gateway)), "the gateway to reconnect")
 
 
+def test_consumer_outlives_a_gateway_pod_that_has_no_writable_state_directory(tmp_path: Path) -> None:
+    with PodNetwork(tmp_path) as network:
+        nodes = [network.start("kv", index) for index in (1, 2, 3)]
+        # Not even root can create a directory in /proc.
+        environment = {"FASTCORE_GATEWAY_STORE": start_postgres(network), "STATE_DIRECTORY": "/proc/gateway"}
+        first = network.start("gateway", 1, **environment)
+        assert nodes[0].run(*FASTCORE, "kv", "bootstrap", "--wait", "60").returncode == 0
+        first.wait_for(*PROBES)
+        administer(first, "/config", "-XPUT", "-H", "Content-Type: application/yaml", "--data-binary", SOLD)
+        consumer = administer(first, "/consumers", "--json", json.dumps({"name": "acme", "plan": "paid"}))
+        request = "curl", "-sf", "-H", f"X-API-Key: {consumer['keys'][0]['key']}", "http://127.0.0.1:8080/"
+        assert first.run(*request).returncode == 0
+        network.delete(first)
+
+        second = network.start("gateway", 2, **environment)
+        second.wait_for(*PROBES)
+        assert second.run(*request).returncode == 0
+        assert sum(row["units"] for row in administer(second, "/usage?consumer=acme")) == 2
+
+
 def test_worker_runs_a_job_and_the_broker_exports_the_metrics_of_the_autoscaler(tmp_path: Path) -> None:
     (tmp_path / "orders.py").write_text(APPLICATION)
     with PodNetwork(tmp_path) as network:
-        postgres = PostgresServer()
-        network.callback(postgres.close)
-        store = f"postgresql://tester@/postgres?host={postgres.directory}&port={postgres.port}"  # a Unix socket
-        broker = network.start("tasks", FASTCORE_TASKS_STORE=store)
+        broker = network.start("tasks", FASTCORE_TASKS_STORE=start_postgres(network))
         broker.wait_for(*PROBES)
         worker = network.start("worker", PYTHONPATH=str(tmp_path))
         worker.wait_for(*PROBES)

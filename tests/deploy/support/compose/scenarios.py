@@ -29,6 +29,7 @@ import pytest
 import redis
 
 from tests.deploy.support.compose import turnover
+from tests.deploy.support.compose.customers import Customers
 from tests.deploy.support.compose.orders import PORT, OrderResult, Orders
 from tests.deploy.support.compose.project import install_compose
 from tests.deploy.support.compose.runner import Deployment
@@ -104,6 +105,7 @@ class Scenario:
             environment = service.definition.setdefault("environment", {})
             environment.update(SMALL_BUFFERS.get(kind, {}) | (turnover.SETTINGS if kind == "realtime" else {}))
             service.build = earlier_build
+        self.customers = Customers(self.deployment, directory)
         self.deployment.up()
         if "kv-1" in self.services:
             bootstrap = self.deployment.execute("kv-1", "fastcore", "kv", "bootstrap", "--wait", "120")
@@ -112,6 +114,7 @@ class Scenario:
         self.front = (self.services.get("balancer") or self.services["gateway"]).address
         self.orders = Orders(self.front, ORDERS_PER_SECOND)
         self.orders.wait_for_progress()
+        self.customers.sign_up(self.front)
         self.turnover = None if name == "single" else turnover.Turnover(self.deployment, self.front)
         progress("all services are healthy")
 
@@ -155,6 +158,7 @@ class Scenario:
                 assert str(service.build) in Path(f"/proc/{service.processes()[-1]}/maps").read_text()
             self.deployment.stop(name)
             service.build = None
+            self.customers.upgrade(service)
             self.deployment.start(name)
             self.wait_until_healthy([name])
             if name.endswith("-1"):  # Its twin is next.
@@ -307,7 +311,7 @@ def medians_by_quarter(samples: list[Usage]) -> list[Usage]:
 
 
 def run_single(scenario: Scenario) -> None:
-    """Kill the services that store data. The others have no second instance, and keep their state in memory."""
+    """Kill the services behind the gateway that store data. Subscribers would notice the loss of any other."""
     scenario.kill(["kv", "tasks", "worker"])
 
 
@@ -343,6 +347,7 @@ def main(name: str, directory: str, seed: str, seconds: str, earlier_build: str 
         run_high_availability(scenario, float(seconds))
     scenario.check_console()
     scenario.check_streams()
+    scenario.customers.check(scenario.front)
     print(msgspec.json.encode(scenario.finish()).decode())
 
 
