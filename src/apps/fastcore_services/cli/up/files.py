@@ -104,7 +104,7 @@ def _is_modified(path: Path) -> bool:
 
 
 def _write_unless_modified(path: Path, text: bytes) -> None:
-    """Write a generated config file, unless the user has modified it with an editor or with `PUT /config`.
+    """Write a generated config file, unless the user has modified it.
 
     Overwriting the file could remove authentication that the user has added to a route.
     """
