@@ -182,7 +182,8 @@ def test_gateway_keeps_its_state_if_the_database_is_emptied_until_a_backup_is_re
     assert status_with(gateway, key) == 200
     assert stored_usage(gateway, "acme") == (1, 1)
     saved = io.BytesIO()
-    old, new = PostgresDatabase(fleet.location), PostgresDatabase(fleet.location)
+    old = PostgresDatabase(fleet.location)
+    new = PostgresDatabase(fleet.location)
     backup.write(old, saved, lambda written: None)
     old.run("DROP SCHEMA fastcore CASCADE")
     new.run("SELECT 1")  # This creates the tables again, as a new worker would.
