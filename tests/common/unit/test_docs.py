@@ -52,7 +52,8 @@ def test_yaml_example_is_a_valid_config(
     has_routes = re.search(r"^routes:", text, re.MULTILINE)  # Another service's guide may show the gateway's part.
     service = document.parent.name if document.parent.name in MODELS and not has_routes else "gateway"
     config = importlib.import_module(f"fastcore_services.{service}.config")
-    assert [str(problem) for problem in config.load_settings("example.yaml", text=text, environ={}).problems] == []
+    loaded = config.load_settings("example.yaml", text=text, environ={"DATABASE_URL": "postgresql://db/app"})
+    assert [str(problem) for problem in loaded.problems] == []
 
 
 def sessions(document: Path) -> str:
