@@ -111,6 +111,11 @@ static const struct { response_filter *run; uint32_t sources; } response_filters
     {coding_compress_response, FROM_UPSTREAM | FROM_CACHE | FROM_FILE},
 };
 
+/* These see the trailers of the upstream's response, even if the client does not get them. */
+static trailer_observer *const trailer_observers[] = {
+    usage_read_trailers,
+};
+
 /* These run when an exchange has ended. */
 static exchange_observer *const observers[] = {
     metrics_record,
@@ -194,6 +199,11 @@ static bool run_response_filters(fc_exchange *ex, response *r)
     return true;
 }
 
+static void run_trailer_observers(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
+{
+    FOR_EACH(i, trailer_observers) { trailer_observers[i](ex, base, trailers); }
+}
+
 static void run_observers(const fc_exchange *ex)
 {
     FOR_EACH(i, observers) { observers[i](ex); }
@@ -207,5 +217,6 @@ const struct fc_pipeline proxy_pipeline = {
     .upstream_error_phases = run_upstream_error_phases,
     .error_phases = run_error_phases,
     .response_filters = run_response_filters,
+    .trailer_observers = run_trailer_observers,
     .observers = run_observers,
 };

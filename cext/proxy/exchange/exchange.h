@@ -56,6 +56,7 @@ typedef bool upstream_phase(fc_exchange *ex, const upstream_response *received);
 typedef bool upstream_error_phase(fc_exchange *ex);
 typedef bool error_phase(fc_exchange *ex, const exchange_error *error);
 typedef bool response_filter(fc_exchange *ex, response *r);
+typedef void trailer_observer(fc_exchange *ex, const char *base, const fc_http1_head *trailers);
 typedef void exchange_observer(const fc_exchange *ex);
 
 /* Each function runs the stages of one kind, and returns false if one of them did. */
@@ -67,6 +68,7 @@ struct fc_pipeline {
     upstream_error_phase *upstream_error_phases;
     error_phase *error_phases;
     response_filter *response_filters; /* Begins at ex->output.next_filter. */
+    trailer_observer *trailer_observers;
     exchange_observer *observers;
 };
 

@@ -155,6 +155,15 @@ static bool imitates_route_header(const fc_exchange *ex, fc_slice name)
     return imitates;
 }
 
+/* Return whether a forward auth service checks the request. It may check X-Tenant and overlook X_Tenant, and the
+ * gateway cannot know which headers it checks. Metadata for gRPC and S3 servers, which do not confuse such names,
+ * passes. */
+static bool has_unknown_checks(const fc_exchange *ex)
+{
+    const fc_route_auth *auth = ex->route->auth;
+    return auth && auth->providers[auth->providers_len - 1]->service && !ex->route->grpc.enabled;
+}
+
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     const fc_http_req *req = ex->req;
@@ -162,6 +171,8 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
     switch (id == FC_FIELD_OTHER ? classify_other(name, plain) : request_header_class[id]) {
     case END_TO_END:
         if (id == FC_FIELD_OTHER && imitates_route_header(ex, name))
+            return false;
+        if (!plain && has_unknown_checks(ex) && !fc_slice_starts_with_nocase(name, "x-amz-meta-"))
             return false;
         if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
             return false;

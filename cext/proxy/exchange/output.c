@@ -159,6 +159,8 @@ static int send_trailers(fc_exchange *ex, const char *base, const fc_http1_head 
 
 void exchange_end_body(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
 {
+    if (trailers && trailers->fields_len)
+        proxy_of(ex->req)->pipeline->trailer_observers(ex, base, trailers);
     int rc = 0;
     for (body_filter *filter; rc == 0 && (filter = ex->output.filters);) {
         ex->output.filters = filter->next;

@@ -162,28 +162,53 @@ bool usage_charge(fc_exchange *ex)
 
 /* --- settlement --------------------------------------------------------------------------------------------------- */
 
-/* Charge the cost in a header's `value`. Anything but a whole number leaves the charge as it is. */
-static void charge_header(usage_context *c, fc_slice value)
+static bool is_digit(char c) { return c >= '0' && c <= '9'; }
+
+/* Parse a decimal number and round it up. Returns -1 if it is malformed. *is_whole tells whether it needed no rounding.
+ */
+static int64_t parse_cost(fc_slice value, bool *is_whole)
 {
-    if (!value.n || value.n > COST_DIGITS_MAX || !c->requests)
-        return;
     int64_t cost = 0;
-    for (size_t i = 0; i < value.n; i++) {
-        if (value.p[i] < '0' || value.p[i] > '9')
-            return;
+    size_t i = 0;
+    for (; i < value.n && i < COST_DIGITS_MAX && is_digit(value.p[i]); i++)
         cost = 10 * cost + (value.p[i] - '0');
-    }
-    set_charge(c, cost, 1);
+    *is_whole = true;
+    if (i && i < value.n && value.p[i] == '.')
+        for (i++; i < value.n && is_digit(value.p[i]); i++)
+            *is_whole &= value.p[i] == '0';
+    return i && i == value.n ? cost + !*is_whole : -1;
+}
+
+/* Charge the cost that a header or trailer section names. A malformed one leaves the charge as it is. */
+static void charge_named_cost(const fc_exchange *ex, usage_context *c, const message *fields)
+{
+    fc_slice value = c->requests ? message_find(fields, c->cost_header) : (fc_slice){NULL, 0};
+    if (!value.p)
+        return;
+    bool is_whole;
+    int64_t cost = parse_cost(value, &is_whole);
+    if (cost < 0 || !is_whole)
+        count(proxy_of(ex->req), FC_CELL_INEXACT_COSTS, 1);
+    if (cost >= 0)
+        set_charge(c, cost, 1);
+}
+
+static void read_fields(fc_exchange *ex, const char *base, const fc_http1_head *fields)
+{
+    usage_context *c = exchange_context_of(ex, &usage_type);
+    if (c && c->cost_header.n)
+        charge_named_cost(ex, c, &(message){.head = *fields, .text.start = (char *)(uintptr_t)base});
 }
 
 bool usage_read_cost(fc_exchange *ex, const upstream_response *received)
 {
-    usage_context *c = exchange_context_of(ex, &usage_type);
-    if (c && c->cost_header.n) {
-        message head = {.head = *received->head, .text.start = (char *)(uintptr_t)received->base};
-        charge_header(c, message_find(&head, c->cost_header));
-    }
+    read_fields(ex, received->base, received->head);
     return true;
+}
+
+void usage_read_trailers(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
+{
+    read_fields(ex, base, trailers);
 }
 
 bool usage_settle(fc_exchange *ex, response *r)
@@ -195,7 +220,7 @@ bool usage_settle(fc_exchange *ex, response *r)
     if (is_own && r->message.head.status >= 500)
         set_charge(c, 0, 0);
     else if (r->source == FROM_CACHE && c->cost_header.n)
-        charge_header(c, message_find(&r->message, c->cost_header));
+        charge_named_cost(ex, c, &r->message);
     add_headers(&r->message, c);
     return true;
 }

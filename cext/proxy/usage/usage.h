@@ -7,5 +7,7 @@
 request_phase usage_charge;
 /* Read the cost from a response that another one may replace, such as one with X-Accel-Redirect. */
 upstream_phase usage_read_cost;
+/* Read the cost that a stream, such as a gRPC call, names only at its end. */
+trailer_observer usage_read_trailers;
 /* Settle the request's cost, and add the RateLimit headers of its quotas. */
 response_filter usage_settle;

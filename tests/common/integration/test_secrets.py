@@ -18,8 +18,7 @@ import redis
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from fastcore_services.gateway.legacy import importer, progress
-from fastcore_services.gateway.store.sqlite import SqliteDatabase
+from tests.gateway.support.legacy_import import skip_import_from_redis
 from tests.kv.support.cluster import single_node_cluster
 from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
@@ -148,10 +147,7 @@ def gateway(tmp_path_factory: pytest.TempPathFactory, upstream: socket.socket) -
     secret.write_text("CANARY-{file}\n")
     settings = GATEWAY.format(closed=free_ports(1)[0], upstream=upstream.getsockname()[1], secret=secret, digest=DIGEST)
     settings = f"control_token: CANARY-token\nstore: {directory}/state/gateway.db\n{settings}"
-    # The first start on a new store would wait for Redis, whose port is closed here.
-    database = SqliteDatabase(directory / "state/gateway.db")
-    progress.save(database, {importer.REDIS: importer.EMPTY})
-    database.disconnect()
+    skip_import_from_redis(directory / "state/gateway.db")
     service = Service("gateway", directory, settings)
     service.token = "CANARY-token"
     yield service

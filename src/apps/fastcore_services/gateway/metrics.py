@@ -73,6 +73,8 @@ class EngineMetrics:
         self._counters: dict[tuple[str, str, str], Counter] = {}
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
         self._log_failed = False
+        self._has_logged_costs = False
+        self._inexact_costs = metrics.counter(f"{prefix}_inexact_costs", "")
         self._failed_at: dict[tuple[str, str], float] = {}  # The last connect failure of each (upstream, endpoint).
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
@@ -167,7 +169,13 @@ class EngineMetrics:
         return views
 
     def report(self, settings: Gateway) -> None:
-        """Log when access log writes start or stop failing."""
+        """Log when access log writes start or stop failing, and when a response first has an inexact cost."""
+        if not self._has_logged_costs and self._inexact_costs.value and self._metrics.is_leader():
+            self._has_logged_costs = True
+            log.warning(
+                "usage: a response's `cost` header was not a whole number; a fraction is rounded up, and anything else "
+                "costs 1, so let the upstream send small units such as tokens; see the metric inexact_costs"
+            )
         log_stats = self._proxy.log_stats()
         failing = bool(log_stats and log_stats["last_errno"])
         if failing != self._log_failed:

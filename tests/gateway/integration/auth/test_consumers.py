@@ -2,6 +2,7 @@
 
 import hashlib
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import pytest
@@ -59,6 +60,7 @@ def test_changes_apply_at_once_and_leave_other_cached_results(gateway):
     assert (status_with(gateway, "imported-key"), status_with(gateway, generated)) == (401, 200)
     assert call(gateway, "PUT", "/consumers", [ann])[0] == 409
     assert call(gateway, "DELETE", "/consumers/ann")[0] == 200
+    assert call(gateway, "PUT", "/consumers", [ann])[0] == 409
     create_consumer(gateway, "ann", "paid")
     assert status_with(gateway, generated) == 401
     before = gateway.metrics()["auth_parked_total"]
@@ -66,6 +68,12 @@ def test_changes_apply_at_once_and_leave_other_cached_results(gateway):
     assert gateway.metrics()["auth_parked_total"] == before
     gateway.wait_log(f"/consumers/ann/keys/{imported['id']}")
     assert generated not in gateway.log_text() and "imported-key" not in gateway.log_text()
+
+
+def test_burst_of_sign_ups_succeeds(gateway):
+    with ThreadPoolExecutor(48) as pool:
+        keys = list(pool.map(lambda number: create_consumer(gateway, f"burst-{number}", "paid"), range(48)))
+    assert {status_with(gateway, key) for key in keys} == {200}
 
 
 def test_suspended_consumer_is_refused_until_it_is_resumed(gateway):

@@ -33,6 +33,7 @@ from fastcore_services.gateway.explain.report import explain_active
 from fastcore_services.gateway.explain.request import build_request, parse_url
 from tests.gateway.support.config_api import serving_workers
 from tests.gateway.support.http2_target import Http2Target
+from tests.gateway.support.legacy_import import skip_import_from_redis
 from tests.gateway.support.process import HOOKS_DIRECTORY
 from tests.gateway.support.setting_values import BASE, CHANGES, JWKS, Change
 from tests.support.http1 import Wire, build_response, get
@@ -118,6 +119,7 @@ class Instance(ServiceProcess):
 
     def __init__(self, directory: Path, placeholders: dict[str, str], method: str):
         directory.mkdir()
+        skip_import_from_redis(directory / "gateway.db")
         self.placeholders = {**placeholders, **addresses(), "own": str(directory)}
         self.method = method
         self.settings = BASE

@@ -224,6 +224,19 @@ def test_change_that_would_lock_out_a_valid_key_is_refused(start_gateway, way):
         assert gateway.request(get("/", f"X-API-Key: {key}")).body == b"ok"
 
 
+@pytest.mark.parametrize(
+    ("setting", "removal"), [("defaults: {auth: keys}", "{}"), ("ip_filter: {deny: [127.0.0.1]}", "null")]
+)
+def test_file_that_merely_omits_the_rules_for_all_routes_is_refused(three, setting, removal):
+    key = setting.partition(":")[0]
+    routes = stored("{path: /, respond: ok}")
+    apply(three[0], f"{routes}{setting}\n")
+    assert f"write `{key}: {removal}` to remove it" in apply(three[0], routes, 422)["detail"]
+    assert status_with(three[0], None) in (401, 403)
+    apply(three[0], f"{routes}{key}: {removal}\n")
+    assert status_with(three[0], None) == 200
+
+
 def test_gateway_that_stores_nothing_creates_no_file(start_gateway, tmp_path):
     gateway = start_gateway(OWN, state=tmp_path / "state", token=True)
     assert [each["version"] for each in call(gateway, "GET", "/gateways")[1]["gateways"]] == [0]

@@ -1,6 +1,7 @@
 """The meter, quotas and plans of three gateways on PostgreSQL."""
 
 import contextlib
+import hashlib
 import itertools
 import re
 import time
@@ -22,8 +23,11 @@ SETTINGS = """
 auth:
   providers:
     customers: {{api_keys: {{consumers: true}}}}
-    users: {{{jwt}, plan_claim: plan}}
+    users: {{{jwt}}}
     staff: {{{jwt}, plan_claim: false}}
+    unrelated: {{{jwt}}}
+    partners: {{{jwt}, plan_claim: tier}}
+    internal: {{api_keys: {{keys: [{{sha256: {digest}, subject: namesake}}]}}}}
 plans:
   free: {{quota: 10/month}}
   daily: {{quota: [3/day, 1000/month]}}
@@ -35,7 +39,10 @@ defaults: {{auth: [users, customers]}}
 routes:
 - {{path: /, upstream: app}}
 - {{path: /paid, upstream: app, auth: {{providers: [users, customers], claims: {{plan: [paid]}}}}}}
-- {{path: /staff, upstream: app, auth: staff}}
+- {{path: /staff, upstream: app, auth: [staff, customers]}}
+- {{path: /unrelated, upstream: app, auth: unrelated}}
+- {{path: /partners, upstream: app, auth: partners}}
+- {{path: /internal, upstream: app, auth: [internal, customers]}}
 - {{path: /tokens, upstream: app, cost: "header:X-Tokens", response_headers: {{remove: [X-Tokens]}}}}
 - {{path: /cached, upstream: app, cost: "header:X-Tokens", cache: {{per_user: true, default_ttl: 1h}}}}
 - {{path: /report, upstream: app, cost: 4}}
@@ -50,9 +57,14 @@ names = (f"consumer-{number}" for number in itertools.count())
 
 
 def respond(wire):
-    """Reply with the status in X-Status, and with each X-Reply as a header."""
+    """Reply with the status in X-Status, and with each X-Reply as a header and X-Trailer as a trailer."""
     while True:
         request = wire.read_request()
+        if trailer := request["X-Trailer"]:
+            wire.send(
+                f"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n{trailer}\r\n\r\n".encode()
+            )
+            continue
         wire.send(build_response(b"ok", *request.fields.all("X-Reply"), status=f"{request['X-Status'] or 200} OK"))
 
 
@@ -66,7 +78,12 @@ def three(tmp_path_factory, postgres):
         contextlib.closing(RawUpstream().serve(respond)) as app,
         StoreFleet(tmp_path_factory.mktemp("fleet"), new_database(postgres)) as fleet,
     ):
-        yield fleet.start_three(SETTINGS.format(jwt=JWT, app=app.address, dead=free_ports(1)[0]), workers=2)
+        yield fleet.start_three(
+            SETTINGS.format(
+                jwt=JWT, digest=hashlib.sha256(b"internal-key").hexdigest(), app=app.address, dead=free_ports(1)[0]
+            ),
+            workers=2,
+        )
 
 
 @pytest.fixture
@@ -124,6 +141,10 @@ def test_responses_tell_what_is_left_and_when_the_quota_returns(three, name):
         ("/", ["X-Reply: X-Tokens: 70"], 200, (1, 1)),
         ("/tokens", ["X-Reply: X-Tokens: 70"], 200, (70, 1)),
         ("/tokens", ["X-Reply: X-Tokens: 0"], 200, (0, 1)),
+        ("/tokens", ["X-Reply: X-Tokens: 900.0"], 200, (900, 1)),
+        ("/tokens", ["X-Reply: X-Tokens: 2.01"], 200, (3, 1)),
+        ("/tokens", ["X-Reply: X-Tokens: .5e3"], 200, (1, 1)),
+        ("/tokens", ["X-Trailer: X-Tokens: 40"], 200, (40, 1)),
         ("/tokens", ["X-Tokens: 0"], 200, (1, 1)),
         ("/tokens", ["X-Reply: X-Tokens: -5"], 200, (1, 1)),
         ("/tokens", ["X-Reply: X-Tokens: 99999999999999999999"], 200, (1, 1)),
@@ -207,6 +228,31 @@ def test_provider_without_plan_claim_has_nothing_to_do_with_consumers(three, nam
     create_consumer(three[0], name, "daily", suspended=True)
     assert {status_with(three[0], new_token(name, plan="gold"), "/staff") for _ in range(5)} == {200}
     assert stored_usage(three[0], name) == stored_usage(three[0], f"staff/{name}") == (0, 0)
+
+
+def test_user_of_an_unrelated_provider_is_not_the_consumer_with_that_name(three):
+    create_consumer(three[0], "namesake", "daily", suspended=True)
+    assert status_with(three[0], "internal-key", "/internal") == 200
+    assert status_with(three[0], new_token("namesake", plan="paid"), "/unrelated") == 200
+    assert stored_usage(three[0], "unrelated/namesake") == (1, 1)
+    assert status_with(three[0], new_token("namesake"), "/partners") == 403
+    assert status_with(three[0], new_token("other", tier="gold"), "/partners") == 403
+
+
+def test_cost_that_is_not_a_whole_number_is_reported(three, name):
+    before = three[0].metrics()["inexact_costs_total"]
+    key = create_consumer(three[0], name, "paid")
+    for cost in "0.0002", "many", "7.0":
+        status_with(three[0], key, "/tokens", f"X-Reply: X-Tokens: {cost}")
+    assert three[0].metrics()["inexact_costs_total"] == before + 2
+    three[0].wait_log("was not a whole number")
+
+
+def test_concurrent_changes_all_succeed(three, name):
+    create_consumer(three[0], name, "paid")
+    requests = [("PUT", f"/consumers/{name}", {"plan": "free"}), ("GET", f"/consumers/{name}")] * 16
+    with ThreadPoolExecutor(len(requests)) as pool:
+        assert set(pool.map(lambda request: call(three[0], *request)[0], requests)) == {200}
 
 
 def test_each_key_shows_its_label_and_last_use_on_any_gateway(three, name):

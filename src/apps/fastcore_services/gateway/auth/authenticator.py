@@ -40,7 +40,7 @@ from fastcore_services.gateway.auth.verification import CachingVerifier, Identit
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.route_claims import claims_read
+from fastcore_services.gateway.config.route_claims import claims_read, providers_of_consumers
 from fastcore_services.gateway.fleet.replica import Replica
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -339,7 +339,9 @@ def demands_of(settings: Gateway) -> Demands:
     # Each scope and each rule has one bit. The bits of the rules follow those of the scopes.
     scope_bits = {scope: bit for bit, scope in enumerate(sorted(scopes))}
     rule_bits = {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))}
-    return Demands(scope_bits, rule_bits, tuple(sorted(claims)), tuple(sorted(settings.plans)), caches_per_user)
+    plans = tuple(sorted(settings.plans))
+    of_consumers = tuple(sorted(providers_of_consumers(settings)))
+    return Demands(scope_bits, rule_bits, tuple(sorted(claims)), plans, caches_per_user, of_consumers)
 
 
 def with_bearer_keys(sources: list[Credential]) -> tuple[Credential, ...]:

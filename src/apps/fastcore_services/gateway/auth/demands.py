@@ -23,6 +23,7 @@ class Demands:
         claims: The claims whose values are needed.
         plans: The names of the plans, in the order in which the proxy engine numbers them.
         user_ids: Whether a route caches responses per user.
+        of_consumers: The providers whose subjects count as the consumers with the same names.
     """
 
     scopes: Mapping[str, int] = field(default_factory=dict)
@@ -30,6 +31,7 @@ class Demands:
     claims: tuple[str, ...] = ()
     plans: tuple[str, ...] = ()
     user_ids: bool = False
+    of_consumers: tuple[str, ...] = ()
 
     @cached_property
     def digest(self) -> str:

@@ -34,7 +34,7 @@ cdef class CachingVerifier:
     cdef str name, scope_claim, plan_claim
     cdef dict headers, claims, scope_bits, logged
     cdef tuple rules, plans
-    cdef bint forwards_credential, has_header_claims, needs_user_id
+    cdef bint forwards_credential, has_header_claims, needs_user_id, has_consumer_subjects
 
     def __cinit__(self, name, provider, demands, verifier, *, remote, verified, refused, replica, counter):
         self.name = name
@@ -46,7 +46,8 @@ cdef class CachingVerifier:
         self.refused = refused
         self.replica = replica
         self.has_revocations = replica.has_revocations
-        self.plan_claim = provider.plan_claim if demands.plans and provider.plan_claim else None
+        self.plan_claim = provider.claim_with_plan if demands.plans else None
+        self.has_consumer_subjects = name in demands.of_consumers
         self.headers = provider.headers
         self.forwards_credential = provider.forward
         self.scope_claim = provider.jwt.scopes if provider.jwt else "scope"
@@ -121,7 +122,7 @@ cdef class CachingVerifier:
         """
         plan = identity.plan
         if plan is None and self.plan_claim is not None and identity.subject:
-            consumer = self.replica.find_consumer(identity.subject)
+            consumer = self.replica.find_consumer(identity.subject) if self.has_consumer_subjects else None
             if consumer is None:
                 return self.claimed_plan(get_claim(identity.claims, self.plan_claim)), False
             if consumer.is_suspended:

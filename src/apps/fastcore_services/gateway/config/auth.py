@@ -151,10 +151,17 @@ class Provider(Section):
     issuer, serial and fingerprint. Basic auth has sub, and forward auth has sub and its service's response headers.
     Client-supplied headers with these names are removed on every route.
     """
-    plan_claim: Literal[False] | Claim = "plan"
-    """If there are `plans`, a subject that is the name of a consumer counts as that consumer. Any other gets the plan
-    that this claim names, if it has the claim. `false` keeps this provider's users apart from consumers and plans.
+    plan_claim: Literal[False] | Claim | None = None
+    """The claim that names a user's plan, or `false` for none. Setting it also makes a subject that is the name of a
+    consumer count as that consumer. By default, only tokens have a plan, in the claim `plan`, and their subjects are
+    consumers only if a route accepts them in place of the consumers' keys, or if no provider accepts those keys.
     """
+
+    @property
+    def claim_with_plan(self) -> str | None:
+        if self.plan_claim is None:
+            return "plan" if self.jwt or self.introspection else None
+        return self.plan_claim or None
 
     @property
     def has_consumers(self) -> bool:

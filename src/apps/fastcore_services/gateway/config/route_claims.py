@@ -16,9 +16,28 @@ def plans_of(settings: Gateway, route: Route) -> Iterable[Plan]:
     names = route.auth.providers if route.auth else ()
     for name in names:
         provider = settings.auth.providers.get(name)
-        if provider and (provider.has_consumers or provider.plan_claim):
+        if provider and (provider.has_consumers or provider.claim_with_plan):
             return settings.plans.values()
     return ()
+
+
+def providers_of_consumers(settings: Gateway) -> set[str]:
+    """Return the providers whose subjects count as the consumers with the same names.
+
+    The names of unrelated users, such as the staff, must not be taken for those of customers. So unless a provider says
+    otherwise, this requires that the routes treat its tokens and the consumers' keys as alternatives.
+    """
+    providers = settings.auth.providers
+    with_keys = {name for name, provider in providers.items() if provider.has_consumers}
+    alternatives = set() if with_keys else set(providers)
+    for route in settings.routes if with_keys else ():
+        if route.auth and not with_keys.isdisjoint(route.auth.providers):
+            alternatives.update(route.auth.providers)
+    return {
+        name
+        for name, provider in providers.items()
+        if settings.plans and (provider.plan_claim or (provider.claim_with_plan and name in alternatives))
+    }
 
 
 def claims_read(settings: Gateway, route: Route, *, with_plans: bool = True) -> set[str]:
@@ -79,11 +98,9 @@ def check_route_claims(settings: Gateway, warn: Callable[[Path, str], None]) -> 
 def _warn_about_shared_subjects(settings: Gateway, warn: Callable[[Path, str], None]) -> None:
     """Warn if, by default, the users of different issuers who have the same name count as the same consumer."""
     providers = settings.auth.providers
-    if not any(provider.has_consumers for provider in providers.values()):
-        return
-    linked = [name for name, provider in providers.items() if provider.plan_claim and not provider.api_keys]
+    linked = sorted(providers_of_consumers(settings))
     for name in linked if len(linked) > 1 else ():
-        if "plan_claim" not in providers[name].model_fields_set:
+        if providers[name].plan_claim is None:
             warn(
                 ("auth", "providers", name),
                 f"a user of any of {', '.join(linked)} counts as the consumer with the same name; write `plan_claim: "

@@ -36,7 +36,7 @@ class ConsumerEditor:
         self, session: Session, names: Iterable[str], keys: Iterable[NewKey], check_plan: Callable[[str], str]
     ):
         changes.lock(session)
-        self._session = session
+        self.session = session
         self._check_plan = check_plan
         self._stored = consumers.find(session, names)
         self._consumers = dict(self._stored)
@@ -46,7 +46,7 @@ class ConsumerEditor:
     def save(self) -> None:
         """Write and publish what has changed."""
         consumers.save(
-            self._session,
+            self.session,
             [consumer for name, consumer in self._consumers.items() if consumer != self._stored.get(name)],
             self._stored.keys() - self._consumers.keys(),
             {digest: owner for digest, owner in self._owners.items() if owner != self._stored_owners.get(digest)},
@@ -74,7 +74,7 @@ class ConsumerEditor:
         keys = given.keys
         if keys is UNSET:  # By default, a new consumer gets one generated key.
             keys = () if exists else (NewKey(),)
-        added = [self.add_key(given.name, key, f"{at}.keys[{index}]", merge=exists) for index, key in enumerate(keys)]
+        added = [self.add_key(given.name, key, f"{at}.keys[{index}]", merge=merge) for index, key in enumerate(keys)]
         return documents.describe(consumer, {}) | {"keys": added}
 
     def change(self, name: str, given: ConsumerChange, at: str = "$") -> Consumer:
@@ -107,9 +107,9 @@ class ConsumerEditor:
         digest = _given_digest(given) or _digest(secret)
         key_at = f"{at}.sha256" if given.sha256 else f"{at}.key"
         owner = self._owners.get(digest)
+        if owner and merge and owner.is_revoked:  # Loading an old file again must not undo a revocation or a deletion.
+            raise RefusedError(409, f"this key of {owner.consumer!r} has been revoked - at `{key_at}`")
         if owner and merge and owner.consumer == name:
-            if owner.is_revoked:  # Loading an old file again must not undo a revocation.
-                raise RefusedError(409, f"this key of {name!r} has been revoked - at `{key_at}`")
             [existing] = [key for key in consumer.keys if key.sha256 == digest]
             return self.change_key(name, existing.id, given, at)
         if owner and not owner.is_revoked:

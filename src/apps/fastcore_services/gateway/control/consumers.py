@@ -19,6 +19,7 @@ from fastcore_services.gateway.consumers.editor import ConsumerEditor
 from fastcore_services.gateway.consumers.plan_check import PlanCheck
 from fastcore_services.gateway.control.store_access import NOT_APPLIED, UNAVAILABLE, StoreService, changing, http_errors
 from fastcore_services.gateway.store import consumers, usage
+from fastcore_services.gateway.store.database import Session
 from fastcore_services.gateway.store.records import Consumer
 
 Batch = Annotated[list[NewConsumer], msgspec.Meta(max_length=BATCH_MAX)]
@@ -90,7 +91,7 @@ class ConsumerViews:
 
     def search(self, req: falcon.Request, resp: falcon.Response, search: str, limit: int, after: str) -> None:
         with http_errors():
-            resp.media = self._describe(self._read_page(req, resp, search, limit, after))
+            resp.media = self._describe(self._service.fleet.database, self._read_page(req, resp, search, limit, after))
 
     def export(self, req: falcon.Request, resp: falcon.Response, limit: int, after: str) -> None:
         self._require_token("exporting the hashes of keys", "read them")
@@ -105,7 +106,7 @@ class ConsumerViews:
             if not found:
                 raise falcon.HTTPNotFound(description=f"there is no consumer {name!r}")
             fleet.fold_usage()
-            [resp.media] = self._describe([found[name]])
+            [resp.media] = self._describe(fleet.database, [found[name]])
 
     def _read_page(
         self, req: falcon.Request, resp: falcon.Response, search: str, limit: int, after: str
@@ -117,10 +118,10 @@ class ConsumerViews:
             link_next_page(req, resp, after=page[limit - 1].name)
         return page[:limit]
 
-    def _describe(self, found: Sequence[Consumer]) -> list[dict[str, Any]]:
+    def _describe(self, session: Session, found: Sequence[Consumer]) -> list[dict[str, Any]]:
         """Return the consumers with their keys' last use, and their units of this day and month on all gateways."""
         fleet = self._service.fleet
-        last_uses = usage.last_uses(fleet.database, [consumer.name for consumer in found])
+        last_uses = usage.last_uses(session, [consumer.name for consumer in found])
         described = []
         for consumer in found:
             day, month = fleet.meter.usage(consumer.name)
@@ -152,7 +153,7 @@ class ConsumerViews:
     def change(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         given = decode_body(req, ConsumerChange)
         with self._editing(req, resp, [name]) as editor:
-            [resp.media] = self._describe([editor.change(name, given)])
+            [resp.media] = self._describe(editor.session, [editor.change(name, given)])
 
     def delete(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         with self._editing(req, resp, [name]) as editor:

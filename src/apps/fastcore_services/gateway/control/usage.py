@@ -98,6 +98,8 @@ class UsageViews:
             )
         given = decode_body(req, Adjustment)
         day = given.day or datetime.now(UTC).date()
+        if not 2000 <= day.year < 9000:
+            raise falcon.HTTPBadRequest(description="the year must be from 2000 to 8999 - at `$.day`")
         resp.media = {"consumer": given.consumer, "day": str(day), "units": given.units, "requests": given.requests}
         details(req).update(resp.media)
         batch = Batch(day, time.time(), pack_batch([(given.consumer, given.units, given.requests)]))

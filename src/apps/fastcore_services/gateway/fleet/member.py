@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import gevent
+import gevent.lock
 
 from fastcore._internal.proxy.meter import Meter
 from fastcore.metrics import Metrics
@@ -47,6 +48,7 @@ MAINTENANCE_SECONDS = maintenance.INTERVAL_SECONDS / 4
 TURN_SECONDS = 3.0  # How long an admin request waits for another worker's round.
 STOP_SECONDS = 10.0  # How long a gateway that stops keeps trying to send its last usage.
 NOT_LOADED = "store: the configuration, consumers and revocations have not been loaded yet, so all requests receive 503"
+NO_COPY = "cannot update the gateway's copy of the store"
 _TIME = struct.Struct("d")
 
 
@@ -84,6 +86,10 @@ class FleetMember:
         # During an upgrade, two gateways share the notes.
         self._error_key = f"error {self.replica.id}".encode()
         self._round_key = f"round {self.replica.id}".encode()
+        # A transaction that waits for another holds a connection or a thread, of which the other may need one. So each
+        # worker has at most one change, one folding and one round in progress.
+        self._changing = gevent.lock.Semaphore()
+        self._folding = gevent.lock.Semaphore()
         self._next_exchange = 0.0
         self._next_report = 0.0
         self._logged_problems: list[str] = []
@@ -154,7 +160,7 @@ class FleetMember:
             except StoreUnavailableError as failure:
                 error = str(failure)
             except (OSError, sqlite3.Error) as failure:
-                error = f"cannot keep a copy in {self._directory.path.parent}, which may be too small: {failure}"
+                error = f"{NO_COPY} in {self._directory.path.parent}, which may be full: {failure}"
             self._turn.notes.set(self._round_key, _TIME.pack(time.monotonic()))
             self._record_error(error)
             return not error
@@ -172,6 +178,8 @@ class FleetMember:
                     instances.report(session, self.replica.id, self._name, combine(reports.values()))
         elif not self._directory.is_loaded:
             self._directory.set_version(Version())
+        if not self._directory.is_loaded and self._uses_store():
+            log.info("store: loaded %s", self.database.name)
         self._directory.mark_loaded()
 
     def _uses_store(self) -> bool:
@@ -213,7 +221,8 @@ class FleetMember:
                 return
             if self._metrics.is_leader() and self._uses_store() and not self.error:
                 try:
-                    maintenance.maintain(self.database, TimeSlicer(TIME_SLICE_SECONDS))
+                    with _waiting_for(self._folding):
+                        maintenance.maintain(self.database, TimeSlicer(TIME_SLICE_SECONDS))
                 except StoreUnavailableError as error:
                     log.warning("store: cannot add up the usage and delete old entries: %s; retrying later", error)
 
@@ -221,10 +230,13 @@ class FleetMember:
 
     @contextlib.contextmanager
     def change(self) -> Iterator[Session]:
-        """Run a transaction. A StoreUnavailableError says whether it may have been committed nevertheless."""
+        """Run a transaction, whose block must not use `database` itself.
+
+        A StoreUnavailableError says whether the transaction may have been committed nevertheless.
+        """
         is_committing = False
         try:
-            with self.database.writing() as session:
+            with _waiting_for(self._changing), self.database.writing() as session:
                 self._changes.verify_store(session)
                 yield session
                 is_committing = True
@@ -243,7 +255,8 @@ class FleetMember:
     def fold_usage(self) -> None:
         """Make the store's tables include this gateway's usage so far, and all that the others have sent."""
         self.catch_up(TIMEOUT_SECONDS, with_usage=True)
-        usage.fold(self.database, TimeSlicer(TIME_SLICE_SECONDS))
+        with _waiting_for(self._folding):
+            usage.fold(self.database, TimeSlicer(TIME_SLICE_SECONDS))
 
     # --- Health ---
 
@@ -256,6 +269,8 @@ class FleetMember:
         """Return the reasons why this gateway cannot decide access as the others do."""
         if not self._directory.is_loaded:
             return [f"{NOT_LOADED}: {self.error}" if self.error else NOT_LOADED]
+        if self.error.startswith(NO_COPY):  # Unlike in an outage, the other gateways go on accepting changes.
+            return [f"store: {self.error}"]
         reports = self._directory.reports().values()
         report = combine(reports)
         if report.failed_version is not None:
@@ -272,7 +287,7 @@ class FleetMember:
     def degraded(self) -> list[str]:
         """Return the problems with which the gateway still serves traffic."""
         problems = []
-        if self.error and self._directory.is_loaded:
+        if self.error and self._directory.is_loaded and not self.error.startswith(NO_COPY):
             problems.append(
                 f"the store is unavailable, so changes are refused and usage is kept in memory: {self.error}"
             )
@@ -298,7 +313,9 @@ class FleetMember:
 
     def _record_error(self, error: str) -> None:
         previous = self.error
-        if error and not previous:
+        if error.startswith(NO_COPY) and not previous.startswith(NO_COPY):
+            log.error("store: %s; this gateway misses changes, and is not ready", error)
+        elif error and not previous:
             is_loaded = self._directory.is_loaded
             effect = (
                 "requests are served from memory, and changes are refused" if is_loaded else "all requests receive 503"
@@ -316,6 +333,16 @@ class FleetMember:
             if problem not in self._logged_problems:
                 log.error("%s", problem)
         self._logged_problems = problems
+
+
+@contextlib.contextmanager
+def _waiting_for(lock: gevent.lock.Semaphore) -> Iterator[None]:
+    if not lock.acquire(timeout=TIMEOUT_SECONDS):
+        raise StoreUnavailableError(f"earlier transactions have kept the database busy for {TIMEOUT_SECONDS} s")
+    try:
+        yield
+    finally:
+        lock.release()
 
 
 def _open_meter(region: Region, capacity: int) -> Meter:

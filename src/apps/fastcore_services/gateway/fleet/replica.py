@@ -25,8 +25,10 @@ from fastcore_services.gateway.store.records import Consumer, Revocation
 SENT_SECONDS_MAX = 600
 SENT_BYTES_MAX = 8 << 20
 
+# There may be no writable directory for SQLite's temporary files.
 _SCHEMA = """
 PRAGMA journal_mode = WAL;
+PRAGMA temp_store = MEMORY;
 CREATE TABLE IF NOT EXISTS state (name PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS consumers (name PRIMARY KEY, plan, groups, scopes, is_suspended) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS keys (sha256 PRIMARY KEY, consumer, slot, created, expires) WITHOUT ROWID;

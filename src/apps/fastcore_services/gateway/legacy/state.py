@@ -62,7 +62,7 @@ def decode_record(text: str) -> Record:
 
 def may_exist(path: Path) -> bool:
     """Return whether the file exists, or may exist in a directory that this user cannot enter."""
-    return os.path.lexists(path if os.access(path.parent, os.X_OK) else path.parent)
+    return os.path.lexists(path) or (os.path.isdir(path.parent) and not os.access(path.parent, os.X_OK))
 
 
 @contextlib.contextmanager

@@ -527,8 +527,11 @@ class Reloader:
             report = report_of(self._plane.settings, self.active.version.number, self.active.hash)
         if self._failed_version is not None:
             report = replace(report, failed_version=self._failed_version.number, error=self._failure)
-        self._directory.record_running(report)
         self._plane.fleet.own_report = report
+        try:
+            self._directory.record_running(report)
+        except OSError as error:  # A worker that exited instead would take the usage that is in memory with it.
+            log.error("cannot tell the other workers which configuration this one serves: %s", error)
         gevent.spawn(self._plane.fleet.catch_up, with_report=True)
 
 

@@ -4,6 +4,7 @@ The methods raise RefusedError, InvalidSettingsError, StoreUnavailableError, or 
 """
 
 import contextlib
+import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,6 +24,7 @@ from fastcore_services.gateway.store import changes, consumers, versions
 from fastcore_services.gateway.store.changes import RefusedError
 from fastcore_services.gateway.store.database import Session
 from fastcore_services.gateway.store.instances import Instance
+from fastcore_services.gateway.store.opening import sqlite_path
 from fastcore_services.gateway.store.records import Version
 
 WAIT_SECONDS = 10.0  # Longer than a gateway that has been killed takes to count as silent.
@@ -85,6 +87,7 @@ class Rollouts:
         """Store the settings of a config file as the next version."""
         with self._checking():
             compiled, document = self.reloader.compiler.check_upload(self.reloader.own, upload)
+            self._verify_omissions(upload, document)
             return self._roll_out(compiled, document, f"apply {Path(upload.name).name}", order)
 
     def roll_back(self, number: int | None, order: Order) -> dict[str, Any]:
@@ -114,13 +117,25 @@ class Rollouts:
             self.reloader.rejected.inc()
             raise
 
+    def _verify_omissions(self, upload: Upload, document: str) -> None:
+        """Raise InvalidSettingsError if a file would remove rules for all routes merely by not mentioning them."""
+        current = self._current().general_settings()
+        omitted = {"defaults": "{}", "ip_filter": "null"}
+        for key in omitted.keys() - json.loads(document).keys():
+            section = getattr(current, key)
+            if section is not None and section.model_fields_set:
+                raise InvalidSettingsError(
+                    f"{upload.name}: {key}: the configuration in force has this setting, and a version replaces all "
+                    f"stored settings; copy it into this file, or write `{key}: {omitted[key]}` to remove it"
+                )
+
     def _roll_out(self, compiled: Compiled, document: str | None, source: str, order: Order) -> dict[str, Any]:
         """Store `document`, from which this gateway has made `compiled`, and return the reply of the control plane."""
         self.reloader.verify(compiled)
         base = self._latest()
         current = self._baseline(base)
         comparison = self.reloader.compiler.compare(current, compiled)
-        reply = {
+        reply: dict[str, Any] = {
             "changed": document != base.document,
             "diff": comparison.diff,
             "warnings": [
@@ -128,6 +143,7 @@ class Rollouts:
                 *(f"reachable without credentials: {each}" for each in comparison.exposures),
             ],
         }
+        reply["warnings"] += self._warn_about_relative_store()
         if order.dry_run:
             if self._fleet.database.exists():
                 self._verify(self._fleet.database, current, compiled, base, order)
@@ -142,6 +158,16 @@ class Rollouts:
                 versions.add(session, version, compiled.general_settings().plans, order.author, source)
         report_exposures(f"version {version.number}", comparison.exposures)
         return {"version": version.number, **self._await_gateways(version.number), **reply}
+
+    def _warn_about_relative_store(self) -> list[str]:
+        path = sqlite_path(self._plane.settings.store)
+        if path is None or path.is_absolute():
+            return []
+        warning = (
+            f"versions are stored in {path.absolute()}, which only a gateway with the same working directory finds; "
+            "any other serves its own config file, so set `store` to an absolute path on a disk that lasts"
+        )
+        return [warning]
 
     def _verify(self, session: Session, old: Compiled, new: Compiled, latest: Version, order: Order) -> None:
         """Raise an error if another change has come first, or if `new` would lock out consumers."""

@@ -37,6 +37,9 @@ class Session(Protocol):
 class Database(Session, Protocol):
     """A database whose schema is brought up to date on first use."""
 
+    name: str
+    """How messages refer to the database. It contains no secret."""
+
     def exists(self) -> bool:
         """Return False if the database would be created by its first use, and so is empty."""
         ...

@@ -42,6 +42,7 @@ class PostgresDatabase:
 
     now = _Transaction.now
     rows_of = staticmethod(_Transaction.rows_of)
+    name = "the PostgreSQL database"
 
     def __init__(self, url: str):
         self._pool = ConnectionPool(url, max_size=CONNECTIONS_MAX)

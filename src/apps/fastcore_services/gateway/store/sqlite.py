@@ -67,6 +67,7 @@ class SqliteDatabase:
 
     def __init__(self, path: Path):
         self._path = path
+        self.name = str(path.absolute())
         self._idle: list[_Session] = []
 
     def exists(self) -> bool:
@@ -134,6 +135,7 @@ def _connect(path: Path) -> sqlite3.Connection:
             if version > len(migrations):
                 raise OSError(f"its schema has version {version}, but this release supports up to {len(migrations)}")
             connection.execute("PRAGMA journal_mode = WAL")
+            connection.execute("PRAGMA temp_store = MEMORY")  # There may be no writable directory for temporary files.
             for number, script in enumerate(migrations[version:], version + 1):
                 connection.executescript(f"BEGIN; {_translate(script)}; PRAGMA user_version = {number}; COMMIT")
             on_error.pop_all()
