@@ -74,7 +74,7 @@ class EngineMetrics:
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
         self._log_failed = False
         self._has_logged_costs = False
-        self._inexact_costs = metrics.counter(f"{prefix}_inexact_costs", "")
+        self._inexact_costs = metrics.counter(f"{prefix}_inexact_costs", "")  # The engine has registered it.
         self._failed_at: dict[tuple[str, str], float] = {}  # The last connect failure of each (upstream, endpoint).
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)

@@ -130,6 +130,12 @@ def test_number_of_checks_per_request_is_bounded(gateway: Gateway, path: str, st
     assert response.fields.all("set-cookie") == (["a=1"] if checks else [])
 
 
+def test_header_with_an_underscore_cannot_slip_past_the_service(gateway: Gateway) -> None:
+    for path, tenant in ("/", None), ("/open", "other"):
+        request = echoed(gateway.request(get(path, reply(200), "X_Tenant: other", "X-Amz-Meta-a_b: 1")))
+        assert (request["x_tenant"], request["x-amz-meta-a_b"]) == (tenant, "1")
+
+
 def test_identity_headers_come_only_from_service(gateway: Gateway) -> None:
     forged = "X-User: forged", "X-Forwarded-Groups: forged", "X-Mail: forged", "Authorization: own"
     granted = reply(202, "X-User: ann", "X-Email: a@a.test", "Authorization: new", "X-Other: 1")

@@ -3,6 +3,7 @@
 import contextlib
 import io
 import os
+import resource
 import signal
 
 import psycopg
@@ -195,3 +196,21 @@ def test_gateway_keeps_its_state_if_the_database_is_emptied_until_a_backup_is_re
     assert stored_usage(gateway, "acme") == (2, 2)
     old.disconnect()
     new.disconnect()
+
+
+def limit_file_size(gateway, limit):
+    for worker in children(gateway.process.pid):
+        resource.prlimit(worker, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
+
+
+def test_gateway_that_cannot_update_its_copy_is_not_ready_until_it_has_caught_up(fleet):
+    full = fleet.start(SETTINGS)
+    other = fleet.start(SETTINGS)
+    key = create_consumer(full, "acme", "paid")
+    limit_file_size(full, 0)
+    assert call(other, "DELETE", "/consumers/acme")[0] < 300
+    eventually(lambda: "cannot update the gateway's copy" in str(full.get("/readyz")), "the reason")
+    assert full.get("/readyz")[0] == 503
+    limit_file_size(full, resource.RLIM_INFINITY)
+    eventually(lambda: full.get("/readyz")[0] == 200, "readiness")
+    assert status_with(full, key) == 401
