@@ -49,6 +49,9 @@ class RedisCluster:
         eventually(lambda: name in client.execute_command("CLUSTER", "NODES"), "the replica knows its primary")
         client.execute_command("CLUSTER", "REPLICATE", name)
         eventually(lambda: client.info()["master_link_status"] == "up", "replication")
+        # A replica that is promoted before it has learned its primary's slots takes over none of them.
+        assigned = b"cluster_slots_assigned:%d" % SLOTS
+        eventually(lambda: assigned in client.execute_command("CLUSTER", "INFO"), "the replica knows all slots")
         return replica
 
     def close(self) -> None:

@@ -62,7 +62,8 @@ def decode_record(text: str) -> Record:
 
 def may_exist(path: Path) -> bool:
     """Return whether the file exists, or may exist in a directory that this user cannot enter."""
-    return os.path.lexists(path) or (os.path.isdir(path.parent) and not os.access(path.parent, os.X_OK))
+    has_directory = os.path.isdir(path.parent)  # noqa: PTH112  # Path.is_dir raises PermissionError.
+    return os.path.lexists(path) or (has_directory and not os.access(path.parent, os.X_OK))
 
 
 @contextlib.contextmanager
