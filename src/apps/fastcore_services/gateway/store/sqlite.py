@@ -14,6 +14,7 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.store.database import TIMEOUT_SECONDS, Row, Session
 
+DIRTY_PAGES_MAX = 8000  # 32 MB, which are used only during a large transaction.
 _DIALECT = {
     "fastcore.": "",
     "%s": "?",
@@ -136,6 +137,8 @@ def _connect(path: Path) -> sqlite3.Connection:
                 raise OSError(f"its schema has version {version}, but this release supports up to {len(migrations)}")
             connection.execute("PRAGMA journal_mode = WAL")
             connection.execute("PRAGMA temp_store = MEMORY")  # There may be no writable directory for temporary files.
+            # Folding the usage changes rows in random order, and would otherwise write the same pages many times.
+            connection.execute(f"PRAGMA cache_spill = {DIRTY_PAGES_MAX}")
             for number, script in enumerate(migrations[version:], version + 1):
                 connection.executescript(f"BEGIN; {_translate(script)}; PRAGMA user_version = {number}; COMMIT")
             on_error.pop_all()
