@@ -127,7 +127,7 @@ static upstream_request *make_request(const fc_exchange *ex, const fc_forward_au
     message_add(&m, SLICE("Host"), service->host);
     for (const fc_http1_field *f = req->head.fields; f < req->head.fields + req->head.fields_len; f++) {
         fc_slice name = fc_http_slice(req, f->name);
-        if (f->id == FC_FIELD_AUTHORIZATION || (exchange_forwards_header(ex, f->id, name) && !is_withheld(name)))
+        if (f->id == FC_FIELD_AUTHORIZATION || (exchange_admits_header(ex, f->id, name) && !is_withheld(name)))
             message_add(&m, name, fc_http_slice(req, f->value));
     }
     exchange_remove_second_spellings(&m);

@@ -141,38 +141,32 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
            named_by_connection(req->base, &req->head, field->id, name);
 }
 
+static bool is_route_header(const fc_route *route, fc_slice name)
+{
+    for (uint32_t i = 0; i < route->header_names_len; i++)
+        if (fc_slice_equal_nocase(route->header_names[i], name))
+            return true;
+    return false;
+}
+
 /* Return whether the upstream could take this header for one that the route sets or reads, or that routing has tested.
  * The gateway and the upstream would then disagree about its value. */
 static bool imitates_route_header(const fc_exchange *ex, fc_slice name)
 {
     const fc_route *route = ex->route;
     bool imitates = fc_router_tested_misspells(&ex->tested_headers, name);
-    for (uint32_t i = 0; i < route->header_names_len; i++) {
-        if (fc_slice_equal_nocase(route->header_names[i], name))
-            return false;
+    for (uint32_t i = 0; i < route->header_names_len; i++)
         imitates |= fc_header_name_same(route->header_names[i], name);
-    }
-    return imitates;
+    return imitates && !is_route_header(route, name);
 }
 
-/* Return whether a forward auth service checks the request. It may check X-Tenant and overlook X_Tenant, and the
- * gateway cannot know which headers it checks. Metadata for gRPC and S3 servers, which do not confuse such names,
- * passes. */
-static bool has_unknown_checks(const fc_exchange *ex)
-{
-    const fc_route_auth *auth = ex->route->auth;
-    return auth && auth->providers[auth->providers_len - 1]->service && !ex->route->grpc.enabled;
-}
-
-bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
+bool exchange_admits_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     const fc_http_req *req = ex->req;
     bool plain = id != FC_FIELD_OTHER || fc_header_name_is_plain(name);
     switch (id == FC_FIELD_OTHER ? classify_other(name, plain) : request_header_class[id]) {
     case END_TO_END:
         if (id == FC_FIELD_OTHER && imitates_route_header(ex, name))
-            return false;
-        if (!plain && has_unknown_checks(ex) && !fc_slice_starts_with_nocase(name, "x-amz-meta-"))
             return false;
         if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
             return false;
@@ -186,6 +180,29 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
         return false;
     }
     return !exchange_may_withhold(ex) || !exchange_withholds_header(ex, id, name);
+}
+
+static bool has_service(const fc_route_auth *auth) { return auth && auth->providers[auth->providers_len - 1]->service; }
+
+/* Return whether a forward auth service may have overlooked this header. It may check X-Tenant and not X_Tenant, and
+ * the gateway cannot know which headers it checks. Metadata for gRPC and S3 servers, which do not confuse such names,
+ * passes. So does a name that the route's settings spell this way. */
+static bool may_evade_service(const fc_exchange *ex, fc_slice name)
+{
+    bool is_checked = has_service(ex->route->auth);
+    for (uint32_t i = 0; i < ex->redirects.count; i++)
+        is_checked |= has_service(ex->redirects.auth[i]);
+    if (!is_checked || fc_header_name_is_plain(name))
+        return false;
+    bool is_metadata = ex->route->grpc.enabled || fc_slice_starts_with_nocase(name, "x-amz-meta-");
+    return !is_metadata && !is_route_header(ex->route, name);
+}
+
+bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
+{
+    if (id == FC_FIELD_OTHER && may_evade_service(ex, name))
+        return false;
+    return exchange_admits_header(ex, id, name);
 }
 
 static bool has_plain_name(const message *m, uint32_t i)

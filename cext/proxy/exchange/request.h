@@ -62,6 +62,8 @@ const fc_route *exchange_find_route(const fc_exchange *ex, const fc_router_reque
 /* Return whether a header or trailer from the client is forwarded, before the route's transforms are applied.
  * Identity headers were removed on arrival; the caller must exclude them from trailers. */
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
+/* The same for a forward auth service, which also gets the names that only the upstream must not see. */
+bool exchange_admits_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
 /* Remove a header such as X_User from a message in the scratch space if that also has X-User. A proxy in front may have
  * set X-User, and a WSGI server would join the two values. */
 void exchange_remove_second_spellings(message *m);

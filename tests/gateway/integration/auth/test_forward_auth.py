@@ -67,10 +67,13 @@ auth:
     hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
     tokens: {{jwt: {{issuer: [], audience: api, keys: [{key}], cookie: t, query: t}}}}
     keys: {{api_keys: {{query: key, keys: [{{sha256: '{"0" * 64}', subject: a}}]}}}}
-upstreams: {{u: {{targets: ['{upstream.address}']}}}}
+upstreams: {{u: {{targets: ['{upstream.address}']}}, scripted: {{targets: ['{service.address}']}}}}
 routes:
 - {{path: /, upstream: u, auth: sso, response_headers: {{remove: [X-Internal]}}}}
 - {{path: /open, upstream: u}}
+- {{path: /named, upstream: u, auth: sso, request_headers: {{default: {{X_Tenant: ""}}}}}}
+- {{path: /download, upstream: scripted, auth: sso}}
+- {{path: /internal, upstream: u, internal: true}}
 - {{path: /maybe, upstream: u, auth: {{providers: sso, required: false}}}}
 - {{path: /login, upstream: u, auth: [keys, tokens, login]}}
 - {{path: /optional, upstream: u, auth: {{providers: [tokens, login], required: false}}}}
@@ -130,10 +133,15 @@ def test_number_of_checks_per_request_is_bounded(gateway: Gateway, path: str, st
     assert response.fields.all("set-cookie") == (["a=1"] if checks else [])
 
 
-def test_header_with_an_underscore_cannot_slip_past_the_service(gateway: Gateway) -> None:
-    for path, tenant in ("/", None), ("/open", "other"):
-        request = echoed(gateway.request(get(path, reply(200), "X_Tenant: other", "X-Amz-Meta-a_b: 1")))
-        assert (request["x_tenant"], request["x-amz-meta-a_b"]) == (tenant, "1")
+@pytest.mark.parametrize(("path", "tenant"), [("/", None), ("/download", None), ("/named", "b"), ("/open", "b")])
+def test_header_with_an_underscore_cannot_slip_past_the_service(
+    gateway: Gateway, path: str, tenant: str | None
+) -> None:
+    before = len(seen)
+    granted = reply(200, "X-Accel-Redirect: /internal")
+    request = echoed(gateway.request(get(path, granted, "X_Tenant: b", "X-Amz-Meta-a_b: 1")))
+    assert (request["x_tenant"], request["x-amz-meta-a_b"]) == (tenant, "1")
+    assert path == "/open" or seen[before]["x_tenant"] == "b"
 
 
 def test_identity_headers_come_only_from_service(gateway: Gateway) -> None:

@@ -126,7 +126,7 @@ def forward_in_both_versions(proxy: Proxy, path: str, *fields: tuple[str, str]) 
     return [first, proxy.requests[-1]]
 
 
-@pytest.mark.parametrize("path", ["/", "/headers", "/hook", "/many", "/forward-auth"])
+@pytest.mark.parametrize("path", ["/", "/headers", "/hook", "/many"])
 def test_header_name_with_punctuation_is_forwarded_if_it_imitates_no_other(proxy: Proxy, path: str) -> None:
     names = ["x-amz-meta-user_id", "tenant_id", "X.Custom", "X~Other", "X_Quota"]
     conditions = [(name, name) for name in "abcdef"]  # The route /many tests more names than the router records.

@@ -139,7 +139,8 @@ def test_each_gateway_resolves_secrets_and_one_that_cannot_is_not_ready(fleet, p
                 patch.setenv("GREETING", f"secret-{name}")
             gateways.append(fleet.start(OWN))
     eventually(lambda: len(call(gateways[0], "GET", "/gateways")[1]["gateways"]) == 3, "all gateways to register")
-    reply = apply(gateways[0], "routes: [{path: /, respond: '${GREETING}'}]\n", 202)
+    reply = apply(gateways[0], "routes: [{path: /, respond: '${GREETING}'}]\nip_filter: {deny: [192.0.2.1]}\n", 202)
+    assert "ip_filter" in apply(gateways[2], "routes: [{path: /, respond: repaired}]\n", 422)["detail"]
     assert bodies(gateways) == [b"secret-one", b"secret-two", b"own"]
     assert len(hashes(gateways[:2])) == 1
     [failed] = [each for each in reply["gateways"] if each["state"] == "failed"]

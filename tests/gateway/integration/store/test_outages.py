@@ -203,14 +203,17 @@ def limit_file_size(gateway, limit):
         resource.prlimit(worker, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))
 
 
-def test_gateway_that_cannot_update_its_copy_is_not_ready_until_it_has_caught_up(fleet):
+def test_gateway_that_cannot_update_its_copy_is_not_ready_until_it_has_caught_up(fleet, relay):
     full = fleet.start(SETTINGS)
     other = fleet.start(SETTINGS)
     key = create_consumer(full, "acme", "paid")
     limit_file_size(full, 0)
     assert call(other, "DELETE", "/consumers/acme")[0] < 300
     eventually(lambda: "cannot update the gateway's copy" in str(full.get("/readyz")), "the reason")
+    relay.cut()
+    assert call(full, "GET", "/usage")[0] == 503  # This does a round, which fails.
     assert full.get("/readyz")[0] == 503
+    relay.restore()
     limit_file_size(full, resource.RLIM_INFINITY)
     eventually(lambda: full.get("/readyz")[0] == 200, "readiness")
     assert status_with(full, key) == 401

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from fastcore_services.gateway.config import load_settings
 from tests.gateway.support.store_fleet import StoreFleet, call, create_consumer, new_database, status_with, stored_usage
 from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
@@ -272,3 +273,24 @@ def test_revocation_reaches_all_gateways(three, name):
     assert call(three[1], "POST", "/tokens/revoke", {"token": credential})[0] == 200
     assert status_with(three[1], credential) == 401
     eventually(lambda: {status_with(gateway, credential) for gateway in three * 4} == {401}, "the revocation")
+
+
+@pytest.mark.parametrize(
+    ("routes", "plan_claim", "warning"),
+    [
+        ("[users, keys]", "null", None),
+        ("users", "null", "does not stop this provider's user"),
+        ("[users, keys]}, {path: /staff, respond: ok, auth: users", "null", "counts as the consumer"),
+        ("users", "plan", None),
+        ("users", "false", None),
+    ],
+)
+def test_provider_whose_users_may_or_may_not_be_consumers_gets_a_warning(routes, plan_claim, warning):
+    text = f"""
+auth: {{providers: {{keys: {{api_keys: {{consumers: true}}}}, users: {{{JWT}, plan_claim: {plan_claim}}}}}}}
+plans: {{paid: {{}}}}
+routes: [{{path: /keys, respond: ok, auth: keys}}, {{path: /, respond: ok, auth: {routes}}}]
+"""
+    loaded = load_settings("test.yaml", text=text, environ={})
+    assert not loaded.problems
+    assert [warning in each for each in loaded.warnings] == ([True] if warning else [])

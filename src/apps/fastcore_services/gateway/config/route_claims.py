@@ -64,7 +64,7 @@ def check_route_claims(settings: Gateway, warn: Callable[[Path, str], None]) -> 
     for name, provider in settings.auth.providers.items():
         if provider.has_consumers and not settings.plans:
             yield ("auth", "providers", name), "consumers require at least one plan, such as `plans: {unlimited: {}}`"
-    _warn_about_shared_subjects(settings, warn)
+    _warn_about_inferred_consumers(settings, warn)
     for index, route in enumerate(settings.routes):
         at = ("routes", index)
         if route.auth is None:
@@ -95,17 +95,24 @@ def check_route_claims(settings: Gateway, warn: Callable[[Path, str], None]) -> 
                 yield at, f"no provider of this route has the claim {claim!r}; they have {', '.join(sorted(known))}"
 
 
-def _warn_about_shared_subjects(settings: Gateway, warn: Callable[[Path, str], None]) -> None:
-    """Warn if, by default, the users of different issuers who have the same name count as the same consumer."""
+def _warn_about_inferred_consumers(settings: Gateway, warn: Callable[[Path, str], None]) -> None:
+    """Warn about each provider for which the routes leave open whether its users are the consumers."""
     providers = settings.auth.providers
-    linked = sorted(providers_of_consumers(settings))
-    for name in linked if len(linked) > 1 else ():
-        if providers[name].plan_claim is None:
-            warn(
-                ("auth", "providers", name),
-                f"a user of any of {', '.join(linked)} counts as the consumer with the same name; write `plan_claim: "
-                "false` if this provider's users are not consumers, or `plan_claim: plan` if they are",
-            )
+    linked = providers_of_consumers(settings)
+    with_keys = {name for name, provider in providers.items() if provider.has_consumers}
+    doubtful = set(linked) if len(linked) > 1 else set()
+    for route in settings.routes if with_keys else ():
+        if route.auth and with_keys.isdisjoint(route.auth.providers):
+            doubtful.update(route.auth.providers)
+    for name, provider in providers.items():
+        if name not in doubtful or provider.plan_claim is not None or not provider.claim_with_plan:
+            continue
+        if name in linked:
+            effect = "on all routes, a user of this provider counts as the consumer with the same name"
+        else:
+            effect = "suspending a consumer does not stop this provider's user with the same name"
+        advice = "write `plan_claim: plan` if its users are consumers, or `plan_claim: false` if they are not"
+        warn(("auth", "providers", name), f"{effect}; {advice}")
 
 
 def _limit_sources(settings: Gateway, names: Iterable[str]) -> list[tuple[str, str]]:

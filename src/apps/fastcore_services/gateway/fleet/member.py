@@ -158,7 +158,8 @@ class FleetMember:
             try:
                 self._do_round(with_usage=with_usage or not self._directory.is_loaded, with_report=with_report)
             except StoreUnavailableError as failure:
-                error = str(failure)
+                # An outage does not bring back the changes that this gateway has missed.
+                error = self.error if self.error.startswith(NO_COPY) else str(failure)
             except (OSError, sqlite3.Error) as failure:
                 error = f"{NO_COPY} in {self._directory.path.parent}, which may be full: {failure}"
             self._turn.notes.set(self._round_key, _TIME.pack(time.monotonic()))

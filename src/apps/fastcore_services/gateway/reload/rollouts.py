@@ -119,11 +119,14 @@ class Rollouts:
 
     def _verify_omissions(self, upload: Upload, document: str) -> None:
         """Raise InvalidSettingsError if a file would remove rules for all routes merely by not mentioning them."""
-        current = self._current().general_settings()
+        latest = self._latest()
+        current = self._baseline(latest).general_settings()
+        # This gateway may be unable to compile the latest version, so its document counts too.
+        stored = json.loads(latest.document or "{}")
         omitted = {"defaults": "{}", "ip_filter": "null"}
         for key in omitted.keys() - json.loads(document).keys():
             section = getattr(current, key)
-            if section is not None and section.model_fields_set:
+            if stored.get(key) or (section is not None and section.model_fields_set):
                 raise InvalidSettingsError(
                     f"{upload.name}: {key}: the configuration in force has this setting, and a version replaces all "
                     f"stored settings; copy it into this file, or write `{key}: {omitted[key]}` to remove it"
