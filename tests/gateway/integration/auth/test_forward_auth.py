@@ -36,6 +36,11 @@ def reply_as_scripted(wire: Wire) -> None:
             return
 
 
+def redirect_internally(wire: Wire) -> None:
+    while wire.read_request():
+        wire.send(build_response(b"", "X-Accel-Redirect: /internal"))
+
+
 def script(response: bytes) -> str:
     return f"X-Script: {base64.b64encode(response).decode()}"
 
@@ -54,7 +59,10 @@ def service() -> Iterator[RawUpstream]:
 def gateway(start_shared_gateway: Callable[..., Gateway], service: RawUpstream) -> Iterator[Gateway]:
     url = f"url: 'http://{service.address}/check?a=1'"
     key = json.dumps({"alg": "RS256", "key": pem(rsa_key(0)).decode(), "kid": "a"})
-    with contextlib.closing(RawUpstream().serve(echo_requests)) as upstream:
+    with (
+        contextlib.closing(RawUpstream().serve(echo_requests)) as upstream,
+        contextlib.closing(RawUpstream().serve(redirect_internally)) as files,
+    ):
         yield start_shared_gateway(f"""
 trusted_proxies: [127.0.0.2]
 rate_limits: {{one: {{rate: 1, period: 1h, by: [user]}}}}
@@ -67,12 +75,12 @@ auth:
     hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
     tokens: {{jwt: {{issuer: [], audience: api, keys: [{key}], cookie: t, query: t}}}}
     keys: {{api_keys: {{query: key, keys: [{{sha256: '{"0" * 64}', subject: a}}]}}}}
-upstreams: {{u: {{targets: ['{upstream.address}']}}, scripted: {{targets: ['{service.address}']}}}}
+upstreams: {{u: {{targets: ['{upstream.address}']}}, files: {{targets: ['{files.address}']}}}}
 routes:
 - {{path: /, upstream: u, auth: sso, response_headers: {{remove: [X-Internal]}}}}
 - {{path: /open, upstream: u}}
 - {{path: /named, upstream: u, auth: sso, request_headers: {{default: {{X_Tenant: ""}}}}}}
-- {{path: /download, upstream: scripted, auth: sso}}
+- {{path: /download, upstream: files, auth: sso}}
 - {{path: /internal, upstream: u, internal: true}}
 - {{path: /maybe, upstream: u, auth: {{providers: sso, required: false}}}}
 - {{path: /login, upstream: u, auth: [keys, tokens, login]}}
@@ -138,8 +146,7 @@ def test_header_with_an_underscore_cannot_slip_past_the_service(
     gateway: Gateway, path: str, tenant: str | None
 ) -> None:
     before = len(seen)
-    granted = reply(200, "X-Accel-Redirect: /internal")
-    request = echoed(gateway.request(get(path, granted, "X_Tenant: b", "X-Amz-Meta-a_b: 1")))
+    request = echoed(gateway.request(get(path, reply(200), "X_Tenant: b", "X-Amz-Meta-a_b: 1")))
     assert (request["x_tenant"], request["x-amz-meta-a_b"]) == (tenant, "1")
     assert path == "/open" or seen[before]["x_tenant"] == "b"
 
