@@ -165,7 +165,8 @@ class Instance(ServiceProcess):
             return "active" if log.count("is active (file)") >= len(old_workers) else ""
 
         if self.method == "put":
-            status, result = self.admin(self.settings, "PUT", "/config", self.text(settings))
+            text = self.text({"defaults": {}, "ip_filter": None, **settings})  # Their removal must be explicit.
+            status, result = self.admin(self.settings, "PUT", "/config", text)
             assert status in (200, 422), result
             is_active = status == 200
         else:
