@@ -160,8 +160,10 @@ class Gateway(Target):
             return f"Authorization: Bearer <<{claims}>>"
 
         metered = request("/usage", bearer("metered"))
-        for cost in ("7", "0", "9" * 12, "9" * 20, "-1", "1\r\nX-Tokens: 2"):
+        for cost in ("7", "0", "9" * 12, "9" * 20, "-1", "2.50", "1\r\nX-Tokens: 2"):
             yield exchange(metered, response(f"X-Tokens: {cost}")), b"RateLimit"
+        chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Tokens: 7\r\n\r\n"
+        yield exchange(metered, chunked), b"RateLimit"
         cacheable = response("X-Tokens: 7", "Cache-Control: max-age=9")
         cached = request("/usage/cached", bearer("metered"))
         yield exchange(cached, cacheable) + steps("c", cached), b"; hit"
@@ -380,7 +382,7 @@ class Gateway(Target):
         yield exchange(request("/auth", f"Authorization: Bearer <<{claims}>>")), b"hello"
         forged = f"Authorization: Bearer eyJhbGciOiJFUzI1NiJ9.e30.{'AQEB' * 21}AQ"  # Its algorithm is ES256.
         yield exchange(request("/")) + steps("c", request("/signed", forged) * 4), b"signature"
-        forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html"))
+        forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html", "X_Tenant: a"))
         yield forward + steps("x", response("X-User: user", "Set-Cookie: a=c", body="")) + steps("u", OK), b"hello"
         yield forward + steps("x", response(status=401)), b"login.test"
         variants = steps("c", request("/forward/a%2Fb;c%20", "X-HTTP-Method: put"), request("/forward/%255Ca%2Fb"))
