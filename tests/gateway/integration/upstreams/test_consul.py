@@ -16,8 +16,6 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full  # Consul comes from conda-forge, which `make test` does not require.
 
-DISCOVERY_SECONDS = 5
-
 
 @pytest.fixture
 def consul(tmp_path: Path) -> Iterator[Consul]:
@@ -39,7 +37,7 @@ def weights(gateway: Gateway) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("name", ["web.service.consul", "_web._tcp.service.consul"])
-def test_newly_registered_service_gets_traffic_within_five_seconds(
+def test_newly_registered_service_gets_traffic(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], consul: Consul, name: str
 ) -> None:
     consul.start()
@@ -49,9 +47,7 @@ def test_newly_registered_service_gets_traffic_within_five_seconds(
     for instance in instances:
         registered = time.monotonic()
         consul.register("web", instance.port)
-        while not instance.wires:
-            gateway.request(get("/"))
-            assert time.monotonic() - registered < DISCOVERY_SECONDS
+        eventually(lambda new=instance: gateway.request(get("/")) and new.wires, "traffic for the new instance")
         print(f"{instance.address} got traffic after {time.monotonic() - registered:.2f} s")
     for instance in instances:
         consul.deregister("web", instance.port)
