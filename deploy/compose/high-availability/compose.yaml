@@ -31,7 +31,8 @@ x-gateway: &gateway
   <<: *fastcore
   command: [gateway, -c, /etc/fastcore/gateway.yaml]
   # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
-  volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp"]
+  # A gateway that stops while PostgreSQL is away keeps its unsent usage in /var/lib/fastcore.
+  volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp", "gateways:/var/lib/fastcore"]
   shm_size: 256mb  # The workers share a copy of the consumers and revocations in /dev/shm.
   healthcheck: *ready
   # Compose also stops a service before its dependencies, so a gateway can still save its last usage.
@@ -204,6 +205,7 @@ secrets:
 
 volumes:
   buffers:
+  gateways:
   kv-1:
   kv-2:
   kv-3:

@@ -1,4 +1,4 @@
-"""The directory in which the gateway keeps its default store."""
+"""The directory in which the gateway keeps its default store, and usage that it could not send."""
 
 import os
 from pathlib import Path

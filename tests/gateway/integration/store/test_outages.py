@@ -3,14 +3,20 @@
 import contextlib
 import io
 import os
+import re
 import resource
 import signal
+import time
+from datetime import date
+from pathlib import Path
 
 import psycopg
 import pytest
 
+from fastcore_services.gateway.fleet import saved_usage
 from fastcore_services.gateway.store import backup
 from fastcore_services.gateway.store.postgres import PostgresDatabase
+from fastcore_services.gateway.store.usage import Batch
 from tests.gateway.support.store_fleet import StoreFleet, call, create_consumer, new_database, status_with, stored_usage
 from tests.support.processes import children
 from tests.support.relay import Relay
@@ -95,8 +101,8 @@ def test_new_workers_have_everything_while_the_store_is_away(fleet, relay, event
 
 
 @pytest.mark.full
-def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet, relay):
-    gateway = fleet.start(SETTINGS)
+def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet, relay, tmp_path):
+    gateway = fleet.start(SETTINGS, state=tmp_path / "state")
     key = create_consumer(gateway, "acme", "free")
     relay.cut()
     await_degraded(gateway)
@@ -106,7 +112,72 @@ def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet,
     relay.restore()
     gateway.process.wait()
     gateway.stop()
+    assert not list(tmp_path.glob("state/usage-*"))
     assert stored_usage(fleet.start(SETTINGS), "acme") == (1, 1)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fault", ["cut", "hung", "killed while waiting"])
+def test_gateway_that_stops_during_a_long_outage_sends_its_usage_at_the_next_start(
+    fleet, relay, postgres, tmp_path, fault
+):
+    state = tmp_path / "state"
+    gateway = fleet.start(SETTINGS, state=state)
+    key = create_consumer(gateway, "acme", "free")
+    assert [status_with(gateway, key) for _ in range(2)] == [200] * 2
+    assert stored_usage(gateway, "acme") == (2, 2)
+    with contextlib.ExitStack() as outage:
+        if fault == "hung":
+            connection = outage.enter_context(psycopg.connect(fleet.location))
+            connection.execute("LOCK fastcore.gateway_journals")
+        else:
+            relay.cut()
+            outage.callback(relay.restore)
+        assert [status_with(gateway, key) for _ in range(7)] == [200] * 7
+        workers = children(gateway.process.pid)
+        gateway.process.terminate()
+        gateway.wait_log("waiting up to")
+        for pid in workers if fault == "killed while waiting" else ():
+            os.kill(pid, signal.SIGKILL)
+        gateway.process.wait()
+        gateway.stop()
+    [file] = state.glob("usage-*")
+    saved = file.read_bytes()
+
+    with StoreFleet(tmp_path, new_database(postgres)) as unrelated:
+        assert stored_usage(unrelated.start(SETTINGS, state=state), "acme") == (0, 0)
+    restarted = fleet.start(SETTINGS, state=state)
+    assert not file.exists()
+    assert [status_with(restarted, key) for _ in range(2)] == [200, 429]
+    assert stored_usage(restarted, "acme") == (10, 10)
+
+    file.write_bytes(saved)  # As if the gateway had been killed before it deleted the file.
+    file.with_suffix(".damaged").write_bytes(saved[:-1])
+    again = fleet.start(SETTINGS, state=state)
+    again.wait_log("cannot read the saved usage")
+    assert stored_usage(again, "acme") == (10, 10)
+
+
+@pytest.mark.full
+def test_gateway_that_can_neither_send_nor_save_its_usage_logs_it(fleet, relay):
+    gateway = fleet.start(SETTINGS, state=Path("/proc/unwritable"))
+    key = create_consumer(gateway, "acme", "free")
+    assert status_with(gateway, key) == 200
+    assert stored_usage(gateway, "acme") == (1, 1)
+    relay.cut()
+    assert [status_with(gateway, key) for _ in range(3)] == [200] * 3
+    gateway.stop()
+    assert "cannot save the unsent usage" in "".join(gateway.log)
+    assert re.search(r'unsent units of [-\d]+: \{\\?"acme\\?": 3\}', "".join(gateway.log))
+
+
+def test_saved_usage_that_the_store_may_have_forgotten_is_not_sent(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path))
+    for writer, days in ("recent", 29), ("old", 31):
+        batch = Batch(date(2027, 1, 1), time.time() - days * 86_400, b"")
+        saved_usage.save(7, saved_usage.SavedUsage(writer, [(1, batch.encode())]))
+    assert [saved.writer for _, saved in saved_usage.find(7)] == ["recent"]
+    assert "might be counted twice" in caplog.text
 
 
 @pytest.mark.full

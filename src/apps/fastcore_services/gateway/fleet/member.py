@@ -12,6 +12,7 @@ import sqlite3
 import struct
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import gevent
@@ -25,6 +26,7 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.limits import ACCOUNTS_PER_LIMIT_KEY
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.fleet import saved_usage
 from fastcore_services.gateway.fleet.change_follower import ChangeFollower
 from fastcore_services.gateway.fleet.replica import Replica
 from fastcore_services.gateway.fleet.reports import combine, describe_missing_plans
@@ -117,21 +119,39 @@ class FleetMember:
         self._is_stopping = True
         if self._directory.reports() or not self._uses_store():
             return
+        error = self.error or self._sign_off(time.monotonic() + TURN_SECONDS)
+        if not error or not self._usage.has_unsent_usage():
+            return
+        # The file comes first, because the gateway may be killed while it waits. It still waits, because it may never
+        # start again on this disk.
+        file = self._save_usage()
+        log.warning("store: waiting up to %g s to send the last usage", STOP_SECONDS)
         deadline = time.monotonic() + STOP_SECONDS
-        if self.error and not self.meter.is_empty:
-            log.warning("store: waiting up to %g s to send the last usage", STOP_SECONDS)
-        while error := self._sign_off(deadline):
-            if not self.replica.has_unsent_batches() and self.meter.is_empty:
-                return
-            if time.monotonic() >= deadline:
-                log.error("store: the usage that this gateway has counted during the outage is lost: %s", error)
-                return
+        while error and time.monotonic() < deadline:
             gevent.sleep(ROUND_SECONDS)
+            error = self._sign_off(deadline)
+        if file and not error:
+            saved_usage.remove(file)
+        elif file:
+            log.warning("store: %s; the next gateway that starts here will send the usage in %s", error, file)
+        elif error:
+            log.error("store: %s; the usage that this gateway has counted during the outage is lost", error)
+            self._usage.write_unsent_to_log()
+
+    def _save_usage(self) -> Path | None:
+        """Write the usage to a file, and return its path. Return None if that fails."""
+        # A round that waits for the database ends after TIMEOUT_SECONDS.
+        with self._turn.take(TIMEOUT_SECONDS + IDLE_SECONDS) as has_turn:
+            try:
+                return self._usage.save() if has_turn else None
+            except (OSError, sqlite3.Error) as error:
+                log.error("store: cannot save the unsent usage: %s; set STATE_DIRECTORY to a writable place", error)
+                return None
 
     def _sign_off(self, deadline: float) -> str:
         """Send all usage and leave the register. Return the reason for a failure, or "" if no usage is at risk."""
         # Without usage to save, a round that hangs in another worker is not worth waiting for.
-        seconds = IDLE_SECONDS if self.meter.is_empty else max(0, deadline - time.monotonic())
+        seconds = max(0, deadline - time.monotonic()) if self._usage.has_unsent_usage() else IDLE_SECONDS
         with self._turn.take(seconds) as has_turn:
             if not has_turn:
                 return self.error or "the database does not reply"
@@ -144,7 +164,7 @@ class FleetMember:
                     with self.database.writing(is_durable=False) as session:
                         instances.remove(session, self.replica.id)
             except (StoreUnavailableError, sqlite3.Error) as error:
-                return str(error) if self.replica.has_unsent_batches() else ""
+                return str(error) if self._usage.has_unsent_usage() else ""
         return ""
 
     # --- Rounds ---
@@ -172,6 +192,8 @@ class FleetMember:
             import_at_start(self.database, self._initial_settings)
         if self._uses_store():
             self._changes.catch_up()
+            if not self._directory.is_loaded:
+                self._usage.send_saved()
             if with_usage:
                 self._usage.exchange()
             if with_report and (reports := in_thread(self._directory.reports)):

@@ -8,14 +8,18 @@ the replica for a while, and is sent again if a failover has lost it.
 import logging
 import secrets
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
+from pathlib import Path
 
 import msgspec
 
 from fastcore._internal.proxy.meter import Meter
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.gateway.fleet import saved_usage
 from fastcore_services.gateway.fleet.replica import Replica
+from fastcore_services.gateway.fleet.saved_usage import SavedUsage
 from fastcore_services.gateway.store import journal, usage
 from fastcore_services.gateway.store.database import Database
 from fastcore_services.gateway.store.journal import Cursor
@@ -73,10 +77,13 @@ class UsageExchange:
         """Append the batches that the store lacks."""
         if not self._replica.has_batches():
             return
-        writer = f"{self._meter_id()}.{self._replica.id}"
+        self._append(self._writer_id(), self._replica.batches_after)
+        self._replica.mark_batches_sent()
+
+    def _append(self, writer: str, batches_after: Callable[[int], list[tuple[int, bytes]]]) -> None:
         with self._database.writing() as session:
             last_received = usage.lock_writer(session, writer)
-            batches = self._replica.batches_after(last_received)
+            batches = batches_after(last_received)
             for sequence, payload in batches:
                 usage.append(session, writer, sequence, payload)
         if batches and last_received and batches[0][0] > last_received + 1:
@@ -84,7 +91,27 @@ class UsageExchange:
                 "store: the database has lost %d batches of this gateway's usage, which are too old to be sent again",
                 batches[0][0] - last_received - 1,
             )
-        self._replica.mark_batches_sent()
+
+    def has_unsent_usage(self) -> bool:
+        """Return whether this gateway has counts that the store may lack. This does not need the `Turn`."""
+        return not self._meter.is_empty or bool(self._taken) or self._replica.has_unsent_batches()
+
+    def save(self) -> Path:
+        """Write all batches to a file for the next start, and return its path. Raises OSError and sqlite3.Error."""
+        self.take_batches()
+        # The sent batches are included, because the outage may end in a failover that loses them.
+        saved = SavedUsage(self._writer_id(), self._replica.batches_after(0))
+        return in_thread(saved_usage.save, self._store_identity(), saved)
+
+    def send_saved(self) -> None:
+        """Send and delete the files that `save` has written in earlier runs."""
+        for path, saved in saved_usage.find(self._store_identity()):
+            self._append(saved.writer, saved.batches_after)
+            log.info("store: sent the usage that a gateway had saved in %s during an outage", path)
+            saved_usage.remove(path)
+
+    def write_unsent_to_log(self) -> None:
+        saved_usage.write_to_log([*self._replica.unsent_batches(), *self._taken])
 
     def _receive(self) -> bool:
         """Add the other gateways' new batches to the meter. Return False if its counts must be loaded instead."""
@@ -97,9 +124,8 @@ class UsageExchange:
             if entries is None:
                 return False
             if entries:
-                self._notes.delete(
-                    _CURSOR
-                )  # Otherwise a worker that is killed here would make the next add them twice.
+                # If this worker is killed halfway, the next must load the counts instead of adding these twice.
+                self._notes.delete(_CURSOR)
                 for entry in entries:
                     self._add(entry.payload)
                 cursor = entries[-1].cursor
@@ -126,6 +152,12 @@ class UsageExchange:
             units = usage.current_units(session, self._meter.day, maybe_yield)
         self._meter.replace_usage(units, maybe_yield)
         self._notes.set(_CURSOR, msgspec.msgpack.encode(cursor))
+
+    def _store_identity(self) -> int:
+        return self._replica.store_identity() or 0
+
+    def _writer_id(self) -> str:
+        return f"{self._meter_id()}.{self._replica.id}"
 
     def _meter_id(self) -> str:
         """Return the ID of the meter, which begins the IDs of its batches."""
