@@ -124,7 +124,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, SharedDir
         directory = SharedDirectory(launch.directory) if launch.directory else _private_directory()
         directory.record_versions(versions)
         directory.remove_proposal()
-        # A reload may still fail, so its configuration is put in force only by the `on_commit` callback.
+        # A reload may still fail, so its configuration is activated only by the `on_commit` callback.
         entry = directory.current() if launch.is_reload else None
         if entry is None:
             entry = directory.activate(compiled, source="start")

@@ -84,7 +84,7 @@ def test_change_is_refused_if_another_follows_its_preview(fleet, run, monkeypatc
     gateway = fleet.start("")
     monkeypatch.setattr(gateway_config, "_print_preview", lambda *_: call(gateway, "PUT", "/config", ROUTES % "other"))
     result = run("apply", write(gateway, ROUTES % "mine"))
-    assert result.status == 1 and "based on version 0, but 1 is in force" in result.err
+    assert result.status == 1 and "based on version 0, but 1 is current" in result.err
     assert gateway.request(get("/")).body == b"other"
 
 

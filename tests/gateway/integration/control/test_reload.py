@@ -312,7 +312,7 @@ def test_put_config_with_outdated_if_match_gets_412(gateway: Gateway, targets: d
     assert put(gateway, ROUTES.format(**targets) + "  - {path: /mine, upstream: a}\n", If_Match=tag)[0] == 200
     status, result = put(gateway, ROUTES.format(**targets) + "  - {path: /yours, upstream: a}\n", If_Match=tag)
     assert status == 412
-    assert "based on version 0, but 1 is in force" in result["detail"]
+    assert "based on version 0, but 1 is current" in result["detail"]
     assert gateway.request(get("/yours")).status == 404
     assert put(gateway, ROUTES.format(**targets), If_Match='"x"')[0] == 412
 

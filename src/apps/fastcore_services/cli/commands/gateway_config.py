@@ -35,7 +35,7 @@ VERSIONS = "  fastcore gateway versions -c gateway.yaml"
 STATUS = """\
   fastcore gateway status -c gateway.yaml
 
-A gateway is `current` if it serves the version in force, `pending` while it applies it, `failed` if it cannot, and
+A gateway is `current` if it serves the current version, `pending` while it applies it, `failed` if it cannot, and
 `silent` if it has stopped reporting to the store. The hash also covers most settings of its own config file."""
 CHANGE_STATUSES = """\
 exit status: 0 every gateway that reports to the store has the version; 1 one has failed or is still pending, or the
@@ -118,7 +118,7 @@ def _change(arguments: argparse.Namespace, config: str | None, path: str, payloa
     if problems := _find_problems(gateways, version):
         if version > 0:
             problems.append(f"to undo the change, run: {_rollback_command(arguments, config, version - 1)}")
-        raise CommandError("\n".join([f"version {version} is in force, but not on every gateway", *problems]), FAILED)
+        raise CommandError("\n".join([f"version {version} is current, but not on every gateway", *problems]), FAILED)
     return OK
 
 
@@ -158,7 +158,7 @@ def _await_gateways(client: ControlClient, version: int, seconds: float) -> Gate
                 raise CommandError(message, error.status) from None
         else:
             if fleet["version"] != version:
-                raise CommandError(f"version {version} was stored, but now {fleet['version']} is in force", FAILED)
+                raise CommandError(f"version {version} was stored, but now {fleet['version']} is current", FAILED)
             gateways: Gateways = fleet["gateways"]
             if is_last_attempt or all(gateway["state"] != "pending" for gateway in gateways):
                 return gateways

@@ -30,7 +30,7 @@ class Service:
     def host(self) -> str:
         """The host name for certificates and Host headers: the name without a leading `_service._protocol`.
 
-        The host names inside the records do not qualify, because whoever forges an answer could choose them (RFC 9525).
+        The host names inside the records do not qualify, because a forged answer could contain any name (RFC 9525).
         """
         labels = self.name.removesuffix(".").split(".")
         if len(labels) < 3 or not labels[0].startswith("_") or not labels[1].startswith("_"):

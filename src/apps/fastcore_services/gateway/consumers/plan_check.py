@@ -8,7 +8,7 @@ from fastcore_services.gateway.store.database import Session
 
 
 class PlanCheck:
-    """Knows the plans of this gateway, of the other running ones, and of the version in force.
+    """Knows the plans of this gateway, of the other running ones, and of the current version.
 
     `session` must hold `changes.lock` when `find_problem` is called, so that no new version can remove a plan.
     """

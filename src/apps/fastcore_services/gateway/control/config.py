@@ -27,7 +27,7 @@ CHANGE_RESPONSES = {
 }
 CHANGE_ERRORS = {
     403: "no control_token is set",
-    412: "If-Match does not name the version in force",
+    412: "If-Match does not name the current version",
     422: "the configuration is invalid or would lock out consumers; `detail` lists the errors, and nothing has changed",
     **UNAVAILABLE,
 }
@@ -109,7 +109,7 @@ class ConfigViews:
                 self.compare,
                 query={
                     "from": Parameter("a version (default: the one before `to`)", Number),
-                    "to": Parameter("a version (default: the one in force)", Number),
+                    "to": Parameter("a version (default: the current one)", Number),
                 },
                 errors=NOT_FOUND,
             ),
@@ -182,7 +182,7 @@ def _respond(req: falcon.Request, resp: falcon.Response, result: dict[str, Any])
 
 
 def _expected_version(req: falcon.Request) -> int | None:
-    """Return the version that If-Match requires to be in force, or None if any will do."""
+    """Return the version that If-Match requires to be current, or None if any will do."""
     tags = req.if_match
     if not tags or tags == ["*"]:
         return None

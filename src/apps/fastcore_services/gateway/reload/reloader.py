@@ -386,7 +386,7 @@ class Reloader:
     # --- Following the shared directory ---
 
     def _watch_directory(self, watch: DirectoryWatch) -> None:
-        """Apply each configuration and version that another process puts in force, until the directory is deleted."""
+        """Apply each configuration and version that another process activates, until the directory is deleted."""
         while True:
             try:
                 with self._applying:

@@ -36,7 +36,7 @@ class Order(NamedTuple):
 
     Attributes:
         author: The client's address, for the list of versions.
-        expected: Make the change only if this version is in force.
+        expected: Make the change only if this version is current.
         dry_run: Only check the change and show its difference.
     """
 
@@ -73,7 +73,7 @@ class Rollouts:
         return versions.summaries(self._fleet.database) if self._fleet.database.exists() else []
 
     def gateways(self) -> dict[str, Any]:
-        """Return the version in force, and each gateway that uses the store with what it serves."""
+        """Return the current version, and each gateway that uses the store with what it serves."""
         number = self._latest().number
         return {"version": number, "gateways": [_describe(each, number) for each in self._fleet.instances()]}
 
@@ -128,7 +128,7 @@ class Rollouts:
             section = getattr(current, key)
             if stored.get(key) or (section is not None and section.model_fields_set):
                 raise InvalidSettingsError(
-                    f"{upload.name}: {key}: the configuration in force has this setting, and a version replaces all "
+                    f"{upload.name}: {key}: the current configuration has this setting, and a version replaces all "
                     f"stored settings; copy it into this file, or write `{key}: {omitted[key]}` to remove it"
                 )
 
@@ -175,7 +175,7 @@ class Rollouts:
     def _verify(self, session: Session, old: Compiled, new: Compiled, latest: Version, order: Order) -> None:
         """Raise an error if another change has come first, or if `new` would lock out consumers."""
         if order.expected not in (None, latest.number):
-            raise RefusedError(412, f"the change is based on version {order.expected}, but {latest.number} is in force")
+            raise RefusedError(412, f"the change is based on version {order.expected}, but {latest.number} is current")
         consumers_by_plan = consumers.count_by_plan(session)
         offered = report_of(new.general_settings())
         if reason := find_lockout(report_of(old.general_settings()), offered, consumers_by_plan):
@@ -202,7 +202,7 @@ class Rollouts:
         return self.reloader.active or self.reloader.own
 
     def _baseline(self, latest: Version) -> Compiled:
-        """Return the version in force as this gateway compiles it, or what it serves instead if it cannot."""
+        """Return the current version as this gateway compiles it, or what it serves instead if it cannot."""
         if self._current().version != latest:
             with contextlib.suppress(InvalidSettingsError):
                 return self.reloader.overlay(self.reloader.own, latest)

@@ -1,8 +1,8 @@
 """The temporary directory through which the master and the workers of a gateway pass configurations to each other.
 
-    index.json     The last few configurations from the config file; the last is in force. Workers watch for it.
+    index.json     The last few configurations from the config file; the last is current. Workers watch for it.
     12.settings    Compiled configuration number 12.
-    version        The store's version in force, whose settings replace those of the file.
+    version        The store's current version, whose settings replace those of the file.
     loaded         Exists once the gateway has loaded everything from the store.
     overlay-a1b2   A configuration from the file, compiled together with a version.
     replica.db     See `fleet.replica`.
@@ -89,7 +89,7 @@ class SharedDirectory:
     # --- Configurations from the config file ---
 
     def activate(self, compiled: Compiled, *, source: str) -> Entry:
-        """Put `compiled` in force for all workers, unless it already is, and return its entry."""
+        """Activate `compiled` for all workers, unless it is already active, and return its entry."""
         with self.lock("index"):
             entries = self.entries()
             if entries and entries[-1].digest == compiled.digest:
@@ -115,7 +115,7 @@ class SharedDirectory:
             return []
 
     def current(self) -> Entry | None:
-        """Return the configuration in force, or None before the first."""
+        """Return the current configuration, or None before the first."""
         entries = self.entries()
         return entries[-1] if entries else None
 
@@ -209,7 +209,7 @@ class SharedDirectory:
         self._write(VERSION, msgspec.json.encode(version))
 
     def version(self) -> Version | None:
-        """Return the version in force, or None until the gateway has loaded everything from the store."""
+        """Return the current version, or None until the gateway has loaded everything from the store."""
         if not self.is_loaded:
             return None
         return msgspec.json.decode((self.path / VERSION).read_bytes(), type=Version)

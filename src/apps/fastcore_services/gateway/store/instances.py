@@ -15,13 +15,13 @@ class Report(msgspec.Struct, frozen=True):
     """The configuration that a worker or a whole gateway serves."""
 
     version: int | None = None
-    """None until the gateway has learned which version is in force. It serves no route until then."""
+    """None until the gateway has learned which version is current. It serves no route until then."""
     hash: str = ""
     plans: tuple[str, ...] = ()
     accepts_keys: bool = False
     """Whether an auth provider accepts the consumers' keys."""
     failed_version: int | None = None
-    """The version in force, if it cannot be applied. `error` has the reason."""
+    """The current version, if it cannot be applied. `error` has the reason."""
     error: str = ""
 
 

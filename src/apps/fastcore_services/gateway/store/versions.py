@@ -1,4 +1,4 @@
-"""Reads and writes the versions of the configuration. The one with the highest number is in force."""
+"""Reads and writes the versions of the configuration. The one with the highest number is current."""
 
 import json
 import time
@@ -26,7 +26,7 @@ def latest(session: Session) -> Version:
 
 
 def latest_plans(session: Session) -> list[str] | None:
-    """Return the plans of the version in force, or None if each gateway has those of its own config file."""
+    """Return the plans of the current version, or None if each gateway has those of its own config file."""
     rows = session.run("SELECT plans FROM fastcore.gateway_versions ORDER BY number DESC LIMIT 1")
     plans: list[str] | None = json.loads(rows[0][0]) if rows else None
     return plans

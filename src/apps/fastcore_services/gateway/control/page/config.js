@@ -42,17 +42,17 @@ const gatewayRow = ({ name, state, version, hash, silent_seconds: silence }, i) 
   ],
 });
 
-function versionRow({ version, at, source, by, uses_files: usesFiles }, previous, inForce) {
+function versionRow({ version, at, source, by, uses_files: usesFiles }, previous, current) {
   const changesLink = (from, to, text) => h("a", { class: "button", href: `#/changes?from=${from}&to=${to}` }, text);
   return {
     key: `version ${version}`,
     cells: [
-      [h("b", {}, `Version ${version}`), version === inForce && badge("in force", "good")],
+      [h("b", {}, `Version ${version}`), version === current && badge("current", "good")],
       moment(at),
       [source, by && ` by ${by}`, usesFiles && h("small", { class: "soft" }, OWN_FILES)].filter(Boolean),
       buttons(
         previous?.version === version - 1 && changesLink(previous.version, version, "Changes"),
-        version !== inForce && [changesLink(inForce, version, "Preview rollback"), rollBackButton(version, inForce)],
+        version !== current && [changesLink(current, version, "Preview rollback"), rollBackButton(version, current)],
       ),
     ],
   };
@@ -69,14 +69,14 @@ export async function changes({ query }) {
   ];
 }
 
-/** Renders the button for a rollback to `target`, which is refused if `inForce` is no longer the version in force. */
-const rollBackButton = (target, inForce) =>
+/** Renders the button for a rollback to `target`, which is refused if `current` is no longer the current version. */
+const rollBackButton = (target, current) =>
   dangerButton("Roll back", {
     title: `Roll back to version ${target}?`,
     text: target ? "It is stored as a new version, and all gateways switch to it without interrupting requests." : "Each gateway returns to its own config file.",
     action: "Roll back",
     run: async () => {
-      const { active, version, gateways } = await post(["config", "rollback"], { version: target }, { "If-Match": `"${inForce}"` });
+      const { active, version, gateways } = await post(["config", "rollback"], { version: target }, { "If-Match": `"${current}"` });
       const isEverywhere = active && gateways.every(({ state }) => state === "current");
       location.hash = "#/configuration";
       return isEverywhere ? `All gateways serve version ${version}.` : `Version ${version} is stored, but not every gateway serves it.`;
