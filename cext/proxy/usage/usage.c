@@ -18,7 +18,8 @@ typedef struct usage_context {
     const fc_plan *plan;
     fc_slice cost_header;
     int64_t cost, requests; /* What the request is charged at the moment. */
-    int64_t account_units;  /* The account's `units` just after that charge. */
+    /* The account's usage just after that charge. By the time of the response, the account has left the CPU's cache. */
+    int64_t usage[FC_METER_PERIODS];
 } usage_context;
 
 static const context_type usage_type = {.survives_redirect = true};
@@ -42,13 +43,20 @@ static fc_meter_account *find_account(const fc_exchange *ex, const fc_meter *met
     return fc_meter_find(meter, table, (fc_slice){buffer, fc_text_len(&name)}, true);
 }
 
+static void add_to_account(usage_context *c, int64_t units, int64_t requests, uint64_t keys)
+{
+    int64_t account_units = fc_meter_charge(c->account, units, requests, keys);
+    for (fc_meter_period period = 0; period < FC_METER_PERIODS; period++)
+        c->usage[period] = fc_meter_usage(c->account, period, account_units);
+}
+
 /* Change what the request is charged. This has no effect two days after its admission. */
 static void set_charge(usage_context *c, int64_t cost, int64_t requests)
 {
     if (cost == c->cost && requests == c->requests)
         return;
     if (__atomic_load_n(&c->table->head->date.day, __ATOMIC_ACQUIRE) == c->date.day)
-        c->account_units = fc_meter_charge(c->account, cost - c->cost, requests - c->requests, 0);
+        add_to_account(c, cost - c->cost, requests - c->requests, 0);
     c->cost = cost;
     c->requests = requests;
 }
@@ -56,8 +64,7 @@ static void set_charge(usage_context *c, int64_t cost, int64_t requests)
 /* Return the units that are left of a quota, which is negative if it is exceeded. */
 static int64_t units_left(const usage_context *c, fc_meter_period period)
 {
-    int64_t usage = fc_meter_usage(c->account, period, c->account_units);
-    return c->plan->quotas[period] - MAX(usage, 0);
+    return c->plan->quotas[period] - MAX(c->usage[period], 0);
 }
 
 /* --- headers (draft-ietf-httpapi-ratelimit-headers-11) ------------------------------------------------------------ */
@@ -152,7 +159,7 @@ bool usage_charge(fc_exchange *ex)
     c->cost = ex->route->cost;
     c->requests = 1;
     uint64_t keys = result->key_slot ? 1ull << (result->key_slot - 1) % 64 : 0;
-    c->account_units = fc_meter_charge(account, c->cost, c->requests, keys);
+    add_to_account(c, c->cost, c->requests, keys);
     /* The month comes first, so that Retry-After is the longer wait if both quotas are used up. */
     for (fc_meter_period period = FC_METER_PERIODS; c->cost && period-- > 0;)
         if (c->plan->quotas[period] && units_left(c, period) < 0)
