@@ -36,7 +36,8 @@ def test_new_worker_refuses_the_cached_token_of_a_withdrawn_key(
     gateway = start_gateway(settings(issuer, upstream, jwt=RARELY))
     stolen = make_token(0, "a")
     other = make_token(1, "b")
-    assert (status(gateway, stolen), status(gateway, other)) == (200, 200)
+    # The first request may wait for the keys, and its result then takes another path into the cache.
+    assert (status(gateway, other), status(gateway, stolen)) == (200, 200)
     del issuer.keys[0]
     replace_workers(gateway)
     assert (status(gateway, stolen), status(gateway, other)) == (401, 200)
