@@ -13,7 +13,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from fastcore_services.gateway.fleet import saved_usage
+from fastcore_services.gateway.fleet.backlog import Backlog, find_files, save_file
 from fastcore_services.gateway.store import backup
 from fastcore_services.gateway.store.postgres import PostgresDatabase
 from fastcore_services.gateway.store.usage import Batch
@@ -108,7 +108,7 @@ def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet,
     await_degraded(gateway)
     assert status_with(gateway, key) == 200
     gateway.process.terminate()
-    gateway.wait_log("waiting up to")
+    gateway.wait_log("waiting to send the last usage")
     relay.restore()
     gateway.process.wait()
     gateway.stop()
@@ -117,12 +117,14 @@ def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet,
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("fault", ["cut", "hung", "killed while waiting"])
+@pytest.mark.parametrize(
+    ("fault", "ending"), [("cut", "stop"), ("cut", "kill"), ("hung", "kill"), ("hung", "long request")]
+)
 def test_gateway_that_stops_during_a_long_outage_sends_its_usage_at_the_next_start(
-    fleet, relay, postgres, tmp_path, fault
+    fleet, relay, postgres, tmp_path, fault, ending
 ):
     state = tmp_path / "state"
-    gateway = fleet.start(SETTINGS, state=state)
+    gateway = fleet.start(f"{SETTINGS}timeouts: {{drain: {'2s' if ending == 'long request' else '30s'}}}", state=state)
     key = create_consumer(gateway, "acme", "free")
     assert [status_with(gateway, key) for _ in range(2)] == [200] * 2
     assert stored_usage(gateway, "acme") == (2, 2)
@@ -133,15 +135,17 @@ def test_gateway_that_stops_during_a_long_outage_sends_its_usage_at_the_next_sta
         else:
             relay.cut()
             outage.callback(relay.restore)
+        if ending == "long request":  # The master kills the worker as soon as the drain has timed out.
+            outage.enter_context(gateway.connect()).send(b"GET /public HTTP/1.1\r\n")
         assert [status_with(gateway, key) for _ in range(7)] == [200] * 7
         workers = children(gateway.process.pid)
         gateway.process.terminate()
-        gateway.wait_log("waiting up to")
-        for pid in workers if fault == "killed while waiting" else ():
+        gateway.wait_log("waiting to send the last usage")
+        for pid in workers if ending == "kill" else ():
             os.kill(pid, signal.SIGKILL)
         gateway.process.wait()
         gateway.stop()
-    [file] = state.glob("usage-*")
+    file = next(state.glob("usage-*"))
     saved = file.read_bytes()
 
     with StoreFleet(tmp_path, new_database(postgres)) as unrelated:
@@ -165,18 +169,19 @@ def test_gateway_that_can_neither_send_nor_save_its_usage_logs_it(fleet, relay):
     assert status_with(gateway, key) == 200
     assert stored_usage(gateway, "acme") == (1, 1)
     relay.cut()
+    await_degraded(gateway)
     assert [status_with(gateway, key) for _ in range(3)] == [200] * 3
     gateway.stop()
-    assert "cannot save the unsent usage" in "".join(gateway.log)
-    assert re.search(r'unsent units of [-\d]+: \{\\?"acme\\?": 3\}', "".join(gateway.log))
+    assert "cannot be saved" in "".join(gateway.log)
+    assert re.search(r'units of [-\d]+ in batch \S+: \{\\?"acme\\?": 3\}', "".join(gateway.log))
 
 
 def test_saved_usage_that_the_store_may_have_forgotten_is_not_sent(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path))
     for writer, days in ("recent", 29), ("old", 31):
         batch = Batch(date(2027, 1, 1), time.time() - days * 86_400, b"")
-        saved_usage.save(7, saved_usage.SavedUsage(writer, [(1, batch.encode())]))
-    assert [saved.writer for _, saved in saved_usage.find(7)] == ["recent"]
+        save_file(7, [Backlog(writer, 0, [(1, batch.encode())])])
+    assert [backlog.writer for _, [backlog] in find_files(7)] == ["recent"]
     assert "might be counted twice" in caplog.text
 
 
@@ -288,3 +293,15 @@ def test_gateway_that_cannot_update_its_copy_is_not_ready_until_it_has_caught_up
     limit_file_size(full, resource.RLIM_INFINITY)
     eventually(lambda: full.get("/readyz")[0] == 200, "readiness")
     assert status_with(full, key) == 401
+
+
+@pytest.mark.full
+def test_gateway_that_cannot_update_its_copy_still_sends_its_usage_when_it_stops(fleet):
+    full = fleet.start(SETTINGS)
+    key = create_consumer(full, "acme", "paid")
+    limit_file_size(full, 0)
+    assert status_with(full, key) == 200
+    eventually(lambda: "cannot update the gateway's copy" in str(full.get("/readyz")), "the reason")
+    assert status_with(full, key) == 200
+    full.stop()
+    assert stored_usage(fleet.start(SETTINGS), "acme") == (2, 2)

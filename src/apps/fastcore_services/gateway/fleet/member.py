@@ -12,7 +12,6 @@ import sqlite3
 import struct
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import gevent
@@ -26,11 +25,11 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.limits import ACCOUNTS_PER_LIMIT_KEY
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.fleet import saved_usage
 from fastcore_services.gateway.fleet.change_follower import ChangeFollower
+from fastcore_services.gateway.fleet.last_usage import LastUsage
+from fastcore_services.gateway.fleet.locks import CollectorLock, Turn
 from fastcore_services.gateway.fleet.replica import Replica
 from fastcore_services.gateway.fleet.reports import combine, describe_missing_plans
-from fastcore_services.gateway.fleet.turn import Turn
 from fastcore_services.gateway.fleet.usage_exchange import TIME_SLICE_SECONDS, UsageExchange
 from fastcore_services.gateway.legacy.importer import import_at_start
 from fastcore_services.gateway.reload.shared_directory import SharedDirectory
@@ -48,7 +47,6 @@ USAGE_SECONDS = 0.5  # A batch reaches the other gateways' meters within twice t
 IDLE_SECONDS = 1.0  # The interval of the other workers, and of the leader while the default store does not exist.
 MAINTENANCE_SECONDS = maintenance.INTERVAL_SECONDS / 4
 TURN_SECONDS = 3.0  # How long an admin request waits for another worker's round.
-STOP_SECONDS = 10.0  # How long a gateway that stops keeps trying to send its last usage.
 NOT_LOADED = "store: the configuration, consumers and revocations have not been loaded yet, so all requests receive 503"
 NO_COPY = "cannot update the gateway's copy of the store"
 _TIME = struct.Struct("d")
@@ -84,7 +82,8 @@ class FleetMember:
         self._metrics = metrics
         self._turn = Turn(region)
         self._changes = ChangeFollower(self.database, self.replica, directory, region)
-        self._usage = UsageExchange(self.database, self.replica, self.meter, self._turn.notes)
+        self._usage = UsageExchange(self.database, self.replica, self.meter, self._turn.notes, CollectorLock(region))
+        self._last_usage = LastUsage(self.database, self.replica, self._changes)
         # During an upgrade, two gateways share the notes.
         self._error_key = f"error {self.replica.id}".encode()
         self._round_key = f"round {self.replica.id}".encode()
@@ -114,58 +113,30 @@ class FleetMember:
         background.spawn(self._run_rounds)
         background.spawn(self._maintain)
 
+    def drain(self) -> None:
+        """Deliver the usage so far, because a drain that takes all its time leaves `stop` only a moment."""
+        self._deliver_last_usage()
+
     def stop(self) -> None:
-        """Stop following the store. If the whole gateway stops, send its last usage and leave the register."""
+        """Stop following the store, and deliver the last usage. If the whole gateway stops, leave the register."""
         self._is_stopping = True
-        if self._directory.reports() or not self._uses_store():
-            return
-        error = self.error or self._sign_off(time.monotonic() + TURN_SECONDS)
-        if not error or not self._usage.has_unsent_usage():
-            return
-        # The file comes first, because the gateway may be killed while it waits. It still waits, because it may never
-        # start again on this disk.
-        file = self._save_usage()
-        log.warning("store: waiting up to %g s to send the last usage", STOP_SECONDS)
-        deadline = time.monotonic() + STOP_SECONDS
-        while error and time.monotonic() < deadline:
-            gevent.sleep(ROUND_SECONDS)
-            error = self._sign_off(deadline)
-        if file and not error:
-            saved_usage.remove(file)
-        elif file:
-            log.warning("store: %s; the next gateway that starts here will send the usage in %s", error, file)
-        elif error:
-            log.error("store: %s; the usage that this gateway has counted during the outage is lost", error)
-            self._usage.write_unsent_to_log()
+        self._deliver_last_usage()
+        self._last_usage.finish()
+        if self._uses_store() and not self._directory.reports() and not self.error:
+            gevent.spawn(self._leave_register).join(IDLE_SECONDS)
 
-    def _save_usage(self) -> Path | None:
-        """Write the usage to a file, and return its path. Return None if that fails."""
-        # A round that waits for the database ends after TIMEOUT_SECONDS.
-        with self._turn.take(TIMEOUT_SECONDS + IDLE_SECONDS) as has_turn:
-            try:
-                return self._usage.save() if has_turn else None
-            except (OSError, sqlite3.Error) as error:
-                log.error("store: cannot save the unsent usage: %s; set STATE_DIRECTORY to a writable place", error)
-                return None
+    def _deliver_last_usage(self) -> None:
+        if backlogs := self._usage.set_aside(of_all_workers=not self._directory.reports()):
+            self._last_usage.deliver(backlogs, is_store_away=bool(self.error))
 
-    def _sign_off(self, deadline: float) -> str:
-        """Send all usage and leave the register. Return the reason for a failure, or "" if no usage is at risk."""
-        # Without usage to save, a round that hangs in another worker is not worth waiting for.
-        seconds = max(0, deadline - time.monotonic()) if self._usage.has_unsent_usage() else IDLE_SECONDS
-        with self._turn.take(seconds) as has_turn:
-            if not has_turn:
-                return self.error or "the database does not reply"
-            try:
-                self._usage.take_batches()
-                if self.replica.has_unsent_batches():
-                    self._changes.verify_store(self.database)
-                    self._usage.send()
-                if not self.error:
-                    with self.database.writing(is_durable=False) as session:
-                        instances.remove(session, self.replica.id)
-            except (StoreUnavailableError, sqlite3.Error) as error:
-                return str(error) if self._usage.has_unsent_usage() else ""
-        return ""
+    def _leave_register(self) -> None:
+        # A round in progress could register the gateway again.
+        with (
+            self._turn.take(IDLE_SECONDS),
+            contextlib.suppress(StoreUnavailableError),
+            self.database.writing(is_durable=False) as session,
+        ):
+            instances.remove(session, self.replica.id)
 
     # --- Rounds ---
 
@@ -193,7 +164,7 @@ class FleetMember:
         if self._uses_store():
             self._changes.catch_up()
             if not self._directory.is_loaded:
-                self._usage.send_saved()
+                self._last_usage.send_saved()
             if with_usage:
                 self._usage.exchange()
             if with_report and (reports := in_thread(self._directory.reports)):

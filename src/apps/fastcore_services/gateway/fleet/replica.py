@@ -205,8 +205,10 @@ class Replica:
         rows = self._reader.execute("SELECT sent FROM batches ORDER BY sequence DESC LIMIT 1").fetchall()
         return bool(rows) and rows[0][0] is None
 
-    def unsent_batches(self) -> list[bytes]:
-        return [payload for (payload,) in self._reader.execute("SELECT payload FROM batches WHERE sent IS NULL")]
+    def last_sent(self) -> int:
+        """Return the sequence number up to which the store has acknowledged the batches."""
+        [(sequence,)] = self._reader.execute("SELECT max(sequence) FROM batches WHERE sent IS NOT NULL").fetchall()
+        return sequence or 0
 
     def batches_after(self, sequence: int) -> list[tuple[int, bytes]]:
         """Return the sequence number and payload of each batch after `sequence`, in order."""

@@ -8,18 +8,16 @@ the replica for a while, and is sent again if a failover has lost it.
 import logging
 import secrets
 import time
-from collections.abc import Callable
 from datetime import UTC, datetime
-from pathlib import Path
 
 import msgspec
 
 from fastcore._internal.proxy.meter import Meter
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.runtime.threads import in_thread
-from fastcore_services.gateway.fleet import saved_usage
+from fastcore_services.gateway.fleet.backlog import Backlog, append_batches
+from fastcore_services.gateway.fleet.locks import CollectorLock
 from fastcore_services.gateway.fleet.replica import Replica
-from fastcore_services.gateway.fleet.saved_usage import SavedUsage
 from fastcore_services.gateway.store import journal, usage
 from fastcore_services.gateway.store.database import Database
 from fastcore_services.gateway.store.journal import Cursor
@@ -29,89 +27,94 @@ from fastcore_services.gateway.time_slicing import TimeSlicer
 log = logging.getLogger("fastcore.gateway")
 
 TIME_SLICE_SECONDS = 0.0005
+COLLECTOR_SECONDS = 3.0  # How long to wait for the `CollectorLock`, which is held for milliseconds.
 INLINE_BYTES_MAX = 16_384  # A batch of this size takes a fraction of a millisecond, so it needs no thread.
 _METER_ID = b"meter"
 _CURSOR = b"usage cursor"  # The position that the meter's counts reflect. Without one, they must be loaded.
 
 
 class UsageExchange:
-    """One worker's part in the exchange. The caller must hold the `Turn`, whose notes are `notes`."""
+    """One worker's part in the exchange. Except for `set_aside`, the caller must hold the `Turn` that has `notes`."""
 
-    def __init__(self, database: Database, replica: Replica, meter: Meter, notes: SharedCache):
+    def __init__(self, database: Database, replica: Replica, meter: Meter, notes: SharedCache, lock: CollectorLock):
         self._database = database
         self._replica = replica
         self._meter = meter
         self._notes = notes
+        self._collector = lock  # Guards `_taken`, the meter's new counts, and additions to the replica's batches.
         self._taken: list[bytes] = []  # Batches that the replica has yet to accept.
 
     def follow_calendar(self) -> None:
         """Start a new day in the meter if the date has changed. This does not need the store."""
         today = datetime.now(UTC).date()
-        if today != self._meter.day:
-            self.take_batches()
-            # Load the counts again, since batches that other gateways took on the new day may have arrived before it.
-            self._notes.delete(_CURSOR)
-            in_thread(self._meter.start_day, today)
+        if today == self._meter.day:
+            return
+        with self._collector.take(COLLECTOR_SECONDS) as is_collector:
+            if is_collector:
+                self._move_to_replica()
+                # Load the counts again, since other gateways' batches of the new day may have arrived before it.
+                self._notes.delete(_CURSOR)
+                in_thread(self._meter.start_day, today)
 
-    def take_batches(self) -> None:
-        """Move the meter's new counts to the replica."""
+    def _take_batches(self) -> None:
+        with self._collector.take(COLLECTOR_SECONDS) as is_collector:
+            if is_collector:
+                self._move_to_replica()
+
+    def _move_to_replica(self) -> None:
+        # While the replica is full, the first call fails, and so further counts add up in the meter.
+        self._store_taken()
+        self._take_from_meter()
+        self._store_taken()
+
+    def _take_from_meter(self) -> None:
         if not self._meter.is_empty:
             batches = in_thread(self._meter.take_batches)
             self._taken += [Batch(day, time.time(), entries).encode() for day, entries in batches]
+
+    def _store_taken(self) -> None:
         if self._taken:
             self._replica.add_batches(self._taken)
             self._taken = []
+
+    def set_aside(self, *, of_all_workers: bool) -> list[Backlog]:
+        """Return the usage that would end with this worker, or with the gateway. The caller must deliver it.
+
+        This needs neither the store, nor the `Turn`, nor room in the replica.
+        """
+        backlogs = []
+        with self._collector.take(COLLECTOR_SECONDS) as is_collector:
+            if not is_collector:
+                log.error("store: cannot take the last usage, because another worker has stalled")
+                return []
+            if of_all_workers:
+                self._take_from_meter()
+            if self._taken:
+                writer = f"{self._meter_id()}.{secrets.token_hex(8)}"
+                backlogs.append(Backlog(writer, 0, list(enumerate(self._taken, 1))))
+                self._taken = []
+            # The acknowledged batches are included, because an outage may end in a failover that loses them.
+            if of_all_workers and (backlogs or self._replica.has_unsent_batches()) and self._replica.has_batches():
+                backlogs.append(Backlog(self._writer_id(), self._replica.last_sent(), self._replica.batches_after(0)))
+        return backlogs
 
     def exchange(self) -> None:
         """Send this gateway's usage, and then receive that of the others."""
         # During an outage, today's counts add up in the meter, where they need no more memory.
         if self._replica.has_unsent_batches():
-            self.send()
-        self.take_batches()
+            self._send()
+        self._take_batches()
         if self._replica.has_unsent_batches():
-            self.send()
+            self._send()
         if not self._receive():
             self._load()
 
-    def send(self) -> None:
+    def _send(self) -> None:
         """Append the batches that the store lacks."""
         if not self._replica.has_batches():
             return
-        self._append(self._writer_id(), self._replica.batches_after)
+        append_batches(self._database, self._writer_id(), self._replica.batches_after)
         self._replica.mark_batches_sent()
-
-    def _append(self, writer: str, batches_after: Callable[[int], list[tuple[int, bytes]]]) -> None:
-        with self._database.writing() as session:
-            last_received = usage.lock_writer(session, writer)
-            batches = batches_after(last_received)
-            for sequence, payload in batches:
-                usage.append(session, writer, sequence, payload)
-        if batches and last_received and batches[0][0] > last_received + 1:
-            log.error(
-                "store: the database has lost %d batches of this gateway's usage, which are too old to be sent again",
-                batches[0][0] - last_received - 1,
-            )
-
-    def has_unsent_usage(self) -> bool:
-        """Return whether this gateway has counts that the store may lack. This does not need the `Turn`."""
-        return not self._meter.is_empty or bool(self._taken) or self._replica.has_unsent_batches()
-
-    def save(self) -> Path:
-        """Write all batches to a file for the next start, and return its path. Raises OSError and sqlite3.Error."""
-        self.take_batches()
-        # The sent batches are included, because the outage may end in a failover that loses them.
-        saved = SavedUsage(self._writer_id(), self._replica.batches_after(0))
-        return in_thread(saved_usage.save, self._store_identity(), saved)
-
-    def send_saved(self) -> None:
-        """Send and delete the files that `save` has written in earlier runs."""
-        for path, saved in saved_usage.find(self._store_identity()):
-            self._append(saved.writer, saved.batches_after)
-            log.info("store: sent the usage that a gateway had saved in %s during an outage", path)
-            saved_usage.remove(path)
-
-    def write_unsent_to_log(self) -> None:
-        saved_usage.write_to_log([*self._replica.unsent_batches(), *self._taken])
 
     def _receive(self) -> bool:
         """Add the other gateways' new batches to the meter. Return False if its counts must be loaded instead."""
@@ -145,16 +148,13 @@ class UsageExchange:
     def _load(self) -> None:
         """Replace the meter's counts with the store's, once that has all batches of this gateway."""
         self._notes.delete(_CURSOR)
-        self.send()
+        self._send()
         maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
         with self._database.reading() as session:
             cursor = journal.end(session, "usage")
             units = usage.current_units(session, self._meter.day, maybe_yield)
         self._meter.replace_usage(units, maybe_yield)
         self._notes.set(_CURSOR, msgspec.msgpack.encode(cursor))
-
-    def _store_identity(self) -> int:
-        return self._replica.store_identity() or 0
 
     def _writer_id(self) -> str:
         return f"{self._meter_id()}.{self._replica.id}"

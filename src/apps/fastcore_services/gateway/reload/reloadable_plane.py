@@ -58,6 +58,7 @@ class ReloadablePlane(DataPlane):
         assert self._reloader is not None
         self._reloader.stop_following()
         super().drain()
+        self.fleet.drain()
 
     def stop(self) -> None:
         if self._reloader is None:  # The worker has failed to start.
