@@ -3,9 +3,13 @@
 import json
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from fastcore_services.gateway.store import changes, versions
+from fastcore_services.gateway.store.postgres import PostgresDatabase
+from fastcore_services.gateway.store.records import Version
 from tests.gateway.support.store_fleet import StoreFleet, call, create_consumer, new_database, status_with
 from tests.support.http1 import get
 from tests.support.waiting import eventually
@@ -236,6 +240,22 @@ def test_file_that_merely_omits_the_rules_for_all_routes_is_refused(three, setti
     assert status_with(three[0], None) in (401, 403)
     apply(three[0], f"{routes}{key}: {removal}\n")
     assert status_with(three[0], None) == 200
+
+
+@pytest.mark.full
+def test_file_that_omits_a_rule_which_is_added_meanwhile_is_refused(fleet):
+    gateway = fleet.start(OWN)
+    document = json.dumps({"routes": [], "ip_filter": {"deny": ["127.0.0.1"]}})
+    database = PostgresDatabase(fleet.location)
+    waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
+    with ThreadPoolExecutor(1) as pool:
+        with database.writing() as session:
+            changes.lock(session)
+            refusal = pool.submit(apply, gateway, OWN, 422)
+            eventually(lambda: database.run(waiting), "the gateway to wait for the other change")
+            versions.add(session, Version(1, document), (), "colleague", "test")
+        assert "write `ip_filter: null` to remove it" in refusal.result()["detail"]
+    database.disconnect()
 
 
 def test_gateway_that_stores_nothing_creates_no_file(start_gateway, tmp_path):

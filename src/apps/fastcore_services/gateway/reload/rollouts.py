@@ -4,9 +4,10 @@ The methods raise RefusedError, InvalidSettingsError, StoreUnavailableError, or 
 """
 
 import contextlib
+import functools
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -29,6 +30,8 @@ from fastcore_services.gateway.store.records import Version
 
 WAIT_SECONDS = 10.0  # Longer than a gateway that has been killed takes to count as silent.
 POLL_SECONDS = 0.02
+# The rules for all routes, and the values that remove them.
+_REMOVALS = {"defaults": "{}", "ip_filter": "null"}
 
 
 class Order(NamedTuple):
@@ -88,7 +91,8 @@ class Rollouts:
         with self._checking():
             compiled, document = self.reloader.compiler.check_upload(self.reloader.own, upload)
             self._verify_omissions(upload, document)
-            return self._roll_out(compiled, document, f"apply {Path(upload.name).name}", order)
+            verify_document = functools.partial(_require_stored_keys, upload, document)
+            return self._roll_out(compiled, document, f"apply {Path(upload.name).name}", order, verify_document)
 
     def roll_back(self, number: int | None, order: Order) -> dict[str, Any]:
         """Store an earlier version, by default the previous one, as the next. Version 0 is each gateway's own file."""
@@ -121,19 +125,25 @@ class Rollouts:
         """Raise InvalidSettingsError if a file would remove rules for all routes merely by not mentioning them."""
         latest = self._latest()
         current = self._baseline(latest).general_settings()
-        # This gateway may be unable to compile the latest version, so its document counts too.
-        stored = json.loads(latest.document or "{}")
-        omitted = {"defaults": "{}", "ip_filter": "null"}
-        for key in omitted.keys() - json.loads(document).keys():
+        for key in _REMOVALS:
             section = getattr(current, key)
-            if stored.get(key) or (section is not None and section.model_fields_set):
-                raise InvalidSettingsError(
-                    f"{upload.name}: {key}: the current configuration has this setting, and a version replaces all "
-                    f"stored settings; copy it into this file, or write `{key}: {omitted[key]}` to remove it"
-                )
+            if section is not None and section.model_fields_set:
+                _require_key(upload, document, key)
+        # This gateway may be unable to compile the latest version, so its document counts too.
+        _require_stored_keys(upload, document, latest)
 
-    def _roll_out(self, compiled: Compiled, document: str | None, source: str, order: Order) -> dict[str, Any]:
-        """Store `document`, from which this gateway has made `compiled`, and return the reply of the control plane."""
+    def _roll_out(
+        self,
+        compiled: Compiled,
+        document: str | None,
+        source: str,
+        order: Order,
+        verify_document: Callable[[Version], None] = lambda latest: None,
+    ) -> dict[str, Any]:
+        """Store `document`, from which this gateway has made `compiled`, and return the reply of the control plane.
+
+        `verify_document` is called with the version that is replaced, while no other change can come between.
+        """
         self.reloader.verify(compiled)
         base = self._latest()
         current = self._baseline(base)
@@ -155,6 +165,7 @@ class Rollouts:
             changes.lock(session)
             version = versions.latest(session)
             self._verify(session, current, compiled, version, order)
+            verify_document(version)
             reply["changed"] = document != version.document
             if reply["changed"]:
                 version = Version(version.number + 1, document)
@@ -219,6 +230,21 @@ class Rollouts:
             return self._current()
         own = self.reloader.own
         return own.with_version(version) if version.document is None else self.reloader.compiler.overlay(own, version)
+
+
+def _require_stored_keys(upload: Upload, document: str, latest: Version) -> None:
+    stored = json.loads(latest.document or "{}")
+    for key in _REMOVALS:
+        if stored.get(key):
+            _require_key(upload, document, key)
+
+
+def _require_key(upload: Upload, document: str, key: str) -> None:
+    if key not in json.loads(document):
+        raise InvalidSettingsError(
+            f"{upload.name}: {key}: the current configuration has this setting, and a version replaces all "
+            f"stored settings; copy it into this file, or write `{key}: {_REMOVALS[key]}` to remove it"
+        )
 
 
 def _describe(instance: Instance, number: int) -> dict[str, Any]:
