@@ -130,6 +130,12 @@ bool exchange_is_restricted_header(fc_http_field id, fc_slice name)
     return kind == FORWARDING || kind == UNSAFE;
 }
 
+bool exchange_is_connection_option(const fc_http_req *req, fc_http_field id, fc_slice name)
+{
+    return request_header_class[id] == END_TO_END && req->head.connection_names &&
+           named_by_connection(req->base, &req->head, id, name);
+}
+
 bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
 {
     const fc_exchange *ex = exchange;
@@ -137,8 +143,7 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
     fc_slice name = fc_slice_at(req->base, field->name);
     if (exchange_is_restricted_header(field->id, name))
         return !exchange_peer_is_trusted(req);
-    return request_header_class[field->id] == END_TO_END && req->head.connection_names &&
-           named_by_connection(req->base, &req->head, field->id, name);
+    return exchange_is_connection_option(req, field->id, name);
 }
 
 static bool is_route_header(const fc_route *route, fc_slice name)
@@ -184,15 +189,20 @@ bool exchange_admits_header(const fc_exchange *ex, fc_http_field id, fc_slice na
 
 static bool has_service(const fc_route_auth *auth) { return auth && auth->providers[auth->providers_len - 1]->service; }
 
+bool exchange_has_forward_auth(const fc_exchange *ex)
+{
+    bool is_checked = has_service(ex->route->auth);
+    for (uint32_t i = 0; i < ex->redirects.count; i++)
+        is_checked |= has_service(ex->redirects.auth[i]);
+    return is_checked;
+}
+
 /* Return whether a forward auth service may have overlooked this header. It may check X-Tenant and not X_Tenant, and
  * the gateway cannot know which headers it checks. Metadata for gRPC and S3 servers, which do not confuse such names,
  * passes. So does a name that the route's settings spell this way. */
 static bool may_evade_service(const fc_exchange *ex, fc_slice name)
 {
-    bool is_checked = has_service(ex->route->auth);
-    for (uint32_t i = 0; i < ex->redirects.count; i++)
-        is_checked |= has_service(ex->redirects.auth[i]);
-    if (!is_checked || fc_header_name_is_plain(name))
+    if (!exchange_has_forward_auth(ex) || fc_header_name_is_plain(name))
         return false;
     bool is_metadata = ex->route->grpc.enabled || fc_slice_starts_with_nocase(name, "x-amz-meta-");
     return !is_metadata && !is_route_header(ex->route, name);

@@ -31,8 +31,14 @@ fc_slice exchange_identity_header(const fc_exchange *ex, fc_slice name)
 
 fc_slice exchange_policy_header(const fc_exchange *ex, fc_slice name)
 {
-    return table_is_identity_header(ex->table, name) ? exchange_identity_header(ex, name)
-                                                     : exchange_header(ex->req, name);
+    const fc_http_req *req = ex->req;
+    if (table_is_identity_header(ex->table, name))
+        return exchange_identity_header(ex, name);
+    /* A forward auth service does not get such a header, so its value must not reach the upstream under another name.
+     */
+    if (req->head.connection_names && exchange_is_connection_option(req, fc_http_field_id(name.p, name.n), name))
+        return (fc_slice){NULL, 0};
+    return exchange_header(req, name);
 }
 
 uint64_t exchange_hash_identity(const fc_exchange *ex, const fc_hash_key *key, fc_slice value)

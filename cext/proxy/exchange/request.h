@@ -71,6 +71,10 @@ void exchange_remove_second_spellings(message *m);
 bool exchange_is_forwarding_header(fc_http_field id, fc_slice name);
 /* Return whether ordinary clients may not send this header: Forwarded, X-Forwarded-*, X-Real-IP, Proxy and the like. */
 bool exchange_is_restricted_header(fc_http_field id, fc_slice name);
+/* Return whether the request's Connection header makes this header hop-by-hop, which it would not be otherwise. */
+bool exchange_is_connection_option(const fc_http_req *req, fc_http_field id, fc_slice name);
+/* Return whether a forward auth service guards the route, or one that has redirected the request to it. */
+bool exchange_has_forward_auth(const fc_exchange *ex);
 /* Return whether the gateway removes this request header on every route. Used as the router's is_stripped callback. */
 bool exchange_strips_header(const void *exchange, const fc_http1_field *field);
 /* Return whether a response header is end-to-end and so is forwarded. */
@@ -93,7 +97,7 @@ bool table_is_identity_header(const fc_route_table *table, fc_slice name);
 /* Return the verified value of an identity header. It is empty before authentication and for anonymous requests. */
 fc_slice exchange_identity_header(const fc_exchange *ex, fc_slice name);
 /* Return the value of a header that the configuration names: the verified one for an identity header, and otherwise the
- * first that the client sent. */
+ * first that the client sent, unless Connection names it. */
 fc_slice exchange_policy_header(const fc_exchange *ex, fc_slice name);
 /* Hash the subject or a claim together with its authority. */
 uint64_t exchange_hash_identity(const fc_exchange *ex, const fc_hash_key *key, fc_slice value);

@@ -37,12 +37,14 @@ static bool trailer_allowed(uint32_t id)
 }
 
 /* Return whether to forward a request trailer. Some servers, such as uvicorn, merge trailers into the headers, so a
- * trailer must pass the same filters as a header. It is also dropped if a route condition or a request hook might have
- * checked that name, because those checks ran before the trailers arrived. */
+ * trailer must pass the same filters as a header. It is also dropped if a route condition, a request hook or a forward
+ * auth service might have checked that name, because those checks ran before the trailers arrived. */
 static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     if (route_has_request_hook(ex->route) || fc_router_tested_has(&ex->tested_headers, name) ||
         fc_header_name_overrides_method(name))
+        return false;
+    if (exchange_has_forward_auth(ex))
         return false;
     /* The trailer X_User could be joined to a header X-User. No protocol needs such a name in a request's trailers. */
     if (!fc_header_name_is_plain(name))

@@ -41,6 +41,11 @@ def redirect_internally(wire: Wire) -> None:
         wire.send(build_response(b"", "X-Accel-Redirect: /internal"))
 
 
+def echo_trailers(wire: Wire) -> None:
+    while request := wire.read_request():
+        wire.send(build_response(json.dumps(dict(request.trailers)).encode()))
+
+
 def script(response: bytes) -> str:
     return f"X-Script: {base64.b64encode(response).decode()}"
 
@@ -62,6 +67,7 @@ def gateway(start_shared_gateway: Callable[..., Gateway], service: RawUpstream) 
     with (
         contextlib.closing(RawUpstream().serve(echo_requests)) as upstream,
         contextlib.closing(RawUpstream().serve(redirect_internally)) as files,
+        contextlib.closing(RawUpstream().serve(echo_trailers)) as trailers,
     ):
         yield start_shared_gateway(f"""
 trusted_proxies: [127.0.0.2]
@@ -75,11 +81,17 @@ auth:
     hasty: {{forward_auth: {{{url}, timeout: 100ms}}}}
     tokens: {{jwt: {{issuer: [], audience: api, keys: [{key}], cookie: t, query: t}}}}
     keys: {{api_keys: {{query: key, keys: [{{sha256: '{"0" * 64}', subject: a}}]}}}}
-upstreams: {{u: {{targets: ['{upstream.address}']}}, files: {{targets: ['{files.address}']}}}}
+upstreams:
+  u: {{targets: ['{upstream.address}']}}
+  files: {{targets: ['{files.address}']}}
+  trailers: {{targets: ['{trailers.address}']}}
 routes:
 - {{path: /, upstream: u, auth: sso, response_headers: {{remove: [X-Internal]}}}}
 - {{path: /open, upstream: u}}
 - {{path: /named, upstream: u, auth: sso, request_headers: {{default: {{X_Tenant: ""}}}}}}
+- {{path: /streamed, upstream: trailers, auth: sso, buffering: false}}
+- {{path: /streamed/open, upstream: trailers, buffering: false}}
+- {{path: /copied, upstream: u, auth: sso, request_headers: {{set: {{X-Database: "db-{{header.X-Tenant}}"}}}}}}
 - {{path: /download, upstream: files, auth: sso}}
 - {{path: /internal, upstream: u, internal: true}}
 - {{path: /maybe, upstream: u, auth: {{providers: sso, required: false}}}}
@@ -149,6 +161,21 @@ def test_header_with_an_underscore_cannot_slip_past_the_service(
     request = echoed(gateway.request(get(path, reply(200), "X_Tenant: b", "X-Amz-Meta-a_b: 1")))
     assert (request["x_tenant"], request["x-amz-meta-a_b"]) == (tenant, "1")
     assert path == "/open" or seen[before]["x_tenant"] == "b"
+
+
+@pytest.mark.parametrize(("path", "trailers"), [("/streamed", {}), ("/streamed/open", {"X-Tenant": "b"})])
+def test_trailer_cannot_slip_past_the_service(gateway: Gateway, path: str, trailers: dict[str, str]) -> None:
+    head = get(path, reply(200), "Transfer-Encoding: chunked", method="POST")
+    response = gateway.request(head + b"1\r\na\r\n0\r\nX-Tenant: b\r\n\r\n")
+    assert json.loads(response.body) == trailers
+
+
+@pytest.mark.parametrize(("connection", "tenant"), [("keep-alive", "b"), ("x-tenant", "")])
+def test_template_reads_no_header_that_is_hidden_from_the_service(
+    gateway: Gateway, connection: str, tenant: str
+) -> None:
+    request = echoed(gateway.request(get("/copied", reply(200), "X-Tenant: b", f"Connection: {connection}")))
+    assert (seen[-1]["x-tenant"] or "", request["x-database"]) == (tenant, f"db-{tenant}")
 
 
 def test_identity_headers_come_only_from_service(gateway: Gateway) -> None:
