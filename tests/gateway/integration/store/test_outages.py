@@ -77,9 +77,9 @@ def test_gateway_keeps_serving_and_counting_and_refuses_changes(fleet, relay):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("event", ["kill", "hup"])
+@pytest.mark.parametrize("event", ["kill", "hup", "term"])
 def test_new_workers_have_everything_while_the_store_is_away(fleet, relay, event):
-    gateway = fleet.start("", workers=2)
+    gateway = fleet.start("", workers=1 if event == "term" else 2)
     assert call(gateway, "PUT", "/config", SETTINGS)[0] == 200
     key = create_consumer(gateway, "acme", "free")
     revoked = create_consumer(gateway, "revoked", "paid")
@@ -90,8 +90,9 @@ def test_new_workers_have_everything_while_the_store_is_away(fleet, relay, event
     old_workers = set(children(gateway.process.pid))
     if event == "hup":
         gateway.process.send_signal(signal.SIGHUP)
-    for pid in old_workers if event == "kill" else ():
-        os.kill(pid, signal.SIGKILL)
+    else:
+        for pid in old_workers:
+            os.kill(pid, signal.SIGKILL if event == "kill" else signal.SIGTERM)
     eventually(lambda: not old_workers & set(children(gateway.process.pid)), "the old workers to exit")
     assert [status_with(gateway, key) for _ in range(5)] == [200] * 4 + [429]
     assert status_with(gateway, revoked) == 401

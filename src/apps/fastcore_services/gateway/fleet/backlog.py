@@ -41,8 +41,8 @@ class Backlog(msgspec.Struct, frozen=True):
         return [(sequence, payload) for sequence, payload in self.batches if sequence > last]
 
 
-def append_batches(database: Database, writer: str, batches_after: Callable[[int], NumberedBatches]) -> None:
-    """Append those batches of `writer` that the store lacks. Raises StoreUnavailableError."""
+def append_batches(database: Database, writer: str, batches_after: Callable[[int], NumberedBatches]) -> int:
+    """Append the batches of `writer` that the store lacks, and return its last number. Raises StoreUnavailableError."""
     with database.writing() as session:
         last_received = usage.lock_writer(session, writer)
         batches = batches_after(last_received)
@@ -53,6 +53,7 @@ def append_batches(database: Database, writer: str, batches_after: Callable[[int
             "store: the database has lost %d batches of this gateway's usage, which are too old to be sent again",
             batches[0][0] - last_received - 1,
         )
+    return batches[-1][0] if batches else last_received
 
 
 def save_file(store_identity: int, backlogs: list[Backlog]) -> Path:

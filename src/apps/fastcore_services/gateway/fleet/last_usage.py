@@ -47,7 +47,7 @@ class LastUsage:
         """Wait up to STOP_SECONDS for the store to accept all deliveries."""
         self._deliveries.join(STOP_SECONDS)
         if self._deliveries:
-            log.warning("store: stopping although the store lacks some of this gateway's usage")
+            log.warning("store: this worker stops with unsent usage; if the gateway keeps running, it will send that")
 
     def send_saved(self) -> None:
         """Send and delete the files that earlier runs have left. Raises StoreUnavailableError."""

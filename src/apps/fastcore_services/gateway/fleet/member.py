@@ -120,6 +120,7 @@ class FleetMember:
     def stop(self) -> None:
         """Stop following the store, and deliver the last usage. If the whole gateway stops, leave the register."""
         self._is_stopping = True
+        self._usage.may_collect = False
         self._deliver_last_usage()
         self._last_usage.finish()
         if self._uses_store() and not self._directory.reports() and not self.error:

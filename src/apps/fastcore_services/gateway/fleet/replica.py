@@ -2,7 +2,8 @@
 
 It is an SQLite file in the gateway's shared directory, which is in memory. It therefore outlives workers but not the
 gateway, needs no sync, and stays consistent when a worker is killed. Reads take microseconds and never wait for a
-writer, so they run on the event loop. Writes run in a thread, and only in the worker that holds the `Turn`.
+writer, so they run on the event loop. Writes run in a thread, and need the `Turn`, except that adding batches
+needs the `CollectorLock` instead.
 
 All methods raise sqlite3.Error.
 """
@@ -15,6 +16,8 @@ import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Concatenate, NamedTuple, ParamSpec, TypeVar
+
+import gevent.lock
 
 from fastcore.shm import Region
 from fastcore_services.common.runtime.threads import in_thread
@@ -74,7 +77,8 @@ def _transaction(method: Callable[Concatenate["Replica", P], T]) -> Callable[Con
 
     @functools.wraps(method)
     def call(replica: "Replica", /, *arguments: P.args, **keywords: P.kwargs) -> T:
-        return in_thread(transact, replica, *arguments, **keywords)
+        with replica._writing:
+            return in_thread(transact, replica, *arguments, **keywords)
 
     return call
 
@@ -89,6 +93,7 @@ class Replica:
 
     def __init__(self, path: Path, region: Region):
         self.has_revocations = region.section("gateway.revocations", 64)[:1]
+        self._writing = gevent.lock.Semaphore()
         self._writer = sqlite3.connect(path, check_same_thread=False)
         self._writer.executescript(f"PRAGMA synchronous = OFF; PRAGMA journal_size_limit = {4 << 20}; {_SCHEMA}")
         with self._writer:
@@ -220,13 +225,13 @@ class Replica:
         self._writer.executemany("INSERT INTO batches (payload) VALUES (?)", zip(payloads))
 
     @_transaction
-    def mark_batches_sent(self) -> None:
-        """Record that the store has all batches, and drop the oldest."""
+    def mark_batches_sent(self, last: int) -> None:
+        """Record that the store has all batches up to the sequence number `last`, and drop the oldest."""
         now = time.monotonic()
-        self._writer.execute("UPDATE batches SET sent = ? WHERE sent IS NULL", (now,))
+        self._writer.execute("UPDATE batches SET sent = ? WHERE sent IS NULL AND sequence <= ?", (now, last))
         self._writer.execute(
             "DELETE FROM batches WHERE sequence IN (SELECT sequence FROM"
             " (SELECT sequence, sent, sum(length(payload)) OVER (ORDER BY sequence DESC) AS size FROM batches)"
-            " WHERE sent < ? OR size > ?)",
+            " WHERE sent < ? OR (sent IS NOT NULL AND size > ?))",
             (now - SENT_SECONDS_MAX, SENT_BYTES_MAX),
         )

@@ -5,8 +5,10 @@ the last number that it has from each gateway. So a batch is never counted twice
 the replica for a while, and is sent again if a failover has lost it.
 """
 
+import contextlib
 import logging
 import secrets
+import sqlite3
 import time
 from datetime import UTC, datetime
 
@@ -43,6 +45,8 @@ class UsageExchange:
         self._notes = notes
         self._collector = lock  # Guards `_taken`, the meter's new counts, and additions to the replica's batches.
         self._taken: list[bytes] = []  # Batches that the replica has yet to accept.
+        self.may_collect = True
+        """Whether rounds may take counts out of the meter. A worker that is about to exit would lose them."""
 
     def follow_calendar(self) -> None:
         """Start a new day in the meter if the date has changed. This does not need the store."""
@@ -50,7 +54,7 @@ class UsageExchange:
         if today == self._meter.day:
             return
         with self._collector.take(COLLECTOR_SECONDS) as is_collector:
-            if is_collector:
+            if is_collector and self.may_collect:
                 self._move_to_replica()
                 # Load the counts again, since other gateways' batches of the new day may have arrived before it.
                 self._notes.delete(_CURSOR)
@@ -58,7 +62,7 @@ class UsageExchange:
 
     def _take_batches(self) -> None:
         with self._collector.take(COLLECTOR_SECONDS) as is_collector:
-            if is_collector:
+            if is_collector and self.may_collect:
                 self._move_to_replica()
 
     def _move_to_replica(self) -> None:
@@ -89,6 +93,9 @@ class UsageExchange:
                 return []
             if of_all_workers:
                 self._take_from_meter()
+            # The replica is the safest place, because the gateway may only be replacing all its workers.
+            with contextlib.suppress(sqlite3.Error):
+                self._store_taken()
             if self._taken:
                 writer = f"{self._meter_id()}.{secrets.token_hex(8)}"
                 backlogs.append(Backlog(writer, 0, list(enumerate(self._taken, 1))))
@@ -113,8 +120,8 @@ class UsageExchange:
         """Append the batches that the store lacks."""
         if not self._replica.has_batches():
             return
-        append_batches(self._database, self._writer_id(), self._replica.batches_after)
-        self._replica.mark_batches_sent()
+        last = append_batches(self._database, self._writer_id(), self._replica.batches_after)
+        self._replica.mark_batches_sent(last)
 
     def _receive(self) -> bool:
         """Add the other gateways' new batches to the meter. Return False if its counts must be loaded instead."""
