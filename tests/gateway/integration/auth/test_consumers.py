@@ -130,6 +130,21 @@ def test_invalid_field_is_named_and_nothing_changes(gateway, fields, status, fie
     assert status_with(gateway, "valid-key") == 401
 
 
+@pytest.mark.parametrize(
+    ("method", "path", "body", "requirement"),
+    [
+        ("POST", "/consumers", {"name": "Müller GmbH"}, "then ASCII letters, digits or _.@+:|- - at `$.name`"),
+        ("PUT", "/consumers", [{"name": "a", "groups": ["b c"]}], "without spaces, quotes or backslashes"),
+        ("POST", "/consumers", {"name": "a", "keys": [{"sha256": "abc"}]}, "64 hexadecimal digits"),
+        ("GET", "/usage?from=January", None, "a month or a day"),
+    ],
+)
+def test_malformed_text_is_refused_in_words_instead_of_a_regular_expression(gateway, method, path, body, requirement):
+    status, problem = call(gateway, method, path, body)
+    assert status == 400
+    assert requirement in problem["detail"] and "regex" not in problem["detail"]
+
+
 def test_consumers_token_manages_consumers_and_nothing_else(gateway):
     def status_of(method, path, body=None, **headers):
         return call(gateway, method, path, body, Authorization=f"Bearer {CONSUMERS_TOKEN}", **headers)[0]

@@ -1,6 +1,6 @@
 """Reads the query parameters and JSON bodies of requests, by the same types that the OpenAPI document shows."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, NamedTuple, TypeVar
 
 import falcon
@@ -21,6 +21,12 @@ class Parameter(NamedTuple):
 def integer(low: int, high: int | None = None) -> Any:
     """Return the type of the integers from `low` to `high`, inclusive."""
     return Annotated[int, msgspec.Meta(ge=low, le=high)]
+
+
+def matching(pattern: str, description: str) -> msgspec.Meta:
+    """Return an annotation for the strings that match all of `pattern`. Errors say "Expected `description`"."""
+    # In Python, "$" also matches before a final line feed.
+    return msgspec.Meta(pattern=f"^{pattern}$(?!\\n)", description=description)
 
 
 def one_of(*names: str) -> msgspec.Meta:
@@ -54,7 +60,8 @@ def read_query(req: falcon.Request, declared: Mapping[str, Parameter]) -> dict[s
         try:
             values[name] = msgspec.convert(text, declared[name].kind, strict=False)
         except msgspec.ValidationError as error:
-            detail = f"the query parameter {name} is invalid: {error} ({declared[name].description})"
+            reason = _explain(error, declared[name].kind)
+            detail = f"the query parameter {name} is invalid: {reason} ({declared[name].description})"
             raise falcon.HTTPBadRequest(description=detail) from None
     if missing := declared.keys() - values.keys():
         raise falcon.HTTPBadRequest(description=f"the query parameter {min(missing)} is required")
@@ -78,4 +85,23 @@ def decode_body(req: falcon.Request, kind: type[T], *, strict: bool = True) -> T
     try:
         return msgspec.json.decode(read_body(req), type=kind, strict=strict)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise falcon.HTTPBadRequest(description=f"the request body is invalid: {error}") from None
+        raise falcon.HTTPBadRequest(description=f"the request body is invalid: {_explain(error, kind)}") from None
+
+
+def _explain(error: Exception, kind: Any) -> str:
+    """Return the text of `error`. If it quotes a pattern in `kind`, the description of that string replaces it."""
+    text = str(error)
+    if "matching regex" in text:
+        for pattern, description in _described_patterns(msgspec.json.schema(kind)):
+            text = text.replace(f"`str` matching regex {pattern!r}", description)
+    return text
+
+
+def _described_patterns(schema: Any) -> Iterator[tuple[str, str]]:
+    if isinstance(schema, dict):
+        if schema.get("type") == "string" and "pattern" in schema and "description" in schema:
+            yield schema["pattern"], schema["description"]
+        schema = list(schema.values())
+    if isinstance(schema, list):
+        for part in schema:
+            yield from _described_patterns(part)

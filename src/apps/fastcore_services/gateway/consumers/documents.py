@@ -6,24 +6,31 @@ from typing import Annotated, Any
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from fastcore_services.common.control.inputs import matching
 from fastcore_services.gateway.store.records import Consumer, Key
 
 KEYS_MAX = 100  # Per consumer.
 BATCH_MAX = 1000
 
-# In Python, "$" also matches before a final line feed.
-NAME_PATTERN = r"^[A-Za-z0-9][A-Za-z0-9_.@+:|-]*$(?!\n)"
-Name = Annotated[str, Meta(pattern=NAME_PATTERN, max_length=128)]
-Words = Annotated[
-    tuple[Annotated[str, Meta(pattern=r"^[!#-\[\]-~]+$(?!\n)", max_length=128)], ...], Meta(max_length=64)
+NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9_.@+:|-]*"
+Name = Annotated[
+    str, matching(NAME_PATTERN, "a letter or digit, and then ASCII letters, digits or _.@+:|-"), Meta(max_length=128)
 ]
+Word = Annotated[
+    str, matching(r"[!#-\[\]-~]+", "ASCII text without spaces, quotes or backslashes"), Meta(max_length=128)
+]
+Words = Annotated[tuple[Word, ...], Meta(max_length=64)]
+Label = Annotated[str, matching(r"[^\x00-\x1f\x7f]*", "text without control characters"), Meta(max_length=128)]
+Secret = Annotated[str, matching("[!-~]*", "ASCII text without spaces"), Meta(min_length=8, max_length=512)]
+Digest = Annotated[str, matching("[0-9a-fA-F]{64}", "64 hexadecimal digits")]
+KeyId = Annotated[str, matching("[0-9a-f]{12}", "12 hexadecimal digits in lower case")]
 Time = Annotated[str, Meta(max_length=64, description="A date (00:00 UTC), or a time with its offset (RFC 3339).")]
 
 
 class KeyChange(Struct, forbid_unknown_fields=True, kw_only=True):
     """Changes of a key. Omitted fields keep their values. With `expires: null`, the key does not expire."""
 
-    label: Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f]*$(?!\n)", max_length=128)] | UnsetType = UNSET
+    label: Label | UnsetType = UNSET
     expires: Time | UnsetType | None = UNSET
 
 
@@ -33,9 +40,9 @@ class NewKey(KeyChange, kw_only=True):
     `id` and `created` restore those of an export.
     """
 
-    key: Annotated[str, Meta(pattern=r"^[!-~]*$(?!\n)", min_length=8, max_length=512)] | UnsetType = UNSET
-    sha256: Annotated[str, Meta(pattern=r"^[0-9a-fA-F]{64}$(?!\n)")] | UnsetType = UNSET
-    id: Annotated[str, Meta(pattern=r"^[0-9a-f]{12}$(?!\n)")] | UnsetType = UNSET
+    key: Secret | UnsetType = UNSET
+    sha256: Digest | UnsetType = UNSET
+    id: KeyId | UnsetType = UNSET
     created: Time | UnsetType = UNSET
 
 

@@ -11,7 +11,7 @@ import msgspec
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.yaml_source import Bounds
 from fastcore_services.common.control.audit import details, forwarded_for
-from fastcore_services.common.control.inputs import Parameter, decode_body, integer, read_body
+from fastcore_services.common.control.inputs import Parameter, decode_body, integer, matching, read_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.stored import Upload
 from fastcore_services.gateway.consumers.documents import format_time
@@ -37,7 +37,7 @@ Number = integer(0, 2**62)
 class Files(msgspec.Struct, forbid_unknown_fields=True):
     """A config file, and the contents of the files that it includes by their paths. Errors refer to it by `name`."""
 
-    name: Annotated[str, msgspec.Meta(pattern=r"^[^\x00-\x1f]+$(?!\n)", max_length=4096)]
+    name: Annotated[str, matching(r"[^\x00-\x1f]+", "text without control characters"), msgspec.Meta(max_length=4096)]
     text: str
     included: dict[str, str] = {}
 

@@ -10,7 +10,7 @@ import falcon
 import msgspec
 
 from fastcore_services.common.control.audit import details
-from fastcore_services.common.control.inputs import Parameter, decode_body, link_next_page, paging
+from fastcore_services.common.control.inputs import Parameter, decode_body, link_next_page, matching, paging
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.consumers import documents
@@ -23,7 +23,7 @@ from fastcore_services.gateway.store.database import Session
 from fastcore_services.gateway.store.records import Consumer
 
 Batch = Annotated[list[NewConsumer], msgspec.Meta(max_length=BATCH_MAX)]
-Text = Annotated[str, msgspec.Meta(pattern=r"^[ -~]*$(?!\n)")]
+Text = Annotated[str, matching("[ -~]*", "printable ASCII text")]
 
 PAGING = paging(BATCH_MAX) | {"after": Parameter("the last name of the previous page", Text, "")}
 SEARCH = {"search": Parameter("part of a name, or a plan or group", Text, ""), **PAGING}
@@ -213,4 +213,4 @@ class ConsumerViews:
 
 def _valid_names(names: Iterable[str]) -> list[str]:
     """Leave out the names that no consumer can have. A database may not even accept them."""
-    return [name for name in names if re.match(documents.NAME_PATTERN, name)]
+    return [name for name in names if re.fullmatch(documents.NAME_PATTERN, name)]

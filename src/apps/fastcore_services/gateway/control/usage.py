@@ -9,7 +9,7 @@ import msgspec
 
 from fastcore._internal.proxy.meter import pack_batch
 from fastcore_services.common.control.audit import details
-from fastcore_services.common.control.inputs import Parameter, decode_body, integer, link_next_page
+from fastcore_services.common.control.inputs import Parameter, decode_body, integer, link_next_page, matching
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.control.store_access import UNAVAILABLE, StoreService, http_errors
 from fastcore_services.gateway.store import journal, usage
@@ -18,9 +18,9 @@ from fastcore_services.gateway.store.usage import Batch, Usage
 PAGE_MAX = 10_000
 PERIODS_MAX = 1100  # Three years of days.
 
-Account = Annotated[str, msgspec.Meta(pattern=r"^[ -~]+$(?!\n)", max_length=321)]
-Period = Annotated[str, msgspec.Meta(pattern=r"^[2-8][0-9]{3}-[0-9]{2}(-[0-9]{2})?$(?!\n)")]
-PageCursor = Annotated[str, msgspec.Meta(pattern=r"^[0-9-]+ [ -~]+$(?!\n)")]
+Account = Annotated[str, matching("[ -~]+", "printable ASCII text"), msgspec.Meta(max_length=321)]
+Period = Annotated[str, matching("[2-8][0-9]{3}-[0-9]{2}(-[0-9]{2})?", "a month or a day")]
+PageCursor = Annotated[str, matching("[0-9-]+ [ -~]+", "a period and a name")]
 Amount = Annotated[int, msgspec.Meta(gt=-(10**15), lt=10**15)]
 
 QUERY = {
