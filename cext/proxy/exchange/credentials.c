@@ -9,7 +9,7 @@
 static const fc_auth_provider *provider_at(const fc_exchange *ex, const fc_route *route, uint32_t earlier,
                                            uint32_t index)
 {
-    for (const fc_route_auth *auth = route ? route->auth : NULL;; auth = ex->redirects.auth[--earlier]) {
+    for (const fc_route_auth *auth = route ? route->auth : NULL;; auth = ex->redirects.earlier[--earlier]->auth) {
         if (auth && index < auth->providers_len)
             return auth->providers[index];
         if (!earlier)

@@ -216,7 +216,7 @@ typedef struct exchange_redirects {
     const fc_route *route;
     fc_span method, path, query; /* The request line as the client sent it. */
     bool has_query;
-    const fc_route_auth *auth[REDIRECTS_MAX]; /* Of the `count` routes that the request has left. Each may be NULL. */
+    const fc_route *earlier[REDIRECTS_MAX]; /* The `count` routes that the request has left. */
 } exchange_redirects;
 
 struct fc_exchange {

@@ -154,15 +154,24 @@ static bool is_route_header(const fc_route *route, fc_slice name)
     return false;
 }
 
-/* Return whether the upstream could take this header for one that the route sets or reads, or that routing has tested.
- * The gateway and the upstream would then disagree about its value. */
+static bool misspells_route_header(const fc_route *route, fc_slice name)
+{
+    bool is_same = false;
+    for (uint32_t i = 0; i < route->header_names_len; i++)
+        is_same |= fc_header_name_same(route->header_names[i], name);
+    return is_same && !is_route_header(route, name);
+}
+
+/* Return whether the upstream could take this header for one that the request's routes set or read, or that routing has
+ * tested. The gateway and the upstream would then disagree about its value. */
 static bool imitates_route_header(const fc_exchange *ex, fc_slice name)
 {
-    const fc_route *route = ex->route;
-    bool imitates = fc_router_tested_misspells(&ex->tested_headers, name);
-    for (uint32_t i = 0; i < route->header_names_len; i++)
-        imitates |= fc_header_name_same(route->header_names[i], name);
-    return imitates && !is_route_header(route, name);
+    for (uint32_t i = 0; i < ex->redirects.count; i++)
+        if (misspells_route_header(ex->redirects.earlier[i], name))
+            return true;
+    if (fc_router_tested_misspells(&ex->tested_headers, name))
+        return !is_route_header(ex->route, name);
+    return misspells_route_header(ex->route, name);
 }
 
 bool exchange_admits_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
@@ -193,17 +202,20 @@ bool exchange_has_forward_auth(const fc_exchange *ex)
 {
     bool is_checked = has_service(ex->route->auth);
     for (uint32_t i = 0; i < ex->redirects.count; i++)
-        is_checked |= has_service(ex->redirects.auth[i]);
+        is_checked |= has_service(ex->redirects.earlier[i]->auth);
     return is_checked;
 }
 
 /* Return whether a forward auth service may have overlooked this header. It may check X-Tenant and not X_Tenant, and
  * the gateway cannot know which headers it checks. Metadata for gRPC and S3 servers, which do not confuse such names,
- * passes. So does a name that the route's settings spell this way. */
+ * passes. So does a name that the route's settings spell this way. The service never gets a client's X-Original-*, so
+ * those count as forwarding headers. */
 static bool may_evade_service(const fc_exchange *ex, fc_slice name)
 {
-    if (!exchange_has_forward_auth(ex) || fc_header_name_is_plain(name))
+    if (!exchange_has_forward_auth(ex))
         return false;
+    if (fc_header_name_is_plain(name))
+        return fc_slice_starts_with_nocase(name, "x-original-") && !exchange_peer_is_trusted(ex->req);
     bool is_metadata = ex->route->grpc.enabled || fc_slice_starts_with_nocase(name, "x-amz-meta-");
     return !is_metadata && !is_route_header(ex->route, name);
 }

@@ -82,7 +82,7 @@ bool exchange_redirect(fc_exchange *ex, fc_slice uri, redirect_kind kind)
     if (redirects->count++ == 0)
         *redirects = (exchange_redirects){1, .method = head->method, .path = head->path, .query = head->query,
                                           .has_query = head->has_query};
-    redirects->auth[redirects->count - 1] = ex->route->auth;
+    redirects->earlier[redirects->count - 1] = ex->route;
     char copy[FC_BUF_MEDIUM]; /* The text may belong to the response that is abandoned. */
     uri = uri.n <= sizeof copy ? (fc_slice){memcpy(copy, uri.p, uri.n), uri.n} : (fc_slice){NULL, 0};
     abandon_response(ex);

@@ -93,6 +93,7 @@ routes:
 - {{path: /streamed/open, upstream: trailers, buffering: false}}
 - {{path: /copied, upstream: u, auth: sso, request_headers: {{set: {{X-Database: "db-{{header.X-Tenant}}"}}}}}}
 - {{path: /download, upstream: files, auth: sso}}
+- {{path: /download/named, upstream: files, auth: sso, request_headers: {{default: {{tenant_id: ""}}}}}}
 - {{path: /internal, upstream: u, internal: true}}
 - {{path: /maybe, upstream: u, auth: {{providers: sso, required: false}}}}
 - {{path: /login, upstream: u, auth: [keys, tokens, login]}}
@@ -176,6 +177,22 @@ def test_template_reads_no_header_that_is_hidden_from_the_service(
 ) -> None:
     request = echoed(gateway.request(get("/copied", reply(200), "X-Tenant: b", f"Connection: {connection}")))
     assert (seen[-1]["x-tenant"] or "", request["x-database"]) == (tenant, f"db-{tenant}")
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [
+        ("/", "X-Original-URI"),
+        ("/", "X-Original-Forwarded-For"),
+        ("/download", "X-Original-Method"),
+        ("/download/named", "Tenant-Id"),
+    ],
+)
+def test_header_that_is_hidden_from_the_service_reaches_no_upstream(gateway: Gateway, path: str, name: str) -> None:
+    before = len(seen)
+    request = echoed(gateway.request(get(path, reply(200), f"{name}: forged")))
+    assert "forged" not in (seen[before][name], request[name])
+    assert echoed(gateway.request(get("/open", f"{name}: harmless")))[name] == "harmless"
 
 
 def test_identity_headers_come_only_from_service(gateway: Gateway) -> None:

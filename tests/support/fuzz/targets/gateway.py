@@ -384,7 +384,7 @@ class Gateway(Target):
         yield exchange(request("/")) + steps("c", request("/signed", forged) * 4), b"signature"
         forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html", "X_Tenant: a"))
         yield forward + steps("x", response("X-User: user", "Set-Cookie: a=c", body="")) + steps("u", OK), b"hello"
-        hidden = steps("c", request("/forward", "Connection: X-Tenant", "X-Tenant: a"))
+        hidden = steps("c", request("/forward", "Connection: X-Tenant", "X-Tenant: a", "X-Original-URI: /"))
         yield hidden + steps("x", response("X-User: user", body="")) + steps("u", OK), b"hello"
         yield forward + steps("x", response(status=401)), b"login.test"
         variants = steps("c", request("/forward/a%2Fb;c%20", "X-HTTP-Method: put"), request("/forward/%255Ca%2Fb"))
