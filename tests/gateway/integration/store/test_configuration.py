@@ -243,6 +243,18 @@ def test_file_that_merely_omits_the_rules_for_all_routes_is_refused(three, setti
 
 
 @pytest.mark.full
+def test_first_version_must_mention_a_rule_that_only_another_gateway_has_in_its_file(fleet):
+    lenient = fleet.start(OWN)
+    strict = fleet.start(f"{OWN}ip_filter: {{deny: [127.0.0.1]}}\n")
+    eventually(lambda: len(call(lenient, "GET", "/gateways")[1]["gateways"]) == 2, "both gateways to register")
+    name = f"127.0.0.1:{strict.control}"
+    assert f"{name} has this setting" in apply(lenient, OWN, 422)["detail"]
+    assert status_with(strict, None) == 403
+    warnings = apply(lenient, f"{OWN}ip_filter: null\n", query="?dry_run=true")["warnings"]
+    assert any(name in warning and "does not show" in warning for warning in warnings)
+
+
+@pytest.mark.full
 def test_file_that_omits_a_rule_which_is_added_meanwhile_is_refused(fleet):
     gateway = fleet.start(OWN)
     document = json.dumps({"routes": [], "ip_filter": {"deny": ["127.0.0.1"]}})

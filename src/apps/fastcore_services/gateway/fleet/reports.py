@@ -7,10 +7,15 @@ from msgspec.structs import replace
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.store.instances import Report
 
+# The settings with rules for all routes, and the values that remove them.
+GENERAL_RULES = {"defaults": "{}", "ip_filter": "null"}
+
 
 def report_of(settings: Gateway, version: int | None = None, config_hash: str = "") -> Report:
     accepts_keys = any(provider.has_consumers for provider in settings.auth.providers.values())
-    return Report(version, config_hash, tuple(sorted(settings.plans)), accepts_keys)
+    sections = {key: getattr(settings, key) for key in GENERAL_RULES}
+    general_rules = tuple(key for key, section in sections.items() if section is not None and section.model_fields_set)
+    return Report(version, config_hash, tuple(sorted(settings.plans)), accepts_keys, general_rules)
 
 
 def combine(workers: Collection[Report]) -> Report:

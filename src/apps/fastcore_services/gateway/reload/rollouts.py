@@ -17,7 +17,7 @@ from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.gateway.config.stored import Upload
 from fastcore_services.gateway.data.plane import DataPlane
-from fastcore_services.gateway.fleet.reports import describe_missing_plans, find_lockout, report_of
+from fastcore_services.gateway.fleet.reports import GENERAL_RULES, describe_missing_plans, find_lockout, report_of
 from fastcore_services.gateway.reload.compiled import Compiled
 from fastcore_services.gateway.reload.exposure_audit import report_exposures
 from fastcore_services.gateway.reload.reloader import Reloader
@@ -30,8 +30,6 @@ from fastcore_services.gateway.store.records import Version
 
 WAIT_SECONDS = 10.0  # Longer than a gateway that has been killed takes to count as silent.
 POLL_SECONDS = 0.02
-# The rules for all routes, and the values that remove them.
-_REMOVALS = {"defaults": "{}", "ip_filter": "null"}
 
 
 class Order(NamedTuple):
@@ -124,13 +122,19 @@ class Rollouts:
     def _verify_omissions(self, upload: Upload, document: str) -> None:
         """Raise InvalidSettingsError if a file would remove rules for all routes merely by not mentioning them."""
         latest = self._latest()
-        current = self._baseline(latest).general_settings()
-        for key in _REMOVALS:
-            section = getattr(current, key)
-            if section is not None and section.model_fields_set:
-                _require_key(upload, document, key)
+        for key in report_of(self._baseline(latest).general_settings()).general_rules:
+            _require_key(upload, document, key)
+        for instance in self._gateways_with_own_files(latest):
+            for key in instance.report.general_rules:
+                _require_key(upload, document, key, f"the gateway {instance.name}")
         # This gateway may be unable to compile the latest version, so its document counts too.
         _require_stored_keys(upload, document, latest)
+
+    def _gateways_with_own_files(self, latest: Version) -> list[Instance]:
+        """Return the gateways that serve their own config files, which may differ."""
+        if latest.document is not None:
+            return []
+        return [instance for instance in self._fleet.instances() if instance.report.version == latest.number]
 
     def _roll_out(
         self,
@@ -156,6 +160,7 @@ class Rollouts:
                 *(f"reachable without credentials: {each}" for each in comparison.exposures),
             ],
         }
+        reply["warnings"] += self._warn_about_other_files(base, current)
         reply["warnings"] += self._warn_about_relative_store()
         if order.dry_run:
             if self._fleet.database.exists():
@@ -172,6 +177,13 @@ class Rollouts:
                 versions.add(session, version, compiled.general_settings().plans, order.author, source)
         report_exposures(f"version {version.number}", comparison.exposures)
         return {"version": version.number, **self._await_gateways(version.number), **reply}
+
+    def _warn_about_other_files(self, latest: Version, current: Compiled) -> list[str]:
+        return [
+            f"the gateway {instance.name} has another config file, so the difference does not show what it would lose"
+            for instance in self._gateways_with_own_files(latest)
+            if instance.report.hash != current.hash
+        ]
 
     def _warn_about_relative_store(self) -> list[str]:
         path = sqlite_path(self._plane.settings.store)
@@ -234,16 +246,16 @@ class Rollouts:
 
 def _require_stored_keys(upload: Upload, document: str, latest: Version) -> None:
     stored = json.loads(latest.document or "{}")
-    for key in _REMOVALS:
+    for key in GENERAL_RULES:
         if stored.get(key):
             _require_key(upload, document, key)
 
 
-def _require_key(upload: Upload, document: str, key: str) -> None:
+def _require_key(upload: Upload, document: str, key: str, owner: str = "the current configuration") -> None:
     if key not in json.loads(document):
         raise InvalidSettingsError(
-            f"{upload.name}: {key}: the current configuration has this setting, and a version replaces all "
-            f"stored settings; copy it into this file, or write `{key}: {_REMOVALS[key]}` to remove it"
+            f"{upload.name}: {key}: {owner} has this setting, and a version replaces all "
+            f"stored settings; copy it into this file, or write `{key}: {GENERAL_RULES[key]}` to remove it"
         )
 
 

@@ -20,6 +20,8 @@ class Report(msgspec.Struct, frozen=True):
     plans: tuple[str, ...] = ()
     accepts_keys: bool = False
     """Whether an auth provider accepts the consumers' keys."""
+    general_rules: tuple[str, ...] = ()
+    """The settings with rules for all routes that it has, such as `ip_filter`."""
     failed_version: int | None = None
     """The current version, if it cannot be applied. `error` has the reason."""
     error: str = ""
