@@ -12,7 +12,7 @@ During a reload, old workers keep serving until a new worker has imported the ap
 """
 
 from fastcore._internal.wsgi import ClientDisconnectedError
-from fastcore.worker._worker import REGION_BYTES, REGION_FD, REGION_PROCESSES, FastcoreWorker, Service
+from fastcore.worker._worker import REGION_BYTES, REGION_FD, REGION_PROCESSES, STOP_SECONDS, FastcoreWorker, Service
 from fastcore.worker.logger import Logger
 from fastcore.worker.server import wsgi_server
 
@@ -20,6 +20,7 @@ __all__ = [
     "REGION_BYTES",
     "REGION_FD",
     "REGION_PROCESSES",
+    "STOP_SECONDS",
     "ClientDisconnectedError",
     "FastcoreWorker",
     "Logger",

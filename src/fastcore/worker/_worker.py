@@ -54,6 +54,8 @@ SERVICE_POLL = 0.02
 SUCCESSOR_POLL = 0.02
 # Seconds that requests have for their cleanup code after the graceful timeout. The gevent worker allows the same.
 CLEANUP_SECONDS = 1.0
+# The last seconds of the graceful timeout are for a service's `stop`, because the master then kills the worker.
+STOP_SECONDS = 1
 # Open files to allow for each of `worker_connections`. A WebSocket over TLS uses four, and the application needs more.
 FILES_PER_CONNECTION = 8
 SERVICE_CLIENT_BYTES = 256 << 20  # An ordinary application gets more, because its clients share a proxy's address.
@@ -88,7 +90,10 @@ class Service(Protocol):
         """Return whether all work in flight has finished."""
 
     def stop(self) -> None:
-        """Close the remaining connections and flush the logs. Called last, even if draining timed out."""
+        """Close the remaining connections and flush the logs.
+
+        Called last, even if draining timed out. The master may then kill the worker after STOP_SECONDS.
+        """
 
     def reopen_logs(self) -> None:
         """Reopen log files after rotation."""
@@ -373,6 +378,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             seconds = self._drain_seconds[0]
             if seconds < 0 or self.ppid != os.getppid():  # The master has set no limit, or has died.
                 seconds = self.cfg.graceful_timeout
+                if self.service is not None:
+                    seconds = max(seconds - STOP_SECONDS, seconds / 2)
             deadline = min(deadline, time.monotonic() + seconds)
             return deadline - time.monotonic()
 

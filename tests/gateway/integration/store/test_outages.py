@@ -6,6 +6,7 @@ import os
 import re
 import resource
 import signal
+import socket
 import time
 from datetime import date
 from pathlib import Path
@@ -27,6 +28,7 @@ auth: {providers: {keys: {api_keys: {consumers: true}}}}
 plans: {free: {quota: 10/month}, paid: {}}
 routes: [{path: /, auth: keys, respond: ok}, {path: /public, respond: ok}]
 """
+LOGGED_UNITS = r'units of [-\d]+ in batch \S+: \{\\?"acme\\?": %d\}'
 
 
 @pytest.fixture
@@ -43,6 +45,11 @@ def fleet(tmp_path, postgres, relay):
 
 def await_degraded(gateway, is_degraded=True):
     eventually(lambda: ("degraded" in gateway.get("/readyz")[1]) == is_degraded, "the state of the store")
+
+
+def refuses_connections(gateway):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", gateway.port)) != 0
 
 
 def test_gateway_keeps_serving_and_counting_and_refuses_changes(fleet, relay):
@@ -164,6 +171,55 @@ def test_gateway_that_stops_during_a_long_outage_sends_its_usage_at_the_next_sta
 
 
 @pytest.mark.full
+def test_usage_of_a_drain_that_takes_all_its_time_is_kept_before_the_master_kills_the_worker(fleet):
+    gateway = fleet.start(f"{SETTINGS}timeouts: {{drain: 2s}}", state=Path("/proc/unwritable"))
+    key = create_consumer(gateway, "acme", "free")
+    with psycopg.connect(fleet.location) as connection, gateway.connect() as endless, gateway.connect() as late:
+        endless.send(b"GET /public HTTP/1.1\r\n")
+        late.send(b"GET / HTTP/1.1\r\nHost: a\r\n")
+        assert status_with(gateway, None, "/public") == 200
+        connection.execute("LOCK fastcore.gateway_journals")
+        gateway.process.terminate()
+        eventually(lambda: refuses_connections(gateway), "the drain")
+        late.send(f"Authorization: Bearer {key}\r\n\r\n".encode())
+        assert late.read_response().status == 200
+        gateway.process.wait()
+        gateway.stop()
+    assert re.search(LOGGED_UNITS % 1, "".join(gateway.log))
+
+
+@pytest.mark.full
+def test_gateway_that_is_interrupted_while_its_store_hangs_logs_its_usage(fleet):
+    gateway = fleet.start(SETTINGS, state=Path("/proc/unwritable"))
+    key = create_consumer(gateway, "acme", "free")
+    with psycopg.connect(fleet.location) as connection:
+        connection.execute("LOCK fastcore.gateway_journals")
+        assert status_with(gateway, key) == 200
+        gateway.process.send_signal(signal.SIGINT)
+        gateway.process.wait()
+        gateway.stop()
+    assert re.search(LOGGED_UNITS % 1, "".join(gateway.log))
+
+
+@pytest.mark.full
+def test_running_gateway_sends_the_usage_that_its_predecessor_has_saved(fleet, relay, tmp_path):
+    old, new = (fleet.start(SETTINGS, state=tmp_path / "state") for _ in range(2))
+    key = create_consumer(old, "acme", "free")
+    relay.cut()
+    await_degraded(old)
+    assert status_with(old, key) == 200
+    workers = children(old.process.pid)
+    old.process.terminate()
+    old.wait_log("waiting to send the last usage")
+    for pid in workers:
+        os.kill(pid, signal.SIGKILL)
+    old.process.wait()
+    old.stop()
+    relay.restore()
+    eventually(lambda: stored_usage(new, "acme") == (1, 1), "the saved usage", seconds=60)
+
+
+@pytest.mark.full
 def test_gateway_that_can_neither_send_nor_save_its_usage_logs_it(fleet, relay):
     gateway = fleet.start(SETTINGS, state=Path("/proc/unwritable"))
     key = create_consumer(gateway, "acme", "free")
@@ -174,7 +230,7 @@ def test_gateway_that_can_neither_send_nor_save_its_usage_logs_it(fleet, relay):
     assert [status_with(gateway, key) for _ in range(3)] == [200] * 3
     gateway.stop()
     assert "cannot be saved" in "".join(gateway.log)
-    assert re.search(r'units of [-\d]+ in batch \S+: \{\\?"acme\\?": 3\}', "".join(gateway.log))
+    assert re.search(LOGGED_UNITS % 3, "".join(gateway.log))
 
 
 def test_saved_usage_that_the_store_may_have_forgotten_is_not_sent(tmp_path, monkeypatch, caplog):
@@ -182,7 +238,7 @@ def test_saved_usage_that_the_store_may_have_forgotten_is_not_sent(tmp_path, mon
     for writer, days in ("recent", 29), ("old", 31):
         batch = Batch(date(2027, 1, 1), time.time() - days * 86_400, b"")
         save_file(7, [Backlog(writer, 0, [(1, batch.encode())])])
-    assert [backlog.writer for _, [backlog] in find_files(7)] == ["recent"]
+    assert [backlog.writer for _, [backlog] in find_files(7, set())] == ["recent"]
     assert "might be counted twice" in caplog.text
 
 

@@ -5,11 +5,13 @@ called at start-up and again on each SIGHUP.
 """
 
 import gc
+import math
 from collections.abc import Callable
 from typing import Any
 
 from gunicorn.app.base import BaseApplication
 
+from fastcore.worker import STOP_SECONDS
 from fastcore_services.common.process.arbiter import ServiceArbiter
 from fastcore_services.common.process.listeners import BACKLOG
 from fastcore_services.common.process.plan import Plan
@@ -34,7 +36,7 @@ def service_options(name: str, settings: Any, *, workers: int, connections: int)
         "workers": workers,
         "worker_class": WORKER_CLASS,
         "worker_connections": connections,
-        "graceful_timeout": -(-settings.timeouts.drain // 1000),  # Milliseconds, rounded up to seconds.
+        "graceful_timeout": math.ceil(settings.timeouts.drain / 1000) + STOP_SECONDS,
         "backlog": BACKLOG,
         "pidfile": settings.pid_file,
         "proc_name": f"fastcore {name}",

@@ -192,7 +192,11 @@ class DataPlane:
         return not self.proxy.connections
 
     def stop(self) -> None:
-        """Stop the proxy and its background tasks, and close the access log."""
+        self._stop_proxy()
+        self._flush_telemetry()
+
+    def _stop_proxy(self) -> None:
+        """Stop the proxy and its background tasks."""
         self._publisher.kill(block=False)
         self.history.stop()
         self._upstreams.stop()
@@ -200,6 +204,9 @@ class DataPlane:
             if component is not None:
                 component.stop()
         self.proxy.stop()
+
+    def _flush_telemetry(self) -> None:
+        """Send the last spans and metrics, and close the access log."""
         if self._tracer is not None:
             self._tracer.stop()
         self._statsd.stop()

@@ -65,9 +65,12 @@ def save_file(store_identity: int, backlogs: list[Backlog]) -> Path:
     return path
 
 
-def find_files(store_identity: int) -> Iterator[tuple[Path, list[Backlog]]]:
-    """Yield the files that were saved for this store. One that cannot be used is logged and kept."""
-    for path in state_directory().glob(f"usage-{store_identity}-*"):
+def find_files(store_identity: int, unusable: set[Path]) -> Iterator[tuple[Path, list[Backlog]]]:
+    """Yield the files that were saved for this store.
+
+    One that cannot be used is logged, kept, and added to `unusable`, whose files are skipped.
+    """
+    for path in sorted(set(state_directory().glob(f"usage-{store_identity}-*")) - unusable):
         try:
             backlogs = msgspec.msgpack.decode(path.read_bytes(), type=list[Backlog])
             times = [Batch.decode(payload).taken for backlog in backlogs for _, payload in backlog.batches]
@@ -75,11 +78,13 @@ def find_files(store_identity: int) -> Iterator[tuple[Path, list[Backlog]]]:
             continue
         except (OSError, msgspec.DecodeError) as error:
             log.error("store: cannot read the saved usage in %s: %s", path, error)
+            unusable.add(path)
             continue
         # The store forgets a writer after this time, and with it which batches it has.
         if any(time.time() - taken > WRITER_SECONDS for taken in times):
             days = WRITER_SECONDS // DAY_SECONDS
             log.error("store: the usage in %s is not sent, because after %d days it might be counted twice", path, days)
+            unusable.add(path)
             continue
         yield path, backlogs
 

@@ -1,6 +1,7 @@
 """Delivers the usage of a gateway that stops: to the store, else to a file for the next start, else to the log."""
 
 import logging
+from collections.abc import Callable
 from pathlib import Path
 
 import gevent
@@ -24,7 +25,8 @@ log = logging.getLogger("fastcore.gateway")
 
 # The worker may be killed at any time, so it does not wait long for the store before it turns to a file or the log.
 SAVE_AFTER_SECONDS = 0.05
-LOG_AFTER_SECONDS = 1.0
+LOG_AFTER_SECONDS = 0.5
+QUIT_SECONDS = 1.0  # This is enough for both.
 RETRY_SECONDS = 0.25
 # The gateway keeps trying for this long even if it has a file, because it may never start again on this disk.
 STOP_SECONDS = 10.0
@@ -38,10 +40,11 @@ class LastUsage:
         self._replica = replica
         self._changes = changes
         self._deliveries = gevent.pool.Group()
+        self._unusable_files: set[Path] = set()
 
-    def deliver(self, backlogs: list[Backlog], *, is_store_away: bool) -> None:
-        """Start to deliver `backlogs` in the background."""
-        self._deliveries.spawn(self._deliver, backlogs, is_store_away)
+    def deliver(self, set_aside: Callable[[], list[Backlog]], *, is_store_away: bool) -> None:
+        """Start to deliver what `set_aside` returns. It runs in the background, where no signal interrupts it."""
+        self._deliveries.spawn(self._deliver, set_aside, is_store_away)
 
     def finish(self) -> None:
         """Wait up to STOP_SECONDS for the store to accept all deliveries."""
@@ -49,14 +52,21 @@ class LastUsage:
         if self._deliveries:
             log.warning("store: this worker stops with unsent usage; if the gateway keeps running, it will send that")
 
+    def finish_quickly(self) -> None:
+        """Wait only as long as it takes to save or log the usage."""
+        self._deliveries.join(QUIT_SECONDS)
+
     def send_saved(self) -> None:
-        """Send and delete the files that earlier runs have left. Raises StoreUnavailableError."""
-        for file, backlogs in find_files(self._store_identity()):
+        """Send and delete the files that other runs have left. Raises StoreUnavailableError."""
+        for file, backlogs in find_files(self._store_identity(), self._unusable_files):
             self._send(backlogs)
             log.info("store: sent the usage that a gateway had saved in %s during an outage", file)
             remove_file(file)
 
-    def _deliver(self, backlogs: list[Backlog], is_store_away: bool) -> None:
+    def _deliver(self, set_aside: Callable[[], list[Backlog]], is_store_away: bool) -> None:
+        backlogs = set_aside()
+        if not backlogs:
+            return
         sender = gevent.spawn(self._keep_sending, backlogs)
         sender.join(0 if is_store_away else SAVE_AFTER_SECONDS)
         if sender.successful():
@@ -64,7 +74,7 @@ class LastUsage:
         file: Path | None = None
         try:
             file = in_thread(save_file, self._store_identity(), backlogs)
-            remedy = f"the next gateway that starts here will send {file}"
+            remedy = f"the next gateway that runs here will send {file}"
         except OSError as error:
             remedy = f"it cannot be saved in the state directory ({error}), so its units follow"
 

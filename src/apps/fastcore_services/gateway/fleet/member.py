@@ -6,6 +6,7 @@ change applies by the time of its response.
 """
 
 import contextlib
+import functools
 import logging
 import socket
 import sqlite3
@@ -114,21 +115,30 @@ class FleetMember:
         background.spawn(self._maintain)
 
     def drain(self) -> None:
-        """Deliver the usage so far, because a drain that takes all its time leaves `stop` only a moment."""
+        """Deliver the usage so far, because a drain that takes all its time leaves `stopping` only a moment."""
         self._deliver_last_usage()
 
-    def stop(self) -> None:
-        """Stop following the store, and deliver the last usage. If the whole gateway stops, leave the register."""
+    @contextlib.contextmanager
+    def stopping(self) -> Iterator[None]:
+        """Stop following the store, and deliver the last usage while the block runs.
+
+        If the whole gateway stops, leave the register.
+        """
         self._is_stopping = True
         self._usage.may_collect = False
         self._deliver_last_usage()
-        self._last_usage.finish()
+        try:
+            yield
+            self._last_usage.finish()
+        except SystemExit:  # gunicorn raises this a moment after SIGINT or SIGQUIT.
+            self._last_usage.finish_quickly()
+            raise
         if self._uses_store() and not self._directory.reports() and not self.error:
             gevent.spawn(self._leave_register).join(IDLE_SECONDS)
 
     def _deliver_last_usage(self) -> None:
-        if backlogs := self._usage.set_aside(of_all_workers=not self._directory.reports()):
-            self._last_usage.deliver(backlogs, is_store_away=bool(self.error))
+        set_aside = functools.partial(self._usage.set_aside, of_all_workers=not self._directory.reports())
+        self._last_usage.deliver(set_aside, is_store_away=bool(self.error))
 
     def _leave_register(self) -> None:
         # A round in progress could register the gateway again.
@@ -216,6 +226,9 @@ class FleetMember:
                 return
             if self._metrics.is_leader() and self._uses_store() and not self.error:
                 try:
+                    # A predecessor may have saved its usage after this gateway's start.
+                    if self._directory.is_loaded:
+                        self._last_usage.send_saved()
                     with _waiting_for(self._folding):
                         maintenance.maintain(self.database, TimeSlicer(TIME_SLICE_SECONDS))
                 except StoreUnavailableError as error:

@@ -64,5 +64,7 @@ class ReloadablePlane(DataPlane):
         if self._reloader is None:  # The worker has failed to start.
             return
         self._reloader.stop()
-        super().stop()
-        self.fleet.stop()
+        self._stop_proxy()
+        # The usage leaves first, because a slow collector of spans could take all the time that the worker has left.
+        with self.fleet.stopping():
+            self._flush_telemetry()
