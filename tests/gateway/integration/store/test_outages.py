@@ -331,6 +331,55 @@ def test_gateway_keeps_its_state_if_the_database_is_emptied_until_a_backup_is_re
     new.disconnect()
 
 
+@pytest.mark.full
+def test_gateway_that_starts_on_an_emptied_database_does_not_fall_back_to_its_own_file(fleet):
+    own = "routes: [{path: /, respond: open}]\n"
+    running = fleet.start(own)
+    assert call(running, "PUT", "/config", SETTINGS)[0] == 200
+    key = create_consumer(running, "acme", "free")
+    saved = io.BytesIO()
+    old = PostgresDatabase(fleet.location)
+    new = PostgresDatabase(fleet.location)
+    backup.write(old, saved, lambda written: None)
+    old.run("DROP SCHEMA fastcore CASCADE")
+
+    restarted = fleet.start(own, ready=False)
+    restarted.wait_log("all requests receive 503")
+    assert status_with(restarted, None) == 503
+    status, readiness = restarted.get("/readyz")
+    assert status == 503 and f"127.0.0.1:{running.control} still serves" in readiness["reasons"][0]
+    assert call(restarted, "PUT", "/config", own)[0] == 503
+
+    backup.restore(new, saved, lambda restored, total: None)
+    eventually(lambda: status_with(restarted, key) == 200, "the restored store")
+    assert status_with(restarted, None) == 401
+    old.disconnect()
+    new.disconnect()
+
+
+@pytest.mark.full
+def test_gateway_that_has_loaded_an_emptied_database_is_not_ready_once_another_notices(fleet):
+    own = "routes: [{path: /, respond: open}]\n"
+    slow = fleet.start(own)
+    assert call(slow, "PUT", "/config", SETTINGS)[0] == 200
+    [worker] = children(slow.process.pid)
+    os.kill(worker, signal.SIGSTOP)
+    try:
+        with psycopg.connect(fleet.location) as connection:
+            connection.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+                " WHERE datname = current_database() AND pid != pg_backend_pid()"
+            )
+            connection.execute("DROP SCHEMA fastcore CASCADE")
+        restarted = fleet.start(own)
+        eventually(lambda: status_with(restarted, None) == 200, "the empty store")
+    finally:
+        os.kill(worker, signal.SIGCONT)
+    eventually(lambda: restarted.get("/readyz")[0] == 503, "the other gateway's report")
+    slow.stop()
+    eventually(lambda: restarted.get("/readyz")[0] == 200, "the new store to be accepted")
+
+
 def limit_file_size(gateway, limit):
     for worker in children(gateway.process.pid):
         resource.prlimit(worker, resource.RLIMIT_FSIZE, (limit, resource.RLIM_INFINITY))

@@ -2,18 +2,28 @@
 
 import logging
 
+import gevent
+
 from fastcore.shm import Region
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.gateway.auth import caches
 from fastcore_services.gateway.auth.verification import ALL_PROVIDERS, tag
 from fastcore_services.gateway.fleet.replica import Replica
 from fastcore_services.gateway.reload.shared_directory import SharedDirectory
-from fastcore_services.gateway.store import changes, consumers, journal, revocations, versions
+from fastcore_services.gateway.store import changes, consumers, instances, journal, revocations, versions
 from fastcore_services.gateway.store.database import Database, Session
 
 log = logging.getLogger("fastcore.gateway")
 
 PAGE = 1000
+# The time in which a running gateway notices new tables in its database, and reports that it has lost its store.
+NOTICE_SECONDS = 1.0
+EMPTIED = "the database has been emptied or replaced"
+LOST_BY_OTHERS = f"{EMPTIED} under another gateway"
+
+
+class StoreReplacedError(StoreUnavailableError):
+    """The database no longer contains the store from which this gateway has its state."""
 
 
 class ChangeFollower:
@@ -50,18 +60,34 @@ class ChangeFollower:
                 return
         self._load()
 
+    def verify_new_store(self) -> None:
+        """Call `verify_store` if this gateway has no state yet. In a new database, first let the others report."""
+        if self._has_state():
+            return
+        if not self._directory.is_loaded:
+            gevent.sleep(NOTICE_SECONDS - min(max(self._database.age(), 0), NOTICE_SECONDS))
+        self.verify_store(self._database)
+
     def verify_store(self, session: Session) -> None:
-        """Raise StoreUnavailableError if the database is no longer the store from which this gateway has its state.
+        """Raise StoreUnavailableError if the database is not the store from which the gateways have their state.
 
         Following a database that has been emptied would lock out all consumers, and replace the stored routes with
-        those of the config file, which may be open.
+        those of the config file, which may be open. A gateway without state can learn of that only from the others.
         """
+        if self._has_state():
+            if journal.counter_value(session, journal.IDENTITY) != self._replica.store_identity():
+                raise StoreReplacedError(f"{EMPTIED}; restore a backup into it, or restart all gateways to use it")
+            return
+        for instance in instances.list_all(session):
+            if instance.report.has_lost_store and not instance.is_silent:
+                raise StoreUnavailableError(
+                    f"{LOST_BY_OTHERS}: {instance.name} still serves what it contained; "
+                    "restore a backup into it, or restart all gateways to use it"
+                )
+
+    def _has_state(self) -> bool:
         cursor, _ = self._replica.position()
-        has_state = cursor is not None and cursor.number > 0
-        if has_state and journal.counter_value(session, journal.IDENTITY) != self._replica.store_identity():
-            raise StoreUnavailableError(
-                "the database has been emptied or replaced; restore a backup into it, or restart the gateway to use it"
-            )
+        return cursor is not None and cursor.number > 0
 
     def _apply(self, entry: journal.Entry) -> None:
         change = changes.decode(entry)

@@ -17,6 +17,7 @@ from typing import Any
 
 import gevent
 import gevent.lock
+from msgspec.structs import replace
 
 from fastcore._internal.proxy.meter import Meter
 from fastcore.metrics import Metrics
@@ -26,7 +27,7 @@ from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.limits import ACCOUNTS_PER_LIMIT_KEY
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.fleet.change_follower import ChangeFollower
+from fastcore_services.gateway.fleet.change_follower import LOST_BY_OTHERS, ChangeFollower, StoreReplacedError
 from fastcore_services.gateway.fleet.last_usage import LastUsage
 from fastcore_services.gateway.fleet.locks import CollectorLock, Turn
 from fastcore_services.gateway.fleet.replica import Replica
@@ -50,6 +51,8 @@ MAINTENANCE_SECONDS = maintenance.INTERVAL_SECONDS / 4
 TURN_SECONDS = 3.0  # How long an admin request waits for another worker's round.
 NOT_LOADED = "store: the configuration, consumers and revocations have not been loaded yet, so all requests receive 503"
 NO_COPY = "cannot update the gateway's copy of the store"
+# The errors with which this gateway differs from the others. In an outage, all of them have the same state.
+DIVERGENCES = (NO_COPY, LOST_BY_OTHERS)
 _TIME = struct.Struct("d")
 
 
@@ -159,9 +162,13 @@ class FleetMember:
             error = ""
             try:
                 self._do_round(with_usage=with_usage or not self._directory.is_loaded, with_report=with_report)
+            except StoreReplacedError as failure:
+                error = str(failure)
+                with contextlib.suppress(StoreUnavailableError):
+                    self._register(replace(self.own_report, has_lost_store=True))
             except StoreUnavailableError as failure:
                 # An outage does not bring back the changes that this gateway has missed.
-                error = self.error if self.error.startswith(NO_COPY) else str(failure)
+                error = self.error if self.error.startswith(DIVERGENCES) else str(failure)
             except (OSError, sqlite3.Error) as failure:
                 error = f"{NO_COPY} in {self._directory.path.parent}, which may be full: {failure}"
             self._turn.notes.set(self._round_key, _TIME.pack(time.monotonic()))
@@ -170,6 +177,8 @@ class FleetMember:
 
     def _do_round(self, *, with_usage: bool, with_report: bool) -> None:
         self._usage.follow_calendar()
+        if self.database.exists():
+            self._changes.verify_new_store()
         if not self._directory.is_loaded:
             import_at_start(self.database, self._initial_settings)
         if self._uses_store():
@@ -179,13 +188,16 @@ class FleetMember:
             if with_usage:
                 self._usage.exchange()
             if with_report and (reports := in_thread(self._directory.reports)):
-                with self.database.writing(is_durable=False) as session:
-                    instances.report(session, self.replica.id, self._name, combine(reports.values()))
+                self._register(combine(reports.values()))
         elif not self._directory.is_loaded:
             self._directory.set_version(Version())
         if not self._directory.is_loaded and self._uses_store():
             log.info("store: loaded %s", self.database.name)
         self._directory.mark_loaded()
+
+    def _register(self, report: Report) -> None:
+        with self.database.writing(is_durable=False) as session:
+            instances.report(session, self.replica.id, self._name, report)
 
     def _uses_store(self) -> bool:
         """Return False while the default store is neither there nor needed. Most gateways never create it."""
@@ -277,7 +289,7 @@ class FleetMember:
         """Return the reasons why this gateway cannot decide access as the others do."""
         if not self._directory.is_loaded:
             return [f"{NOT_LOADED}: {self.error}" if self.error else NOT_LOADED]
-        if self.error.startswith(NO_COPY):  # Unlike in an outage, the other gateways go on accepting changes.
+        if self.error.startswith(DIVERGENCES):
             return [f"store: {self.error}"]
         reports = self._directory.reports().values()
         report = combine(reports)
@@ -295,7 +307,7 @@ class FleetMember:
     def degraded(self) -> list[str]:
         """Return the problems with which the gateway still serves traffic."""
         problems = []
-        if self.error and self._directory.is_loaded and not self.error.startswith(NO_COPY):
+        if self.error and self._directory.is_loaded and not self.error.startswith(DIVERGENCES):
             problems.append(
                 f"the store is unavailable, so changes are refused and usage is kept in memory: {self.error}"
             )
@@ -321,8 +333,9 @@ class FleetMember:
 
     def _record_error(self, error: str) -> None:
         previous = self.error
-        if error.startswith(NO_COPY) and not previous.startswith(NO_COPY):
-            log.error("store: %s; this gateway misses changes, and is not ready", error)
+        if error.startswith(DIVERGENCES) and not previous.startswith(DIVERGENCES):
+            effect = "this gateway is not ready" if self._directory.is_loaded else "all requests receive 503"
+            log.error("store: %s; meanwhile, %s", error, effect)
         elif error and not previous:
             is_loaded = self._directory.is_loaded
             effect = (

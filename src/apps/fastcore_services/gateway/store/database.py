@@ -44,6 +44,10 @@ class Database(Session, Protocol):
         """Return False if the database would be created by its first use, and so is empty."""
         ...
 
+    def age(self) -> float:
+        """Return the seconds since the tables were created, or infinity if no running gateway can have lost them."""
+        ...
+
     def reading(self) -> AbstractContextManager[Session]:
         """Begin a transaction in which all statements see the same state."""
         ...

@@ -22,6 +22,8 @@ class Report(msgspec.Struct, frozen=True):
     """Whether an auth provider accepts the consumers' keys."""
     general_rules: tuple[str, ...] = ()
     """The settings with rules for all routes that it has, such as `ip_filter`."""
+    has_lost_store: bool = False
+    """Whether it serves what it has loaded from a store that the database no longer contains."""
     failed_version: int | None = None
     """The current version, if it cannot be applied. `error` has the reason."""
     error: str = ""

@@ -51,6 +51,10 @@ class PostgresDatabase:
     def exists(self) -> bool:
         return True
 
+    def age(self) -> float:
+        [(seconds,)] = self.run("SELECT extract(epoch FROM now() - min(applied)) FROM fastcore.gateway_migrations")
+        return float(seconds)
+
     def run(self, statement: str, *parameters: object) -> list[Row]:
         with _deadline(self._pool):
             self._migrate()

@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import math
 import os
 import sqlite3
 from collections.abc import Iterator
@@ -75,6 +76,9 @@ class SqliteDatabase:
         directory = self._path.parent
         # The file may exist in a directory that this user cannot enter. Using it then reports the error.
         return os.path.lexists(self._path if os.access(directory, os.X_OK) else directory)
+
+    def age(self) -> float:
+        return math.inf
 
     def run(self, statement: str, *parameters: object) -> list[Row]:
         with self._session() as session:
