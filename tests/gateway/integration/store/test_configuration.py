@@ -215,6 +215,9 @@ def test_change_that_would_lock_out_a_valid_key_is_refused(start_gateway, way):
     changes = {
         "would remove the plan 'pro' of 1 consumer": stored(route),
         "would lock out the keys of 1 consumer": "plans: {pro: {}}\n" + OWN,
+        "no route would accept them": stored(route.replace("keys", "staff"), plans="pro: {}").replace(
+            "providers: {", f"providers: {{staff: {{api_keys: {{keys: [{{sha256: '{'0' * 64}', subject: a}}]}}}}, "
+        ),
     }
     for error, text in changes.items():
         if way == "api":

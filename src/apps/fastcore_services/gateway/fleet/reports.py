@@ -11,11 +11,18 @@ from fastcore_services.gateway.store.instances import Report
 GENERAL_RULES = {"defaults": "{}", "ip_filter": "null"}
 
 
-def report_of(settings: Gateway, version: int | None = None, config_hash: str = "") -> Report:
-    accepts_keys = any(provider.has_consumers for provider in settings.auth.providers.values())
+def report_of(settings: Gateway) -> Report:
+    """Return what gateways must know about each other's `settings`. The caller adds the version and the hash."""
+    with_keys = {name for name, provider in settings.auth.providers.items() if provider.has_consumers}
+    on_routes = {name for route in settings.routes if route.auth for name in route.auth.providers}
     sections = {key: getattr(settings, key) for key in GENERAL_RULES}
-    general_rules = tuple(key for key, section in sections.items() if section is not None and section.model_fields_set)
-    return Report(version, config_hash, tuple(sorted(settings.plans)), accepts_keys, general_rules)
+    return Report(
+        plans=tuple(sorted(settings.plans)),
+        accepts_keys=bool(with_keys),
+        has_route_for_keys=bool(with_keys & on_routes),
+        has_route_with_auth=bool(on_routes),
+        general_rules=tuple(key for key, section in sections.items() if section and section.model_fields_set),
+    )
 
 
 def combine(workers: Collection[Report]) -> Report:
@@ -42,6 +49,11 @@ def find_lockout(old: Report, new: Report, consumers_by_plan: Mapping[str, int])
         return (
             f"auth.providers: the change would lock out the keys of {_consumers(sum(served.values()))}, because no "
             "provider has `api_keys: {consumers: true}`; keep one, or delete the consumers first"
+        )
+    if served and old.has_route_for_keys and new.has_route_with_auth and not new.has_route_for_keys:
+        return (
+            f"routes: the change would lock out the keys of {_consumers(sum(served.values()))}, because no route would "
+            "accept them; name their provider in a route's `auth`, or delete the consumers first"
         )
     return ""
 

@@ -20,6 +20,8 @@ from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.groups import RouteTree
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.stored import hash_settings, hash_stored_settings, overlay
+from fastcore_services.gateway.fleet.reports import report_of
+from fastcore_services.gateway.store.instances import Report
 from fastcore_services.gateway.store.records import Version
 
 PROTOCOL = 5
@@ -42,6 +44,7 @@ class Compiled:
         routes: The individually pickled routes.
         digest: A hash of the settings that does not depend on the formatting of `text`.
         hash, stored_hash: The results of `hash_settings` and `hash_stored_settings`.
+        report: The result of `report_of`.
         version: The store's version whose settings have replaced those of `text`.
         included, versions: The included files, as in `Loaded`.
         origins: The pickled result of `RouteTree.origins`.
@@ -53,6 +56,7 @@ class Compiled:
     digest: str
     hash: str = ""
     stored_hash: str = ""
+    report: Report = field(default_factory=Report)
     version: Version = field(default_factory=Version)
     warnings: tuple[str, ...] = ()
     included: dict[str, bytes] = field(default_factory=dict)
@@ -132,6 +136,7 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None, stored
         digest=digest.hexdigest(),
         hash=hash_settings(loaded.data),
         stored_hash=hash_stored_settings(loaded.data),
+        report=report_of(loaded.settings),
         warnings=tuple(loaded.warnings),
         included=loaded.included,
         versions=loaded.versions,

@@ -40,7 +40,7 @@ from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.explain.request import Request
-from fastcore_services.gateway.fleet.reports import find_lockout, report_of
+from fastcore_services.gateway.fleet.reports import find_lockout
 from fastcore_services.gateway.reload.compiled import Compiled, no_yield
 from fastcore_services.gateway.reload.compiler import Compiler
 from fastcore_services.gateway.reload.exposure_audit import ExposureAudit
@@ -237,7 +237,7 @@ class Reloader:
 
     def _verify_no_lockout(self, old: Report, new: Compiled) -> None:
         consumers_by_plan = self._plane.fleet.replica.consumers_by_plan()
-        if reason := find_lockout(old, report_of(new.general_settings()), consumers_by_plan):
+        if reason := find_lockout(old, new.report, consumers_by_plan):
             raise InvalidSettingsError(reason)
 
     def _record_current_versions(self, listings: Iterable[str]) -> None:
@@ -258,7 +258,7 @@ class Reloader:
             if self._is_following and is_changed:
                 if self.active is not None:
                     overlaid = self.overlay(compiled, self.active.version)
-                    self._verify_no_lockout(report_of(self._plane.settings), overlaid)
+                    self._verify_no_lockout(self.active.report, overlaid)
                 is_applied = self._switch_own(compiled)
             try:
                 # Record the files' versions, so that the watcher does not take this change for another edit.
@@ -524,7 +524,7 @@ class Reloader:
             return
         report = Report()
         if self.active is not None:
-            report = report_of(self._plane.settings, self.active.version.number, self.active.hash)
+            report = replace(self.active.report, version=self.active.version.number, hash=self.active.hash)
         if self._failed_version is not None:
             report = replace(report, failed_version=self._failed_version.number, error=self._failure)
         self._plane.fleet.own_report = report

@@ -17,7 +17,7 @@ from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.gateway.config.stored import Upload
 from fastcore_services.gateway.data.plane import DataPlane
-from fastcore_services.gateway.fleet.reports import GENERAL_RULES, describe_missing_plans, find_lockout, report_of
+from fastcore_services.gateway.fleet.reports import GENERAL_RULES, describe_missing_plans, find_lockout
 from fastcore_services.gateway.reload.compiled import Compiled
 from fastcore_services.gateway.reload.exposure_audit import report_exposures
 from fastcore_services.gateway.reload.reloader import Reloader
@@ -122,7 +122,7 @@ class Rollouts:
     def _verify_omissions(self, upload: Upload, document: str) -> None:
         """Raise InvalidSettingsError if a file would remove rules for all routes merely by not mentioning them."""
         latest = self._latest()
-        for key in report_of(self._baseline(latest).general_settings()).general_rules:
+        for key in self._baseline(latest).report.general_rules:
             _require_key(upload, document, key)
         for instance in self._gateways_with_own_files(latest):
             for key in instance.report.general_rules:
@@ -160,6 +160,7 @@ class Rollouts:
                 *(f"reachable without credentials: {each}" for each in comparison.exposures),
             ],
         }
+        reply["warnings"] += _warn_about_removed_plans(current, compiled)
         reply["warnings"] += self._warn_about_other_files(base, current)
         reply["warnings"] += self._warn_about_relative_store()
         if order.dry_run:
@@ -200,11 +201,10 @@ class Rollouts:
         if order.expected not in (None, latest.number):
             raise RefusedError(412, f"the change is based on version {order.expected}, but {latest.number} is current")
         consumers_by_plan = consumers.count_by_plan(session)
-        offered = report_of(new.general_settings())
-        if reason := find_lockout(report_of(old.general_settings()), offered, consumers_by_plan):
+        if reason := find_lockout(old.report, new.report, consumers_by_plan):
             raise InvalidSettingsError(reason)
         # Another gateway may have plans that this one lacks.
-        if missing := describe_missing_plans(offered.plans, consumers_by_plan):
+        if missing := describe_missing_plans(new.report.plans, consumers_by_plan):
             raise InvalidSettingsError(f"plans: the configuration lacks {missing}")
 
     def _await_gateways(self, number: int) -> dict[str, Any]:
@@ -242,6 +242,15 @@ class Rollouts:
             return self._current()
         own = self.reloader.own
         return own.with_version(version) if version.document is None else self.reloader.compiler.overlay(own, version)
+
+
+def _warn_about_removed_plans(old: Compiled, new: Compiled) -> list[str]:
+    """Warn instead of refusing, because the gateway cannot know which plans the issued tokens name."""
+    providers = new.general_settings().auth.providers.values()
+    if not new.report.plans or not any(provider.claim_with_plan for provider in providers):
+        return []
+    removed = [plan for plan in old.report.plans if plan not in new.report.plans]
+    return [f"tokens that name the removed plan {plan!r} will receive 403" for plan in removed]
 
 
 def _require_stored_keys(upload: Upload, document: str, latest: Version) -> None:

@@ -20,6 +20,8 @@ class Report(msgspec.Struct, frozen=True):
     plans: tuple[str, ...] = ()
     accepts_keys: bool = False
     """Whether an auth provider accepts the consumers' keys."""
+    has_route_for_keys: bool = False
+    has_route_with_auth: bool = False
     general_rules: tuple[str, ...] = ()
     """The settings with rules for all routes that it has, such as `ip_filter`."""
     has_lost_store: bool = False
