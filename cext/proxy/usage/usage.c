@@ -18,11 +18,21 @@ typedef struct usage_context {
     const fc_plan *plan;
     fc_slice cost_header;
     int64_t cost, requests; /* What the request is charged at the moment. */
+    bool is_success;        /* The upstream or the cache has responded with 2xx. */
+    bool has_named_cost;    /* The response has had `cost_header`. */
     /* The account's usage just after that charge. By the time of the response, the account has left the CPU's cache. */
     int64_t usage[FC_METER_PERIODS];
 } usage_context;
 
-static const context_type usage_type = {.survives_redirect = true};
+/* A misspelled `cost_header` would otherwise go unnoticed until the invoice. The cost can arrive until the very end. */
+static void count_missing_cost(fc_exchange *ex, exchange_context *context)
+{
+    const usage_context *c = (usage_context *)context;
+    if (c->cost_header.n && c->is_success && !c->has_named_cost)
+        count(proxy_of(ex->req), FC_CELL_INEXACT_COSTS, 1);
+}
+
+static const context_type usage_type = {.end = count_missing_cost, .survives_redirect = true};
 
 static const char *const period_names[FC_METER_PERIODS] = {[FC_METER_DAY] = "day", [FC_METER_MONTH] = "month"};
 
@@ -192,6 +202,7 @@ static void charge_named_cost(const fc_exchange *ex, usage_context *c, const mes
     fc_slice value = c->requests ? message_find(fields, c->cost_header) : (fc_slice){NULL, 0};
     if (!value.p)
         return;
+    c->has_named_cost = true;
     bool is_whole;
     int64_t cost = parse_cost(value, &is_whole);
     if (cost < 0 || !is_whole)
@@ -224,6 +235,7 @@ bool usage_settle(fc_exchange *ex, response *r)
     if (!c)
         return true;
     bool is_own = !(r->source & (FROM_UPSTREAM | FROM_CACHE)) || ex->redirects.kind == REDIRECT_ERROR;
+    c->is_success = !is_own && r->message.head.status / 100 == 2;
     if (is_own && r->message.head.status >= 500)
         set_charge(c, 0, 0);
     else if (r->source == FROM_CACHE && c->cost_header.n)

@@ -313,7 +313,7 @@ typedef enum fc_proxy_cell {
     FC_CELL_MIRRORS_DROPPED,   /* Mirrored requests dropped on overload, backpressure or client disconnect. */
     FC_CELL_COMPRESSED,        /* Responses compressed. */
     FC_CELL_HOOKS,             /* Counts calls of user-defined request and response hooks. */
-    FC_CELL_INEXACT_COSTS,     /* Responses whose cost was not a whole number. */
+    FC_CELL_INEXACT_COSTS,     /* Responses whose cost was missing or not a whole number. */
     FC_CELL_COUNT
 } fc_proxy_cell;
 

@@ -173,8 +173,9 @@ class EngineMetrics:
         if not self._has_logged_costs and self._inexact_costs.value and self._metrics.is_leader():
             self._has_logged_costs = True
             log.warning(
-                "usage: a response's `cost` header was not a whole number; a fraction is rounded up, and anything else "
-                "costs 1, so let the upstream send small units such as tokens; see the metric inexact_costs"
+                "usage: a response's `cost` header was missing or not a whole number; a fraction is rounded up, and "
+                "anything else costs 1, so check the header's name, and let the upstream send small units such as "
+                "tokens; see the metric inexact_costs"
             )
         log_stats = self._proxy.log_stats()
         failing = bool(log_stats and log_stats["last_errno"])

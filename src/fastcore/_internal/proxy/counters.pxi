@@ -32,5 +32,5 @@ CELLS = (
     ("mirrored_dropped", "Mirrored requests dropped because of the concurrency limit, a slow mirror or a client abort"),
     ("compressed_responses", "Responses compressed by the gateway"),
     ("hook_calls", "Calls of Python hooks and JSON transforms"),
-    ("inexact_costs", "Responses whose cost was rounded up, or was malformed and counted as 1"),
+    ("inexact_costs", "Responses whose cost was rounded up, or was missing or malformed and counted as 1"),
 )

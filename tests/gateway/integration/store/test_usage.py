@@ -33,6 +33,7 @@ plans:
   free: {{quota: 10/month}}
   daily: {{quota: [3/day, 1000/month]}}
   paid: {{}}
+  retired: {{}}
 upstreams:
   app: {{targets: ['{app}']}}
   dead: {{targets: ['127.0.0.1:{dead}']}}
@@ -211,6 +212,20 @@ def test_token_whose_subject_is_a_consumer_shares_its_plan_usage_and_suspension(
         assert call(gateway, "PUT", f"/consumers/{name}", {"suspended": is_suspended})[1]["suspended"] == is_suspended
         assert status_with(gateway, key) == status_with(gateway, credential) == status
         eventually(lambda expected=status: statuses() == {expected}, "the change on all gateways")
+    assert "with this name is still admitted" in call(gateway, "DELETE", f"/consumers/{name}")[1]["warning"]
+
+
+def test_removal_of_a_plan_that_tokens_may_name_gets_a_warning(three):
+    text = f"""
+auth: {{providers: {{customers: {{api_keys: {{consumers: true}}}}, users: {{{JWT}}}}}}}
+defaults: {{auth: [users, customers]}}
+routes: [{{path: /, respond: ok}}]
+plans: {{free: {{}}, daily: {{}}, paid: {{}}}}
+"""
+    warnings = call(three[0], "PUT", "/config?dry_run=true", text)[1]["warnings"]
+    assert [each for each in warnings if "removed plan" in each] == [
+        "tokens that name the removed plan 'retired' will receive 403"
+    ]
 
 
 @pytest.mark.parametrize("claim", ["daily", ["offline_access", "daily"]])
@@ -240,13 +255,23 @@ def test_user_of_an_unrelated_provider_is_not_the_consumer_with_that_name(three)
     assert status_with(three[0], new_token("other", tier="gold"), "/partners") == 403
 
 
-def test_cost_that_is_not_a_whole_number_is_reported(three, name):
+def test_cost_that_is_missing_or_not_a_whole_number_is_reported(three, name):
     before = three[0].metrics()["inexact_costs_total"]
     key = create_consumer(three[0], name, "paid")
     for cost in "0.0002", "many", "7.0":
         status_with(three[0], key, "/tokens", f"X-Reply: X-Tokens: {cost}")
-    assert three[0].metrics()["inexact_costs_total"] == before + 2
-    three[0].wait_log("was not a whole number")
+    status_with(three[0], key, "/tokens", "X-Reply: X-Misspelled: 500")
+    eventually(lambda: three[0].metrics()["inexact_costs_total"] == before + 3, "the metric")
+    three[0].wait_log("was missing or not a whole number")
+
+
+def test_credit_for_a_misspelled_name_is_refused(three, name):
+    status, problem = call(three[0], "POST", "/usage", {"consumer": name, "units": -5})
+    assert status == 404 and name in problem["detail"]
+    assert stored_usage(three[0], name) == (0, 0)
+    assert status_with(three[0], create_consumer(three[0], name, "paid")) == 200
+    assert call(three[0], "DELETE", f"/consumers/{name}")[0] == 200
+    assert call(three[0], "POST", "/usage", {"consumer": name, "units": -1})[0] == 200
 
 
 def test_concurrent_changes_all_succeed(three, name):

@@ -13,6 +13,7 @@ from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.inputs import Parameter, decode_body, link_next_page, matching, paging
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.time_slice import checkpoint
+from fastcore_services.gateway.config.route_claims import providers_of_consumers
 from fastcore_services.gateway.consumers import documents
 from fastcore_services.gateway.consumers.documents import BATCH_MAX, ConsumerChange, KeyChange, NewConsumer, NewKey
 from fastcore_services.gateway.consumers.editor import ConsumerEditor
@@ -159,6 +160,11 @@ class ConsumerViews:
         with self._editing(req, resp, [name]) as editor:
             editor.delete(name)
             resp.media = {"deleted": name}
+        if providers := providers_of_consumers(self._service.settings):
+            resp.media["warning"] = (
+                f"a user of {', '.join(sorted(providers))} with this name is still admitted, and is no longer metered "
+                "unless a claim names a plan; to refuse it, create the consumer again and suspend it"
+            )
 
     def add_key(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         given = decode_body(req, NewKey)

@@ -12,7 +12,7 @@ from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.inputs import Parameter, decode_body, integer, link_next_page, matching
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.control.store_access import UNAVAILABLE, StoreService, http_errors
-from fastcore_services.gateway.store import journal, usage
+from fastcore_services.gateway.store import consumers, journal, usage
 from fastcore_services.gateway.store.usage import Batch, Usage
 
 PAGE_MAX = 10_000
@@ -64,7 +64,7 @@ class UsageViews:
                 method="POST",
                 body=Adjustment,
                 responses={200: "saved"},
-                errors={403: "no control_token is set", **UNAVAILABLE},
+                errors={403: "no control_token is set", 404: "a credit names no consumer or usage", **UNAVAILABLE},
             ),
         )
 
@@ -100,6 +100,8 @@ class UsageViews:
         day = given.day or datetime.now(UTC).date()
         if not 2000 <= day.year < 9000:
             raise falcon.HTTPBadRequest(description="the year must be from 2000 to 8999 - at `$.day`")
+        if given.units < 0:
+            self._require_account(given.consumer, day)
         resp.media = {"consumer": given.consumer, "day": str(day), "units": given.units, "requests": given.requests}
         details(req).update(resp.media)
         batch = Batch(day, time.time(), pack_batch([(given.consumer, given.units, given.requests)]))
@@ -107,6 +109,17 @@ class UsageViews:
         with http_errors(), fleet.change() as session:
             journal.append(session, "usage", batch.encode())
         fleet.catch_up(with_usage=True)
+
+    def _require_account(self, name: str, day: date) -> None:
+        """Raise 404 unless `name` is a consumer, or has usage in the month of `day`."""
+        fleet = self._service.fleet
+        month = usage.month_of(day)
+        with http_errors():
+            if consumers.find(fleet.database, [name]):
+                return
+            fleet.fold_usage()
+            if not usage.page(fleet.database, [month], name, None, 1):
+                raise falcon.HTTPNotFound(description=f"{name!r} is not a consumer, and has no usage in {month}")
 
 
 def list_periods(by: str, first: str | None, last: str | None, today: date) -> list[str]:
