@@ -92,7 +92,8 @@ class Service(Protocol):
     def stop(self) -> None:
         """Close the remaining connections and flush the logs.
 
-        Called last, even if draining timed out. The master may then kill the worker after STOP_SECONDS.
+        Called last, even after SIGINT or SIGQUIT. If draining has timed out, the master kills the worker after
+        STOP_SECONDS.
         """
 
     def reopen_logs(self) -> None:
@@ -165,6 +166,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def prepare(self) -> None:
         """Initialize the instance attributes that this class adds to gunicorn's GeventWorker."""
         self._stop_signals = 0
+        self._is_quitting = False
         # Whether this worker starts as part of a reload that is rolled back if the worker exits with a boot error.
         self.can_refuse_reload = False
         self._abort_start: Callable[[], None] | None = None
@@ -239,7 +241,14 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def handle_quit(self, sig: int, frame: Any) -> None:
         if self._abort_start is not None:
             self._abort_start()
-        super().handle_quit(sig, frame)
+        if self.service is None or not self.has_started:
+            super().handle_quit(sig, frame)
+            return
+        # gunicorn would raise SystemExit at any point, even while the service saves its data. A service instead stops
+        # as after a drain that has no time.
+        self._is_quitting = True
+        self.alive = False
+        gevent.spawn(self.cfg.worker_int, self)
 
     @contextlib.contextmanager
     def interruptible(self, before_exit: Callable[[], None] = lambda: None) -> Iterator[None]:
@@ -293,7 +302,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self._announce_start()
         try:
             self._serve_until_stopped(rejections)
-        except SystemExit:  # gunicorn skips the drain if the master has died, or after SIGQUIT or SIGINT.
+        except SystemExit:  # gunicorn skips the drain if the master has died, and for an application after SIGQUIT.
             if self.service is not None and self.service.exclusive:
                 self.service.stop()  # The service may have data that is not yet in its data directory.
             raise
@@ -364,7 +373,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             return
         deadline -= (deadline - time.monotonic()) / 2
         while FastcoreWorker.handoff.has_pending_successor(self.generation):
-            if self._stop_signals > 1 or time.monotonic() > deadline:
+            if self._stop_signals > 1 or self._is_quitting or time.monotonic() > deadline:
                 return
             self.notify()
             gevent.sleep(SUCCESSOR_POLL)
@@ -375,6 +384,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
         def time_left() -> float:
             nonlocal deadline
+            if self._is_quitting:
+                return 0.0
             seconds = self._drain_seconds[0]
             if seconds < 0 or self.ppid != os.getppid():  # The master has set no limit, or has died.
                 seconds = self.cfg.graceful_timeout
@@ -406,7 +417,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
                 return
             else:
                 idle.wait(min(seconds_left, 1.0))
-        self.log.warning("Worker graceful timeout (pid:%s)", self.pid)
+        if not self._is_quitting:
+            self.log.warning("Worker graceful timeout (pid:%s)", self.pid)
         if self.server is not None:
             _abort_requests(self.server)
 

@@ -26,7 +26,6 @@ log = logging.getLogger("fastcore.gateway")
 # The worker may be killed at any time, so it does not wait long for the store before it turns to a file or the log.
 SAVE_AFTER_SECONDS = 0.05
 LOG_AFTER_SECONDS = 0.5
-QUIT_SECONDS = 1.0  # This is enough for both.
 RETRY_SECONDS = 0.25
 # The gateway keeps trying for this long even if it has a file, because it may never start again on this disk.
 STOP_SECONDS = 10.0
@@ -43,7 +42,7 @@ class LastUsage:
         self._unusable_files: set[Path] = set()
 
     def deliver(self, set_aside: Callable[[], list[Backlog]], *, is_store_away: bool) -> None:
-        """Start to deliver what `set_aside` returns. It runs in the background, where no signal interrupts it."""
+        """Start to deliver what `set_aside` returns, in the background."""
         self._deliveries.spawn(self._deliver, set_aside, is_store_away)
 
     def finish(self) -> None:
@@ -51,10 +50,6 @@ class LastUsage:
         self._deliveries.join(STOP_SECONDS)
         if self._deliveries:
             log.warning("store: this worker stops with unsent usage; if the gateway keeps running, it will send that")
-
-    def finish_quickly(self) -> None:
-        """Wait only as long as it takes to save or log the usage."""
-        self._deliveries.join(QUIT_SECONDS)
 
     def send_saved(self) -> None:
         """Send and delete the files that other runs have left. Raises StoreUnavailableError."""

@@ -130,12 +130,8 @@ class FleetMember:
         self._is_stopping = True
         self._usage.may_collect = False
         self._deliver_last_usage()
-        try:
-            yield
-            self._last_usage.finish()
-        except SystemExit:  # gunicorn raises this a moment after SIGINT or SIGQUIT.
-            self._last_usage.finish_quickly()
-            raise
+        yield
+        self._last_usage.finish()
         if self._uses_store() and not self._directory.reports() and not self.error:
             gevent.spawn(self._leave_register).join(IDLE_SECONDS)
 

@@ -9,7 +9,6 @@ from typing import Any
 
 from gunicorn.config import Config
 
-from fastcore.worker import STOP_SECONDS
 from fastcore.worker.settings import rejected_settings, service_conflicts
 from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
@@ -41,10 +40,9 @@ def load_settings(
     if cfg.worker_connections != cfg.settings["worker_connections"].default:
         flags[service.connections_setting] = ("--worker-connections", cfg.worker_connections)
     loaded = service.load_settings(file, flags)
-    # gunicorn kills a stopping worker after --graceful-timeout, so the drain must end before that.
-    drain_seconds_max = max(cfg.graceful_timeout - STOP_SECONDS, 1)
-    if loaded.settings is not None and math.ceil(loaded.settings.timeouts.drain / 1000) > drain_seconds_max:
-        flags[("timeouts", "drain")] = ("--graceful-timeout", f"{drain_seconds_max}s")
+    if loaded.settings is not None and math.ceil(loaded.settings.timeouts.drain / 1000) > cfg.graceful_timeout:
+        # gunicorn kills a stopping worker after --graceful-timeout, so cap the drain timeout at that value.
+        flags[("timeouts", "drain")] = ("--graceful-timeout", f"{max(1, cfg.graceful_timeout * 1000)}ms")
         loaded = service.load_settings(file, flags)
     if loaded.settings is not None and loaded.settings.pid_file is not None:
         message = "this setting is not supported under gunicorn; use its --pid option"

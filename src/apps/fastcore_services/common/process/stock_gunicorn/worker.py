@@ -127,8 +127,9 @@ class StockWorker(FastcoreWorker):
         # Close the remaining listeners. The master opened them for a new --bind value, but that reload was refused.
         for unserved in listeners.values():
             unserved.close()
-        for name in ("worker_connections", "graceful_timeout"):
-            self.cfg.set(name, plan.options[name])
+        self.cfg.set("worker_connections", plan.options["worker_connections"])
+        # The master kills this worker after its own graceful timeout, whatever the plan says.
+        self.cfg.set("graceful_timeout", min(plan.options["graceful_timeout"], self.cfg.graceful_timeout))
         for name in plan.options.keys() & {"keepalive", "limit_request_line", "limit_request_field_size"}:
             if getattr(self.cfg, name) == self.cfg.settings[name].default:  # An explicit gunicorn option wins.
                 self.cfg.set(name, plan.options[name])
