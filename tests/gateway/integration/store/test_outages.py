@@ -190,11 +190,13 @@ def test_usage_of_a_drain_that_takes_all_its_time_is_kept_before_the_master_kill
 
 @pytest.mark.full
 def test_gateway_that_is_interrupted_while_its_store_hangs_logs_its_usage(fleet):
-    gateway = fleet.start(SETTINGS, state=Path("/proc/unwritable"))
+    gateway = fleet.start(f"{SETTINGS}timeouts: {{drain: 2s}}", state=Path("/proc/unwritable"))
     key = create_consumer(gateway, "acme", "free")
     with psycopg.connect(fleet.location) as connection:
         connection.execute("LOCK fastcore.gateway_journals")
         assert status_with(gateway, key) == 200
+        [worker] = children(gateway.process.pid)
+        os.kill(worker, signal.SIGINT)  # Ctrl-C reaches the worker twice: from the terminal, and from the master.
         gateway.process.send_signal(signal.SIGINT)
         gateway.process.wait()
         gateway.stop()
@@ -358,7 +360,7 @@ def test_gateway_that_starts_on_an_emptied_database_does_not_fall_back_to_its_ow
 
 
 @pytest.mark.full
-def test_gateway_that_has_loaded_an_emptied_database_is_not_ready_once_another_notices(fleet):
+def test_gateway_that_has_loaded_an_emptied_database_stops_serving_once_another_notices(fleet):
     own = "routes: [{path: /, respond: open}]\n"
     slow = fleet.start(own)
     assert call(slow, "PUT", "/config", SETTINGS)[0] == 200
@@ -375,9 +377,11 @@ def test_gateway_that_has_loaded_an_emptied_database_is_not_ready_once_another_n
         eventually(lambda: status_with(restarted, None) == 200, "the empty store")
     finally:
         os.kill(worker, signal.SIGCONT)
-    eventually(lambda: restarted.get("/readyz")[0] == 503, "the other gateway's report")
+    eventually(lambda: status_with(restarted, None) == 503, "the other gateway's report")
+    assert restarted.get("/readyz")[0] == 503
     slow.stop()
-    eventually(lambda: restarted.get("/readyz")[0] == 200, "the new store to be accepted")
+    eventually(lambda: status_with(restarted, None) == 200, "the new store to be accepted")
+    eventually(lambda: restarted.get("/readyz")[0] == 200, "readiness")
 
 
 def limit_file_size(gateway, limit):

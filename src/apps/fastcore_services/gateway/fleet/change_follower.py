@@ -19,11 +19,16 @@ PAGE = 1000
 # The time in which a running gateway notices new tables in its database, and reports that it has lost its store.
 NOTICE_SECONDS = 1.0
 EMPTIED = "the database has been emptied or replaced"
+REMEDY = "restore a backup into it, or stop all gateways and start them again to use it"
 LOST_BY_OTHERS = f"{EMPTIED} under another gateway"
 
 
 class StoreReplacedError(StoreUnavailableError):
     """The database no longer contains the store from which this gateway has its state."""
+
+
+class StoreLostByOthersError(StoreUnavailableError):
+    """This gateway has no state, and another has reported a StoreReplacedError."""
 
 
 class ChangeFollower:
@@ -61,12 +66,20 @@ class ChangeFollower:
         self._load()
 
     def verify_new_store(self) -> None:
-        """Call `verify_store` if this gateway has no state yet. In a new database, first let the others report."""
+        """Call `verify_store` if this gateway has no state yet, and serve no route while another objects to it."""
         if self._has_state():
             return
         if not self._directory.is_loaded:
             gevent.sleep(NOTICE_SECONDS - min(max(self._database.age(), 0), NOTICE_SECONDS))
-        self.verify_store(self._database)
+        is_serving = self._directory.version() is not None
+        try:
+            self.verify_store(self._database)
+        except StoreLostByOthersError:
+            if is_serving:
+                self._directory.set_version(None)
+            raise
+        if self._directory.is_loaded and not is_serving:
+            self._load()
 
     def verify_store(self, session: Session) -> None:
         """Raise StoreUnavailableError if the database is not the store from which the gateways have their state.
@@ -76,13 +89,12 @@ class ChangeFollower:
         """
         if self._has_state():
             if journal.counter_value(session, journal.IDENTITY) != self._replica.store_identity():
-                raise StoreReplacedError(f"{EMPTIED}; restore a backup into it, or restart all gateways to use it")
+                raise StoreReplacedError(f"{EMPTIED}; {REMEDY}")
             return
         for instance in instances.list_all(session):
             if instance.report.has_lost_store and not instance.is_silent:
-                raise StoreUnavailableError(
-                    f"{LOST_BY_OTHERS}: {instance.name} still serves what it contained; "
-                    "restore a backup into it, or restart all gateways to use it"
+                raise StoreLostByOthersError(
+                    f"{LOST_BY_OTHERS}: {instance.name} still serves what it contained; {REMEDY}"
                 )
 
     def _has_state(self) -> bool:

@@ -330,7 +330,7 @@ class FleetMember:
     def _record_error(self, error: str) -> None:
         previous = self.error
         if error.startswith(DIVERGENCES) and not previous.startswith(DIVERGENCES):
-            effect = "this gateway is not ready" if self._directory.is_loaded else "all requests receive 503"
+            effect = "this gateway is not ready" if error.startswith(NO_COPY) else "all requests receive 503"
             log.error("store: %s; meanwhile, %s", error, effect)
         elif error and not previous:
             is_loaded = self._directory.is_loaded

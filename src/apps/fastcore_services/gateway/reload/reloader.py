@@ -449,7 +449,7 @@ class Reloader:
         """Try to apply the store's version. Return False if there is nothing to try."""
         version = self._directory.version()
         if version is None:
-            return False
+            return self._close()
         if self.active is not None and version == self.active.version:
             if self._failed_version is not None:  # A failover has lost the version that this worker could not apply.
                 self._failed_version = None
@@ -465,6 +465,15 @@ class Reloader:
             self._failed_version = None
             self._changes.inc()
             log.info("settings: %s is active", f"version {version.number}" if version.document else "the config file")
+        self._report()
+        return True
+
+    def _close(self) -> bool:
+        """Respond to all requests with 503. Return False if the worker does that already."""
+        if self.active is None:
+            return False
+        self._reconfigure(_closed(self.own.general_settings()), no_yield)
+        self.active = None
         self._report()
         return True
 

@@ -205,14 +205,16 @@ class SharedDirectory:
 
     # --- The store's version ---
 
-    def set_version(self, version: Version) -> None:
+    def set_version(self, version: Version | None) -> None:
+        """Make the workers serve `version`. With None, they respond to all requests with 503."""
         self._write(VERSION, msgspec.json.encode(version))
 
     def version(self) -> Version | None:
-        """Return the current version, or None until the gateway has loaded everything from the store."""
+        """Return the current version, or None while the gateway has not loaded the store or cannot trust it."""
         if not self.is_loaded:
             return None
-        return msgspec.json.decode((self.path / VERSION).read_bytes(), type=Version)
+        version: Version | None = msgspec.json.decode((self.path / VERSION).read_bytes(), type=Version | None)
+        return version
 
     def mark_loaded(self) -> None:
         if not self.is_loaded:
