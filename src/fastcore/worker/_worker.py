@@ -56,6 +56,8 @@ SUCCESSOR_POLL = 0.02
 CLEANUP_SECONDS = 1.0
 # The last seconds of the graceful timeout are for a service's `stop`, because the master then kills the worker.
 STOP_SECONDS = 1
+# Seconds that a service which is not exclusive has for its `stop` after SIGINT or SIGQUIT.
+QUIT_SECONDS = 2
 # Open files to allow for each of `worker_connections`. A WebSocket over TLS uses four, and the application needs more.
 FILES_PER_CONNECTION = 8
 SERVICE_CLIENT_BYTES = 256 << 20  # An ordinary application gets more, because its clients share a proxy's address.
@@ -249,6 +251,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self._is_quitting = True
         self.alive = False
         gevent.spawn(self.cfg.worker_int, self)
+        if not self.service.exclusive:  # It has no data directory to close, but may wait for a server that hangs.
+            gevent.spawn_later(QUIT_SECONDS, sys.exit, 0)
 
     @contextlib.contextmanager
     def interruptible(self, before_exit: Callable[[], None] = lambda: None) -> Iterator[None]:

@@ -190,7 +190,7 @@ def test_usage_of_a_drain_that_takes_all_its_time_is_kept_before_the_master_kill
 
 @pytest.mark.full
 def test_gateway_that_is_interrupted_while_its_store_hangs_logs_its_usage(fleet):
-    gateway = fleet.start(f"{SETTINGS}timeouts: {{drain: 2s}}", state=Path("/proc/unwritable"))
+    gateway = fleet.start(SETTINGS, state=Path("/proc/unwritable"))
     key = create_consumer(gateway, "acme", "free")
     with psycopg.connect(fleet.location) as connection:
         connection.execute("LOCK fastcore.gateway_journals")
@@ -201,6 +201,7 @@ def test_gateway_that_is_interrupted_while_its_store_hangs_logs_its_usage(fleet)
         gateway.process.wait()
         gateway.stop()
     assert re.search(LOGGED_UNITS % 1, "".join(gateway.log))
+    assert "stops with unsent usage" not in "".join(gateway.log)  # It has not waited for the store as after SIGTERM.
 
 
 @pytest.mark.full
