@@ -245,6 +245,14 @@ def test_saved_usage_that_the_store_may_have_forgotten_is_not_sent(tmp_path, mon
     assert "might be counted twice" in caplog.text
 
 
+def test_state_directory_that_cannot_be_listed_is_reported_once(tmp_path, monkeypatch, caplog):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path / "file"))
+    unusable = set()
+    assert [*find_files(7, unusable), *find_files(7, unusable)] == []
+    assert caplog.text.count("cannot look for saved usage") == 1
+
+
 @pytest.mark.full
 def test_store_that_does_not_reply_delays_no_request_and_is_reconnected(fleet, relay):
     gateway = fleet.start(SETTINGS)

@@ -68,9 +68,21 @@ def save_file(store_identity: int, backlogs: list[Backlog]) -> Path:
 def find_files(store_identity: int, unusable: set[Path]) -> Iterator[tuple[Path, list[Backlog]]]:
     """Yield the files that were saved for this store.
 
-    One that cannot be used is logged, kept, and added to `unusable`, whose files are skipped.
+    One that cannot be used is logged, kept, and added to `unusable`, whose files are skipped. A directory that cannot
+    be listed is added too, so that it is logged only once.
     """
-    for path in sorted(set(state_directory().glob(f"usage-{store_identity}-*")) - unusable):
+    directory = state_directory()
+    try:
+        paths = {path for path in directory.iterdir() if path.name.startswith(f"usage-{store_identity}-")}
+    except FileNotFoundError:
+        return
+    except OSError as error:  # A gateway whose store is elsewhere must work without this directory.
+        if directory not in unusable:
+            log.warning("store: cannot look for saved usage in %s: %s", directory, error.strerror)
+            unusable.add(directory)
+        return
+
+    for path in sorted(paths - unusable):
         try:
             backlogs = msgspec.msgpack.decode(path.read_bytes(), type=list[Backlog])
             times = [Batch.decode(payload).taken for backlog in backlogs for _, payload in backlog.batches]
