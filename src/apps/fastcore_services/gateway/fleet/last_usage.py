@@ -7,6 +7,7 @@ from pathlib import Path
 import gevent
 import gevent.pool
 
+from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.fleet.backlog import (
@@ -62,7 +63,7 @@ class LastUsage:
         backlogs = set_aside()
         if not backlogs:
             return
-        sender = gevent.spawn(self._keep_sending, backlogs)
+        sender = background.spawn(self._keep_sending, backlogs)
         sender.join(0 if is_store_away else SAVE_AFTER_SECONDS)
         if sender.successful():
             return
