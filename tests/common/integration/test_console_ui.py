@@ -210,7 +210,9 @@ def visit_every_view(browser: Browser, url: str, name: str) -> None:
         follow(page.locator("footer a").last)
     finally:
         page.remove_listener("request", record)
-    assert requests and [one for one in requests if not one.startswith(prefix)] == []
+    assert requests
+    # A job's page lists the instances, to find a real-time server for its stream.
+    assert {one for one in requests if not one.startswith(prefix)} <= {f"{url}/instances"}
 
 
 def test_one_login_and_one_sign_out_apply_to_all_instances(browser: Browser, stack: Stack) -> None:
