@@ -17,7 +17,7 @@ class ServiceProcess(LoggedProcess):
 
     Args:
         control: The port of the control plane.
-        environment: Additional environment variables.
+        environment: Additional environment variables. Each start reads them again, so a test can change them.
     """
 
     token = ""
@@ -30,8 +30,8 @@ class ServiceProcess(LoggedProcess):
         self.control = control
         self._command = command
         # A gateway would otherwise serve the configuration that a developer has stored in the checkout's var/gateway.
-        state = {"STATE_DIRECTORY": str(file.parent / "state")} if command == "gateway" else {}
-        self._environment = state | (environment or {})
+        self._state = {"STATE_DIRECTORY": str(file.parent / "state")} if command == "gateway" else {}
+        self._environment = environment or {}
         super().__init__()
         self.up = threading.Event()
         """Set while the service is running and ready."""
@@ -43,7 +43,7 @@ class ServiceProcess(LoggedProcess):
 
     def launch(self) -> None:
         """Start the process without waiting until it is ready."""
-        self.spawn(self.command_line(), env={**os.environ, **self._environment})
+        self.spawn(self.command_line(), env={**os.environ, **self._state, **self._environment})
 
     def start(self) -> None:
         self.launch()
