@@ -101,6 +101,7 @@ def measure(kind: str, options: argparse.Namespace, directory: Path, stack: cont
     script = directory / "keys.lua"
     header = f'string.format("X-API-Key: fc_%043d", math.random({options.consumers}) - 1)'
     script.write_text(
+        "math.randomseed(os.time())\n"  # Otherwise each run repeats the keys of the first, and the rest stay cold.
         f'function request() return "GET / HTTP/1.1\\r\\nHost: a\\r\\n" .. {header} .. "\\r\\n\\r\\n" end'
     )
     warm_up = 8 * options.consumers  # Nearly every key is then in the auth cache.
