@@ -77,6 +77,24 @@ def test_counts_and_batches_agree_with_a_model(seed):
     assert {name: meter.usage(name) for name in names} == {name: expected(name) for name in names}
 
 
+def test_totals_of_many_batches_agree_with_a_model():
+    rng = random.Random(1)
+    meter = new_meter(8192)
+    totals = BatchTotals()
+    expected = {}
+    for at, size in enumerate([1, 31, 32, 33, 5000, 2, 5000]):
+        for number in rng.sample(range(6000), size):
+            name = f"consumer-{number}"
+            units = rng.randrange(-5, 100)
+            key = 1 << rng.randrange(64)
+            meter.charge(name, units, keys=key)
+            _, known_units, known_requests, known_keys, _ = expected.get(name, (name, 0, 0, 0, 0))
+            expected[name] = name, known_units + units, known_requests + 1, known_keys | key, at
+        [(_, batch)] = meter.take_batches()
+        totals.add(batch, at, no_yield)
+        assert sorted(totals) == sorted(expected.values())
+
+
 def test_batch_has_the_requests_and_keys_since_the_previous_one():
     meter = new_meter()
     meter.charge("acme", 5, keys=1)

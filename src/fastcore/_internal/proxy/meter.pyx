@@ -22,7 +22,6 @@ __all__ = ["BatchTotals", "Meter", "meter_size", "pack_batch"]
 
 cdef enum:
     CHUNK_BYTES = 32768
-    MERGE_STEP = 2048  # The entries that BatchTotals adds between two calls of `maybe_yield`.
 
 cdef object EPOCH = date(1970, 1, 1)
 
@@ -34,6 +33,13 @@ cdef uint32_t round_capacity(uint32_t capacity) except 0:
     while rounded < capacity:
         rounded *= 2
     return rounded
+
+
+cdef fc_hash_key random_key() except *:
+    cdef bytes seed = os.urandom(sizeof(fc_hash_key))
+    cdef fc_hash_key key
+    memcpy(&key, <const char *>seed, sizeof(key))
+    return key
 
 
 def meter_size(uint32_t capacity):
@@ -55,9 +61,7 @@ cdef class Meter:
     def __cinit__(self, Region region not None, uint32_t capacity):
         cdef str section = f"gateway.meter.{FC_METER_VERSION}"
         cdef uint64_t size = region.find(section) or meter_size(capacity)
-        cdef bytes seed = os.urandom(sizeof(fc_hash_key))
-        cdef fc_hash_key key
-        memcpy(&key, <const char *>seed, sizeof(key))
+        cdef fc_hash_key key = random_key()
         capacity = 16
         while fc_meter_size(capacity) < size:
             capacity *= 2
@@ -187,47 +191,4 @@ def pack_batch(entries):
     return b"".join(parts)
 
 
-@cython.final
-@cython.no_gc
-cdef class _Total:
-    cdef int64_t units, requests
-    cdef uint64_t keys
-    cdef double at
-
-
-@cython.final
-cdef class BatchTotals:
-    """Adds up batches. Iterating yields (name, units, requests, mask of keys, time of the account's last batch)."""
-
-    cdef dict totals
-
-    def __cinit__(self):
-        self.totals = {}
-
-    def add(self, bytes batch not None, double at, maybe_yield):
-        """Add a batch that was taken at the time `at`, calling `maybe_yield` often. Raises ValueError if it is malformed.
-        """
-        cdef fc_slice rest = slice_of(batch)
-        cdef fc_meter_entry entry
-        cdef _Total total
-        cdef size_t count = 0
-        while fc_meter_take_entry(&rest, &entry):
-            name = entry.name.p[:entry.name.n]
-            total = self.totals.get(name)
-            if total is None:
-                total = _Total.__new__(_Total)
-                self.totals[name] = total
-            total.units += entry.units
-            total.requests += entry.requests
-            total.keys |= entry.keys
-            total.at = max(total.at, at)
-            count += 1
-            if count % MERGE_STEP == 0:
-                maybe_yield()
-        if rest.n:
-            raise ValueError(f"the batch is malformed at byte {len(batch) - rest.n}")
-
-    def __iter__(self):
-        cdef _Total total
-        for name, total in self.totals.items():
-            yield (<bytes>name).decode(errors="replace"), total.units, total.requests, total.keys, total.at
+include "batch_totals.pxi"

@@ -14,9 +14,10 @@ import msgspec
 
 from fastcore._internal.proxy.meter import BatchTotals
 from fastcore_services.gateway.store import journal
-from fastcore_services.gateway.store.database import CHUNK_ROWS, Database, Session, run_for_rows
+from fastcore_services.gateway.store.database import CHUNK_ROWS, Database, Session, chunks, run_for_rows
 
 FOLDED = "usage folded"
+TOTALS_PER_YIELD = 200
 
 YieldCallback = Callable[[], None]
 
@@ -121,17 +122,19 @@ def _add_totals(session: Session, day: date, totals: BatchTotals, maybe_yield: Y
 
 
 def _counts(totals: BatchTotals, maybe_yield: YieldCallback) -> Iterator[tuple[str, int, int]]:
-    for consumer, units, requests, _, _ in totals:
-        if units or requests:
-            yield consumer, units, requests
+    for chunk in chunks(totals, TOTALS_PER_YIELD):
+        for consumer, units, requests, _, _ in chunk:
+            if units or requests:
+                yield consumer, units, requests
         maybe_yield()
 
 
 def _key_uses(totals: BatchTotals, maybe_yield: YieldCallback) -> Iterator[tuple[str, int, float]]:
-    for consumer, _, _, keys, taken in totals:
-        for slot in range(keys.bit_length()):
-            if keys >> slot & 1:
-                yield consumer, slot, taken
+    for chunk in chunks(totals, TOTALS_PER_YIELD):
+        for consumer, _, _, keys, taken in chunk:
+            for slot in range(keys.bit_length()):
+                if keys >> slot & 1:
+                    yield consumer, slot, taken
         maybe_yield()
 
 
