@@ -52,7 +52,11 @@ SMALL_BUFFERS = {
     "realtime": {"FASTCORE_REALTIME_MEMORY_RING": "1MB"},
     "kv": {"FASTCORE_KV_SNAPSHOT_LOG_SIZE": "2MB"},
 }
-"""With their default size of 64 MB, these buffers would still be filling at the end, which looks like a leak."""
+"""With their default size of 64 MB, these buffers would still be filling at the end, which looks like a leak.
+
+A gateway's ring of purges (2.5 MB) and the index of its traffic history (up to 4 MB) have fixed sizes. They are still
+filling in a run of 30 minutes, and so is the garbage that waits for Python's next full collection.
+"""
 VOLUMES = {"buffers": "buffers", "kv-3": "kv-3", "postgres": "postgres/base"}
 """The directories whose size is sampled. PostgreSQL's own log is left out, because max_wal_size bounds it."""
 # in /proc/net/tcp

@@ -67,7 +67,8 @@ class Turnover:
         assert address, "the node is down"
         password = self._deployment.secrets["KV_PASSWORD"]
         with redis.Redis(address, 6380, password=password, socket_timeout=5, retry=None) as node:
-            node.set(f"cache:{number}", "x" * (number % 4000), ex=60)
+            # The stride mixes all sizes into each minute's keys, so that their total stays level.
+            node.set(f"cache:{number}", "x" * (number * 997 % 4000), ex=60)
 
     def finish(self) -> dict[str, int]:
         """Stop, and return the number of steps of each kind that succeeded and failed."""
