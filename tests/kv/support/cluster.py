@@ -59,16 +59,19 @@ class KvCluster:
     ):
         if small_log and "limits:" not in settings:
             settings = SMALL_LOG + settings
+        self._directory = directory
+        self._shared_settings = "timeouts: {stall: 10s}\n"  # A busy disk must not make the leader step down.
+        self._shared_settings += "" if replicated else "mode: sharded\n"
+        self._shared_settings += f"peer_secret: a secret of all nodes\n{settings}"
         ports = free_ports(count)
         peers = ", ".join(f"{i}=127.0.0.1:{via(port)}" for i, port in enumerate(ports, 1))
 
         def node(number: int) -> KvProcess:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
-            own += "timeouts: {stall: 10s}\n"  # A busy disk must not make the leader step down.
-            own += "" if replicated else f"mode: sharded\ngroups: {groups}\n"
+            own += "" if replicated else f"groups: {groups}\n"
             return KvProcess(
                 directory,
-                f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\n{settings}",
+                f"{own}peers: [{peers}]\n{self._shared_settings}",
                 start=False,
                 environment=(environments or {}).get(number),
             )
@@ -87,6 +90,14 @@ class KvCluster:
         """Start all nodes that are not running."""
         running = self.running
         self._in_parallel(lambda node: node.start(), [node for node in self.nodes.values() if node not in running])
+
+    def join(self) -> KvProcess:
+        """Start another node that joins the cluster, and add it to `nodes` under the ID that it has chosen."""
+        (port,) = free_ports(1)
+        member = self.running[0].get("/cluster")["nodes"][0]["address"]
+        node = KvProcess(self._directory, f"join: ['{member}']\npeer_listen: 127.0.0.1:{port}\n{self._shared_settings}")
+        self.nodes[node.get("/cluster")["node"]] = node
+        return node
 
     def launch(self) -> None:
         """Start all nodes without waiting until they are ready."""

@@ -3,11 +3,13 @@
 import contextlib
 import socket
 import threading
+from collections.abc import Collection
 
 from tests.support.relay import Relay
 
+SENDER = slice(8, 16)
 RECIPIENT = slice(16, 24)
-"""The position of the recipient's node ID in the hello that starts each direction of a peer connection."""
+"""The positions of the node IDs in the hello that starts each direction of a peer connection."""
 
 
 class PeerRelay(Relay):
@@ -24,5 +26,25 @@ class PeerRelay(Relay):
             while data and self._reachable[recipient].wait():
                 destination.sendall(data)
                 data = source.recv(65536)
+        with contextlib.suppress(OSError):
+            destination.shutdown(socket.SHUT_RDWR)
+
+
+class LossyPeerRelay(Relay):
+    """Discards the traffic of each (sender, recipient) that is in `dropped`, which the caller may change."""
+
+    def __init__(self, port: int, dropped: Collection[tuple[int, int]]):
+        self._dropped = dropped
+        super().__init__(port)
+
+    def _forward(self, source: socket.socket, destination: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            data = source.recv(RECIPIENT.stop, socket.MSG_WAITALL)
+            direction = int.from_bytes(data[SENDER], "little"), int.from_bytes(data[RECIPIENT], "little")
+            while data and direction not in self._dropped:
+                destination.sendall(data)
+                data = source.recv(65536)
+            while source.recv(65536):  # A stream with a gap cannot continue.
+                pass
         with contextlib.suppress(OSError):
             destination.shutdown(socket.SHUT_RDWR)

@@ -11,7 +11,6 @@ from redis.cluster import RedisCluster
 from fastcore_services.cli.main import main
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
-from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 
 COUNTERS = 1000
@@ -48,15 +47,6 @@ class CounterClient(threading.Thread):
                 self.failed.append(error)
 
 
-def join_node(directory: Path, cluster: KvCluster) -> KvProcess:
-    [port] = free_ports(1)
-    first = cluster.nodes[1].get("/cluster")["nodes"][0]["address"]
-    return KvProcess(
-        directory,
-        f"mode: sharded\njoin: ['{first}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n",
-    )
-
-
 def is_balanced(node: KvProcess, nodes: int) -> bool:
     view = node.get("/cluster")
     replica_counts = [member["replicas"] for member in view["nodes"] if member["state"] != "failed"]
@@ -79,8 +69,7 @@ def test_counters_stay_exact_while_nodes_join_and_leave(tmp_path: Path) -> None:
         client.start()
     eventually(lambda: is_balanced(first, 3), "a balanced cluster")
 
-    fourth = join_node(tmp_path, cluster)
-    cluster.nodes[4] = fourth
+    fourth = cluster.join()
     eventually(lambda: is_balanced(first, 4), "replicas to move to node 4", 60)
     assert fourth.get("/status")["groups"] >= GROUPS // 2
 
