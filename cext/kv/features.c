@@ -19,6 +19,7 @@
     FEATURE(cluster) \
     FEATURE(forwarder) \
     FEATURE(relay) \
+    FEATURE(coverage) \
     FEATURE(cross_shard) \
     FEATURE(connection) \
     FEATURE(client_command) \

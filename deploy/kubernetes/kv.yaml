@@ -12,7 +12,7 @@ spec:
   template:
     metadata: {labels: {app.kubernetes.io/name: kv}}
     spec:
-      terminationGracePeriodSeconds: 30  # preStop, timeouts.drain (10 s) and a margin
+      terminationGracePeriodSeconds: 40  # preStop, timeouts.drain (20 s) and a margin
       affinity:
         podAntiAffinity:  # Two replicas on one machine would lose the quorum together.
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -169,7 +169,7 @@ struct client {
     client_info info;
     /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
     uint64_t auth_deadline_ms;
-    uint64_t written_shards; /* The shard_bit of each shard in which the client may have an uncommitted write. */
+    uint64_t written_shards; /* The shard_bit of each shard to which the client has written since its last WAIT. */
     fc_kv_call *call;        /* Receives the reply if this is an internal client without a connection. */
     fc_addr peer;
     login login;

@@ -90,8 +90,9 @@ typedef struct feature {
     void (*shard_created)(shard *sh);
     void (*keyspace_replaced)(shard *sh); /* By a snapshot of another node, so any key may have changed unreported. */
     void (*shard_removed)(shard *sh);
-    void (*leadership_lost)(shard *sh); /* The shard's clients must now turn to another node. */
-    void (*caught_up)(server *s);       /* The node has applied all that earlier leaders committed. */
+    void (*leadership_lost)(
+        shard *sh);               /* The shard's clients must turn to another node. Their batches are still there. */
+    void (*caught_up)(server *s); /* The node has applied all that earlier leaders committed. */
     /* Another node's clients have joined or left a registry entry. If name.p is NULL, that node has disconnected. */
     void (*remote_clients_changed)(server *s, registry_kind kind, fc_slice name);
 

@@ -8,12 +8,11 @@
 #define GROUP_ID_DIGITS 24
 #define FIRST_DATA_GROUP 1u /* Group 0 stores the cluster's metadata, and all others store keys. */
 
-/* Routing information for one Raft group: the nodes that host it, and its leader. */
+/* Routing information for one Raft group: its slots, and the nodes that host it. */
 typedef struct slot_group {
     uint16_t first, last;
     uint8_t replica_count; /* 0 if the group does not exist. */
     uint64_t replicas[FC_KV_REPLICAS_MAX];
-    uint64_t leader, term; /* The group's leader and Raft term, as last announced; 0 if unknown. */
     /* In a sharded cluster, the replication ID that the leader last announced; see kvs_group_replication_id. */
     char replication_id[GROUP_ID_DIGITS];
 } slot_group;
@@ -50,7 +49,9 @@ typedef struct cluster_state {
     uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
     fc_timer checksum_timer;
     char redirect[FC_KV_HOST_MAX + 64];
-    bool wrong_cluster; /* The data directory belongs to another cluster, so commands on keys are rejected. */
+    uint32_t redirected_slot; /* The slot of the last MOVED. */
+    uint64_t redirected_ms;   /* Loop time of the last MOVED whose slot differed from that of the one before. */
+    bool wrong_cluster;       /* The data directory belongs to another cluster, so commands on keys are rejected. */
     uint32_t refused_count;
     fc_kv_prefix *refused; /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
 } cluster_state;

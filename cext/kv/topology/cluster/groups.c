@@ -86,7 +86,7 @@ static bool is_valid_placement(const fc_kv_placement *p)
     return is_data_group && has_valid_slots && p->replica_count <= FC_KV_REPLICAS_MAX;
 }
 
-/* Replaces the routing table, which gives each group's slots and nodes. The known leaders are kept. */
+/* Replaces the routing table, which gives each group's slots and nodes. */
 int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count)
 {
     if (!raft_host(s))

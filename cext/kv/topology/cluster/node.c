@@ -5,9 +5,9 @@
 #include "fc/net/accept.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/node_files.h"
+#include "leaders.h"
 #include "node.h"
 #include "replica.h"
-#include "routing.h"
 
 static void init(server *s)
 {
@@ -90,6 +90,8 @@ static void free_state(server *s)
     if (cluster->host)
         fc_raft_host_free(cluster->host);
     cluster->host = NULL; /* Features that are freed later must send nothing. */
+    for (uint32_t i = 0; i < PEERS_MAX; i++)
+        free(cluster->peers[i].report);
     free(cluster->refused);
     free(cluster->groups);
     free(cluster->group_of);

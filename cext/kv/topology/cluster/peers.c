@@ -1,22 +1,24 @@
 /* Messages between nodes outside the Raft log. The first byte is the type, and the payload follows:
  *
  *     PEER_ADDRESS                  the client port (2 bytes) and host
- *     PEER_LEADERSHIP               the number and term (varints) of each group that the sender leads
+ *     PEER_LEADERSHIP, PEER_HEARSAY see leaders.c
  *     PEER_PUBLISH, PEER_SPUBLISH   the channel's length (varint), the channel and the message
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
  *     PEER_FORWARD, PEER_REGISTRY   see replicated/forward.h and replicated/shared_registry.c
  *     PEER_RELAY                    see replicated/relay.c
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_GROUP_IDS                the number (varint) and replication ID of each group that the sender leads
+ *     PEER_COVERAGE                 see sharded/coverage.c
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
  *     PEER_READS                    a group's number (varint), and a report of fc_keyspace_take_reads
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
+#include "leaders.h"
 #include "peers.h"
 #include "replica.h"
-#include "routing.h"
 
 #define ANNOUNCE_INTERVAL_MS 1000u
 #define RETAINED_BYTES 65536u
@@ -54,13 +56,17 @@ bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice datagram)
     return raft_host(s) && fc_raft_host_receive_datagram(raft_host(s), datagram);
 }
 
+/* Fills *status for node `id`. Returns false if that is no peer of this node. */
+static bool find_status(const server *s, uint64_t id, fc_raft_peer_status *status)
+{
+    /* The host can only enumerate its peers, so ask for the first one after the preceding ID. */
+    return raft_host(s) && fc_raft_host_next_peer(raft_host(s), id - 1, status) && status->id == id;
+}
+
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
-    fc_raft_peer_status peer;
-    /* The host can only enumerate its peers, so ask for the first one after the preceding ID. */
-    if (!raft_host(s) || !fc_raft_host_next_peer(raft_host(s), id - 1, &peer))
-        return false;
-    return peer.id == id && peer.connected;
+    fc_raft_peer_status status;
+    return find_status(s, id, &status) && status.connected;
 }
 
 /* --- lookup ------------------------------------------------------------------------------------------------------- */
@@ -95,8 +101,27 @@ void kvs_peers_remove(server *s, uint64_t id)
 {
     kvs_registry_drop_node(s, id);
     peer_info *peer = find(s, id);
-    if (peer)
-        *peer = (peer_info){0};
+    if (!peer)
+        return;
+    free(peer->report);
+    *peer = (peer_info){0};
+}
+
+static void set_address(server *s, uint64_t id, fc_slice host, uint16_t port)
+{
+    peer_info *peer = kvs_peers_get(s, id);
+    if (!peer || host.n >= sizeof peer->host)
+        return;
+    peer->port = port;
+    memcpy(peer->host, host.p, host.n);
+    peer->host[host.n] = 0;
+}
+
+void kvs_peers_adopt_address(server *s, uint64_t id, fc_slice host, uint16_t port)
+{
+    fc_raft_peer_status status;
+    if (port && find_status(s, id, &status) && !status.connected)
+        set_address(s, id, host, port);
 }
 
 static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", (unsigned long long)id); }
@@ -146,8 +171,10 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
     while (count <= PEERS_MAX && fc_raft_host_next_peer(raft_host(s), status.id, &status)) {
         const peer_info *peer = kvs_peers_find(s, status.id);
         node_view *view = &cluster_of(s)->node_views[count];
-        *view = (node_view){
-            .id = status.id, .host = peer ? peer->host : "", .port = peer ? peer->port : 0, .up = status.connected};
+        *view = (node_view){.id = status.id,
+                            .host = peer ? peer->host : "",
+                            .port = peer ? peer->port : 0,
+                            .up = kvs_is_node_up(s, status.id)};
         name_of(status.id, view->name);
         count++;
     }
@@ -207,22 +234,10 @@ static void send_group_ids(server *s)
     send_buffer(s, ALL_NODES);
 }
 
-/* Announces the groups that this node leads, and their replication IDs. */
+/* Announces the leaders that this node knows, and the replication IDs of the groups that it leads. */
 static void send_leadership(server *s)
 {
-    fc_grow *message = &cluster_of(s)->peer_message;
-    /* The message has a byte for its type, and then the number and the term of each group. */
-    if (!fc_grow_reserve(message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
-        return;
-    char *p = message->p;
-    *p++ = PEER_LEADERSHIP;
-    FOR_SHARDS (s, sh)
-        if (!sh->is_metadata && sh->is_leader) {
-            p = fc_put_varint(p, sh->number);
-            p = fc_put_varint(p, fc_raft_group_status_of(replica_of(sh)->group).raft.term);
-        }
-    message->len = (size_t)(p - message->p);
-    send_buffer(s, ALL_NODES);
+    kvs_leaders_announce(s);
     if (!s->settings.replicated)
         send_group_ids(s);
     else if (kvs_leader_of(s, FC_KV_REPLICATED_GROUP) == s->settings.id)
@@ -323,15 +338,10 @@ void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice payload) { kvs_peers
 /* Records the port (little-endian) and the host at which a peer serves clients. */
 static void on_address(server *s, uint64_t from, fc_slice payload)
 {
-    peer_info *peer = kvs_peers_get(s, from);
-    if (!peer || payload.n < PORT_BYTES)
+    if (payload.n < PORT_BYTES)
         return;
-    size_t host_length = payload.n - PORT_BYTES;
-    if (host_length >= sizeof peer->host)
-        return;
-    peer->port = (uint16_t)((uint8_t)payload.p[0] | (uint8_t)payload.p[1] << 8);
-    memcpy(peer->host, payload.p + PORT_BYTES, host_length);
-    peer->host[host_length] = 0;
+    uint16_t port = (uint16_t)((uint8_t)payload.p[0] | (uint8_t)payload.p[1] << 8);
+    set_address(s, from, (fc_slice){payload.p + PORT_BYTES, payload.n - PORT_BYTES}, port);
 }
 
 static void on_clock(server *s, uint64_t from, fc_slice payload)
@@ -341,38 +351,9 @@ static void on_clock(server *s, uint64_t from, fc_slice payload)
         kvs_peer_clock_observe(s, &peer->clock, fc_get64(payload.p));
 }
 
-/* Records the sender as the leader of the groups that it lists, except where a later term is already known. */
-static void on_leadership(server *s, uint64_t from, fc_slice payload)
-{
-    const char *p = payload.p;
-    const char *end = p + payload.n;
-    while (p < end) {
-        uint32_t number;
-        uint64_t term = 0;
-        p = fc_get_varint32(p, end, &number);
-        if (p)
-            p = fc_get_varint(p, end, &term);
-        if (!p || number >= FC_KV_GROUPS_MAX)
-            return;
-        slot_group *g = &cluster_of(s)->groups[number];
-        if (term >= g->term) {
-            g->leader = from;
-            g->term = term;
-        }
-    }
-}
-
-/* Returns whether `node` leads a group. After a restart, the leader's announcement can arrive before its first Raft
- * heartbeat. Ignoring it would change the replication ID if this node became the leader before the next one. */
-static bool is_led_by(const server *s, uint32_t number, uint64_t node)
-{
-    uint64_t leader = kvs_leader_of(s, number);
-    return node == (leader ? leader : cluster_of(s)->groups[number].leader);
-}
-
 static void on_replication_id(server *s, uint64_t from, fc_slice payload)
 {
-    if (payload.n == sizeof cluster_of(s)->replication_id - 1 && is_led_by(s, FC_KV_REPLICATED_GROUP, from))
+    if (payload.n == sizeof cluster_of(s)->replication_id - 1 && kvs_is_led_by(s, FC_KV_REPLICATED_GROUP, from))
         memcpy(cluster_of(s)->replication_id, payload.p, payload.n);
 }
 
@@ -385,7 +366,7 @@ static void on_group_ids(server *s, uint64_t from, fc_slice payload)
         p = fc_get_varint32(p, end, &number);
         if (!p || number >= FC_KV_GROUPS_MAX || end - p < GROUP_ID_DIGITS)
             return;
-        if (is_led_by(s, number, from))
+        if (kvs_is_led_by(s, number, from))
             memcpy(cluster_of(s)->groups[number].replication_id, p, GROUP_ID_DIGITS);
     }
 }
@@ -423,7 +404,10 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice message)
         on_clock(s, from, payload);
         break;
     case PEER_LEADERSHIP:
-        on_leadership(s, from, payload);
+        kvs_leaders_on_leadership(s, from, payload);
+        break;
+    case PEER_HEARSAY:
+        kvs_leaders_on_hearsay(s, from, payload);
         break;
     case PEER_REPLICATION_ID:
         on_replication_id(s, from, payload);

@@ -9,7 +9,8 @@ typedef struct node_view {
     char name[41];
     const char *host; /* Advertised host, or NULL if clients should use the address that they connected to. */
     uint16_t port;    /* Client port; 0 if not known yet. */
-    bool is_self, up;
+    bool is_self;
+    bool up;                              /* See kvs_is_node_up. */
     uint32_t leader_count, replica_count; /* Numbers of data groups that the node leads and hosts. */
 } node_view;
 
@@ -25,12 +26,15 @@ typedef struct relay_position {
     uint64_t epoch, sequence;
 } relay_position;
 
-/* The client address and clock that a peer has announced. */
+typedef struct peer_report peer_report;
+
+/* What a peer has announced. */
 typedef struct peer_info {
     uint64_t id;
     uint16_t port;
     char host[FC_KV_HOST_MAX];
     peer_clock clock;
+    peer_report *report; /* The leaders that it knows (leaders.c), or NULL. This record owns it. */
     /* The following fields are used only in replicated mode. */
     follower_session session;
     relay_position relayed;                           /* The last of its Pub/Sub messages that has arrived. */
@@ -49,9 +53,11 @@ node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id);
 const peer_info *kvs_peers_find(const server *s, uint64_t id);
 /* Returns the record of node `id`, creating it if necessary. Returns NULL if there are too many peers. */
 peer_info *kvs_peers_get(server *s, uint64_t id);
+/* Records the client address of node `id` as a third node reports it, if `id` is a member that is not connected. */
+void kvs_peers_adopt_address(server *s, uint64_t id, fc_slice host, uint16_t port);
 void kvs_peers_remove(server *s, uint64_t id);
 void kvs_peers_tick(server *s);
-/* Announces the groups that this node leads to its peers at the end of the loop iteration. */
+/* Announces the leaders that this node knows to its peers at the end of the loop iteration. */
 void kvs_peers_schedule_announce(server *s);
 void kvs_peers_on_announce(fc_loop *loop, fc_task *task);
 void kvs_peers_receive(void *owner, uint64_t from, fc_slice message);
@@ -72,6 +78,8 @@ typedef enum peer_message_type {
     PEER_READS,
     PEER_GROUP_IDS,
     PEER_RELAY,
+    PEER_HEARSAY,
+    PEER_COVERAGE,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice payload);

@@ -12,15 +12,15 @@
 #include "kv/core/commit.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/feature.h"
+#include "kv/core/routing.h"
 #include "kv/core/server.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/node_files.h"
+#include "leaders.h"
 #include "peers.h"
 #include "replica.h"
 #include "snapshot_transfer.h"
 
-/* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
-#define ELECTIONS_TO_WAIT 2u
 #define HEARTBEATS_PER_ELECTION 8u
 #define HEARTBEAT_MS_MAX 100u
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
@@ -34,6 +34,8 @@ bool kvs_replica_is_electing(const shard *sh)
     const server *s = sh->s;
     if (!replica_of(sh)->group || sh->error || s->stats.error)
         return false;
+    if (replica_of(sh)->leader) /* If that leader is down, the election has yet to begin. */
+        return true;
     return fc_loop_now_ms(s->loop) < replica_of(sh)->leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
 }
 
@@ -86,31 +88,56 @@ static int start_read_round(shard *sh, uint64_t *number)
     return 0;
 }
 
+/* Returns the error of kv_log_ops for a shard that this node does not lead. */
+static int not_leader_error(const shard *sh) { return replica_of(sh)->awaits_successor ? -EAGAIN : -EREMOTE; }
+
 static int read_index(kv_log *log, uint64_t *number)
 {
     shard *sh = shard_of_log(log);
-    return sh->is_leader ? start_read_round(sh, number) : -EREMOTE;
+    return sh->is_leader ? start_read_round(sh, number) : not_leader_error(sh);
 }
 
+/* Ends the waits of the shard's blocked clients. REQUIRES: it has no pending batches, because a client with a pending
+ * retry would keep a pointer to the redirect. */
 static void unblock_all(const shard *sh)
 {
-    for (client *c = sh->s->connections.first, *next; c; c = next) {
+    server *s = sh->s;
+    for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
-        if (c->blocked && c->blocked->shard == sh)
-            sh->s->blocking->unblock(c, UNBLOCKED);
+        if (!c->blocked || c->blocked->shard != sh)
+            continue;
+        fc_slice key = registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry);
+        const char *error = sh->forwards ? UNBLOCKED : s->topology->redirect_error(s, slot_of_key(s, key));
+        s->blocking->unblock(c, error);
     }
 }
 
 /* Fails the requests that this node can no longer complete, so that their clients turn to the new leader. */
-static void fail_requests(shard *sh, bool was_leader)
+static void fail_requests(shard *sh)
 {
+    replica_of(sh)->awaits_successor = false;
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
-    /* Unless this node forwards to the new leader, its blocked clients must leave too. */
-    if (was_leader && !sh->forwards) {
-        RUN_HOOK(leadership_lost, sh);
+    if (!sh->forwards) /* Otherwise the blocked clients can stay, and are served through the new leader. */
         unblock_all(sh);
-    }
+}
+
+static bool has_uncommitted_entry(const shard *sh)
+{
+    for (const batch *b = sh->proposed; b; b = b->next)
+        if (b->entry.len)
+            return true;
+    return false;
+}
+
+/* Keeps the requests of a former leader until it can redirect them. It steps down when its successor asks for votes,
+ * a moment before that one has won. A planned transfer leaves no uncommitted entry, so it fails no request. */
+static void await_successor(shard *sh)
+{
+    replica_of(sh)->awaits_successor = true;
+    sh->s->interpreter->cancel(sh);
+    if (has_uncommitted_entry(sh))
+        kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
 }
 
 /* Records the group's new leader, which is 0 if none is known, and settles the requests that were pending. */
@@ -128,14 +155,19 @@ static void on_leader_changed(void *owner, uint64_t leader)
     r->checksum.proposed_index = 0; /* The new leader may commit another entry at that index. */
     if (!leader)
         r->leader_lost_ms = fc_loop_now_ms(s->loop);
+    if (was_leader && !sh->forwards)
+        RUN_HOOK(leadership_lost, sh);
     if (sh->forwards && !sh->error)
         mode_of(sh)->leader_changed(sh, was_leader);
+    else if (was_leader && !leader && !sh->is_metadata && kvs_replica_is_electing(sh))
+        await_successor(sh);
     else
-        fail_requests(sh, was_leader);
+        fail_requests(sh);
     if (leader == s->settings.id && !sh->error) {
         uint64_t round;
         start_read_round(sh, &round); /* This node serves clients once the round completes; see on_read_index. */
     }
+    kvs_peers_schedule_announce(s);
     kvs_clients_release_held(s);
 }
 
@@ -216,7 +248,7 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
 {
     const shard *sh = shard_of_log(log);
     if (!sh->is_leader)
-        return -EREMOTE;
+        return not_leader_error(sh);
     int error = fc_raft_group_propose(replica_of(sh)->group, entry.p, entry.n, flags, position);
     switch (error) {
     case FC_RAFT_ENOTLEADER:
@@ -307,6 +339,9 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
 
 void kvs_replica_tick(shard *sh)
 {
+    /* Across a broken link, this node learns of its successor only from other nodes. */
+    if (replica_of(sh)->awaits_successor && (kvs_leader_of(sh->s, sh->number) || !kvs_replica_is_electing(sh)))
+        fail_requests(sh);
     if (replica_of(sh)->group && (sh->open_batch || sh->queued || sh->reads.first))
         fc_loop_later(sh->s->loop, &sh->propose);
 }
@@ -314,6 +349,7 @@ void kvs_replica_tick(shard *sh)
 void kvs_replica_stop(shard *sh)
 {
     kvs_snapshot_receive_cancel(sh);
+    replica_of(sh)->awaits_successor = false;
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
 }
@@ -321,12 +357,12 @@ void kvs_replica_stop(shard *sh)
 void kvs_replica_drop(shard *sh)
 {
     server *s = sh->s;
+    if (sh->is_leader && !sh->forwards)
+        RUN_HOOK(leadership_lost, sh);
     /* Delete the group even if it is not open, because the Raft log may still contain it after a restart. */
     fc_raft_host_delete_group(raft_host(s), RAFT_NUMBER(sh));
     /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
     sh->error = -ENOENT;
-    if (sh->is_leader && !sh->forwards)
-        RUN_HOOK(leadership_lost, sh);
     sh->is_leader = false;
     replica_of(sh)->leader = 0;
     kvs_replica_stop(sh);

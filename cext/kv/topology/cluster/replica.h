@@ -3,6 +3,9 @@
 
 #include "cluster.h"
 
+/* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
+#define ELECTIONS_TO_WAIT 2u
+
 typedef struct replica_checksum {
     /* Log index of this leader's last checksum request. Later writes are not applied until that entry commits. */
     uint64_t proposed_index;
@@ -21,6 +24,10 @@ typedef struct replica {
     uint64_t rounds;         /* ReadIndex rounds started so far. */
     /* The ReadIndex round that a new leader must complete before it serves clients. */
     uint64_t first_round;
+    /* This node has stopped leading a shard that does not forward, and no other leader is known yet. The shard's
+     * pending requests and blocked clients only wait to be redirected: none of them reaches the log or runs a script.
+     */
+    bool awaits_successor;
     struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
     replica_checksum checksum;
 } replica;
@@ -31,13 +38,13 @@ static inline replica *replica_of(const shard *sh) { return shard_state(sh, &kvs
 int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic);
 /* Opens the shard's Raft group. Returns 0 or an error of fc_raft_group_open. */
 int kvs_replica_open(shard *sh, const fc_raft_members *initial_members);
-/* Tries again to propose the shard's queued commands to Raft. Called periodically. */
+/* Tries again to propose the shard's queued commands to Raft, or ends their wait for a leader. Called periodically. */
 void kvs_replica_tick(shard *sh);
 /* Fails all pending commands after the Raft host has stopped. */
 void kvs_replica_stop(shard *sh);
 /* Discards the group's Raft state after this node has been removed from the group. */
 void kvs_replica_drop(shard *sh);
-/* Returns whether the group has been without a leader for so short a time that requests should wait for one. */
+/* Returns whether requests should wait for a new leader, because the last one has not been gone for long. */
 bool kvs_replica_is_electing(const shard *sh);
 
 /* These implement the members of `topology` with the same names. */

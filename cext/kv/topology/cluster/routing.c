@@ -1,16 +1,10 @@
-/* What both modes of a cluster need to route a request: a shard's leader, and whether this node can serve it. */
+/* What both modes of a cluster need to route a request: whether this node can serve it. */
 
 #include "routing.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/routing.h"
 #include "replica.h"
-
-uint64_t kvs_leader_of(const server *s, uint32_t number)
-{
-    const shard *sh = s->shards[number];
-    return sh && replica_of(sh)->group ? replica_of(sh)->leader : cluster_of(s)->groups[number].leader;
-}
 
 bool kvs_is_starting(const server *s)
 {

@@ -11,5 +11,3 @@ bool kvs_is_starting(const server *s);
 exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read);
 /* Runs a command in the shard of `slot`, or redirects its client. Returns false if it must wait. */
 bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *command, fc_slice *args, uint32_t argc);
-/* Returns the last known leader of a group, or 0. */
-uint64_t kvs_leader_of(const server *s, uint32_t number);

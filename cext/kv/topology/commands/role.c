@@ -3,7 +3,6 @@
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/replica.h"
-#include "kv/topology/cluster/routing.h"
 
 /* Returns the value to report as the Redis replication offset: the sum of the committed log positions of this node's
  * shards. */
@@ -15,25 +14,25 @@ static uint64_t offset_of(const server *s)
     return entries;
 }
 
-/* Redis replication roles. A leader is a master. Any other node is reported as a replica of the node that leads the
- * most groups. */
+/* Redis replication roles. In replicated mode the leader is the master, and the other nodes are its replicas. A sharded
+ * node is a master without replicas, as CLUSTER NODES shows it. */
 typedef struct roles {
     const node_view *nodes; /* This node is the first. */
     uint32_t count;
     uint32_t online;         /* The number of connected peers that host a replica. */
-    const node_view *master; /* This node, if it leads a group or knows of no node that does. */
+    const node_view *master; /* This node, if it leads or knows of no node that does. */
     bool accepts_writes;
     bool is_master;
 } roles;
 
 static bool is_online_replica(const node_view *node) { return node->up && node->replica_count; }
 
-/* Describes the cluster as one Redis master with replicas. A node that leads no group reports the peer that leads the
- * most groups as its master. */
 static roles roles_of(server *s)
 {
     roles r = {0};
     r.count = kvs_list_nodes(s, &r.nodes);
+    if (is_sharded(s))
+        return (roles){.nodes = r.nodes, .count = 1, .master = r.nodes, .accepts_writes = true, .is_master = true};
     const node_view *self = &r.nodes[0];
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
     bool leads = self->leader_count > 0;

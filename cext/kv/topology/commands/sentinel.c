@@ -10,11 +10,10 @@
 #include "kv/core/routing.h"
 #include "kv/core/subcommands.h"
 #include "kv/topology/cluster/replica.h"
-#include "kv/topology/cluster/routing.h"
 
 #define SWITCH_CHANNEL "+switch-master"
 /* Election timeouts for which SENTINEL waits for a new leader: two to notice the failure, and two for the election. */
-#define ELECTIONS_TO_WAIT 4u
+#define ELECTIONS_TO_FIND_MASTER 4u
 
 /* The most recent leader whose client address this node knows. */
 typedef struct known_master {
@@ -85,7 +84,7 @@ static bool is_electing(client *c, const fc_slice *args)
         return false;
     /* The wait counts from when a leader was last seen or, if none ever was (its port is 0), from this node's start. */
     uint64_t since_ms = last_master(s)->port ? last_master(s)->seen_ms : s->started_ms;
-    return fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
+    return fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_FIND_MASTER * (uint64_t)s->settings.election_ms;
 }
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */

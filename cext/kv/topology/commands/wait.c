@@ -11,8 +11,10 @@ typedef struct wait_point { /* The log index that the replicas of a group must r
 } wait_point;
 
 typedef struct wait_state {
-    /* This node lost leadership of a Raft group that the client wrote to, so WAIT cannot confirm those writes. */
-    bool in_doubt;
+    /* Since the last WAIT, this node has stopped leading a group that the client wrote to. It no longer learns which
+     * replicas have those writes, so WAIT reports at most `moved_replicas`, of which it is certain. */
+    bool has_moved_writes;
+    uint32_t moved_replicas;
     wait_point *points; /* Log indexes that the current WAIT is waiting for, or NULL. */
     uint32_t count;
     uint64_t until_ms; /* Deadline of WAIT; 0 if there is none. */
@@ -22,12 +24,12 @@ extern feature kvs_wait_feature;
 
 static wait_state *wait_of(const client *c) { return client_state(c, &kvs_wait_feature); }
 
-/* Returns whether WAIT must count the replicas of the shard. */
-static bool is_awaited(const shard *sh)
+/* Returns whether the shard may have writes of the client. */
+static bool is_awaited(const client *c, const shard *sh)
 {
     if (sh->forwards)
         return replica_of(sh)->group != NULL;
-    return !sh->is_metadata && sh->is_leader && sh->committed;
+    return !sh->is_metadata && sh->committed && (sh->is_leader || (c->written_shards & shard_bit(sh)));
 }
 
 /* Starts a WAIT by recording the last applied index of each group that this node serves, which covers all writes
@@ -41,7 +43,7 @@ static bool begin(client *c, int64_t timeout_ms)
         return false;
     state->count = 0;
     FOR_SHARDS (s, sh)
-        if (is_awaited(sh))
+        if (is_awaited(c, sh))
             state->points[state->count++] = (wait_point){sh->number, sh->committed};
     if (state->count && s->settings.replicated) /* A follower must ask the leader how far the others are. */
         kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
@@ -64,50 +66,53 @@ static uint32_t count_replicas_at(const shard *sh, uint64_t index)
     return count;
 }
 
+/* Returns the number of followers that certainly have a committed entry. The leader itself completes the majority. */
+static uint32_t count_followers_in_majority(const shard *sh)
+{
+    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
+    uint32_t voters = 0;
+    for (uint32_t i = 0; i < members->len; i++)
+        voters += (members->all[i].role & FC_RAFT_VOTER) != 0;
+    return voters / 2;
+}
+
 /* Counts the leader's followers that have reached `index`, as far as this follower knows. The entry is committed, so a
  * majority has it in any case. */
 static uint32_t count_reported_at(const shard *sh, uint64_t index)
 {
     const forwarder *f = forwarder_of(sh);
-    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
     uint32_t reported = 0;
-    uint32_t voters = 0;
     for (uint32_t i = 0; i < f->match_count; i++)
         reported += f->match_indexes[i] >= index;
-    for (uint32_t i = 0; i < members->len; i++)
-        voters += (members->all[i].role & FC_RAFT_VOTER) != 0;
-    uint32_t followers_in_majority = voters / 2; /* The leader itself completes the majority. */
+    uint32_t followers_in_majority = count_followers_in_majority(sh);
     return reported > followers_in_majority ? reported : followers_in_majority;
 }
 
-/* Counts the replicas that have the client's writes in each Raft group, and returns the lowest count. */
+/* Counts the replicas that have the client's writes in each group that this node still serves, and returns the lowest
+ * count, or UINT32_MAX if there is no such group. */
 static uint32_t min_replicas_caught_up(const client *c)
 {
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < wait_of(c)->count; i++) {
         const shard *sh = c->s->shards[wait_of(c)->points[i].number];
         uint64_t index = wait_of(c)->points[i].index;
-        uint32_t count = 0;
-        if (sh && sh->is_leader)
-            count = count_replicas_at(sh, index);
-        else if (sh && sh->forwards)
-            count = count_reported_at(sh, index);
+        if (!sh || !shard_serves_clients(sh))
+            continue;
+        uint32_t count = sh->is_leader ? count_replicas_at(sh, index) : count_reported_at(sh, index);
         if (count < least)
             least = count;
     }
-    return least == UINT32_MAX ? 0 : least;
+    return least;
 }
 
-/* Returns whether the WAIT covers at least one group, and this node still leads each of them and has committed the
- * awaited index. */
-static bool all_committed(const client *c)
+/* Returns the number of other nodes that certainly have all writes of the client. */
+static uint32_t count_replicas(const client *c)
 {
-    for (uint32_t i = 0; i < wait_of(c)->count; i++) {
-        const shard *sh = c->s->shards[wait_of(c)->points[i].number];
-        if (!sh || !sh->is_leader || sh->committed < wait_of(c)->points[i].index)
-            return false;
-    }
-    return wait_of(c)->count > 0;
+    const wait_state *state = wait_of(c);
+    uint32_t least = min_replicas_caught_up(c);
+    if (state->has_moved_writes && state->moved_replicas < least)
+        return state->moved_replicas;
+    return least == UINT32_MAX ? 0 : least;
 }
 
 /* Returns whether all writes of the client are acknowledged only after a sync, which WAITAOF relies on. */
@@ -140,35 +145,41 @@ static bool is_synced_locally(const client *c)
     return true;
 }
 
-/* Replies with the number of other nodes that have the client's writes, or with an error if that is unknown. The reply
- * of WAITAOF first tells whether this node has synced them. */
+/* Replies with the number of other nodes that have the client's writes. The reply of WAITAOF first tells whether this
+ * node has synced them. */
 static void put_reply(client *c, bool is_waitaof)
 {
     fc_resp_out *out = &c->s->out;
-    if (wait_of(c)->in_doubt) {
-        PUT_ERROR(out, "UNKNOWN This node lost leadership and cannot confirm this connection's writes. "
-                       "Verify or repeat those writes at the new leader");
-    } else if (is_waitaof) {
+    if (is_waitaof) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
         fc_resp_put_integer(out, is_synced_locally(c));
-        fc_resp_put_integer(out, writes_are_flushed(c) ? min_replicas_caught_up(c) : 0);
+        fc_resp_put_integer(out, writes_are_flushed(c) ? count_replicas(c) : 0);
     } else {
-        fc_resp_put_integer(out, min_replicas_caught_up(c));
+        fc_resp_put_integer(out, count_replicas(c));
     }
-    /* Committed writes are forgotten, so that a later loss of leadership does not put them in doubt. */
-    if (all_committed(c))
-        c->written_shards = 0;
-    wait_of(c)->in_doubt = false;
+    c->written_shards = 0;
+    wait_of(c)->has_moved_writes = false;
 }
 
-/* The next WAIT of each client that wrote to the shard fails, because only a leader knows which replicas have those
- * writes. */
+static void limit_replicas(client *c, uint32_t replicas)
+{
+    wait_state *state = wait_of(c);
+    if (!state->has_moved_writes || replicas < state->moved_replicas)
+        state->moved_replicas = replicas;
+    state->has_moved_writes = true;
+}
+
+/* A majority has each committed write. Nothing is known about one that is still in the log's uncommitted tail. */
 static void on_leadership_lost(shard *sh)
 {
-    for (client *c = sh->s->connections.first; c; c = c->next) {
+    uint32_t followers_in_majority = count_followers_in_majority(sh);
+    for (client *c = sh->s->connections.first; c; c = c->next)
         if (c->written_shards & shard_bit(sh))
-            wait_of(c)->in_doubt = true;
-    }
+            limit_replicas(c, followers_in_majority);
+    for (const batch *b = sh->proposed; b; b = b->next)
+        for (uint32_t i = b->first; b->entry.len && i < b->count; i += 1 + b->items[i].count)
+            if (b->items[i].client->written_shards & shard_bit(sh))
+                limit_replicas(b->items[i].client, 0);
 }
 
 /* Returns whether WAIT or WAITAOF must keep waiting. An invalid request does not wait; wait_replicas rejects it. */
@@ -185,14 +196,14 @@ static bool must_block(client *c, const fc_slice *args)
     if (!raft_host(c->s) || !arg_number(args[1], &wanted_replicas) || !arg_number(args[2], &timeout_ms) ||
         timeout_ms < 0)
         return false;
-    if (state->in_doubt) /* This node has lost the leadership since the writes, so waiting cannot confirm them. */
-        return false;
     /* This function is polled, and its first call for a request starts the wait. */
     if (!state->points && !begin(c, timeout_ms))
         return false;
     bool has_timed_out = state->until_ms && fc_loop_now_ms(c->s->loop) >= state->until_ms;
     if (!state->count || c->conn.peer_closed || has_timed_out)
         return false;
+    if (state->has_moved_writes && state->moved_replicas < wanted_replicas) /* Waiting cannot raise that number. */
+        wanted_replicas = state->moved_replicas;
     return min_replicas_caught_up(c) < wanted_replicas || (wanted_local && !is_synced_locally(c));
 }
 

@@ -1,9 +1,10 @@
 /* Whole-keyspace commands (SCAN, DBSIZE, FLUSHALL and others) on a cluster node. As in Redis Cluster, they cover only
- * the keys that this node serves, so clients send them to every node. Reads use local state without confirming
- * leadership. */
+ * the keys that this node serves, which are those of the groups that it leads, so clients send them to every node.
+ * coverage.h makes sure that the parts add up. */
 #include <stdlib.h>
 #include <string.h>
 
+#include "coverage.h"
 #include "cross_shard.h"
 #include "kv/core/apply.h"
 #include "kv/core/dispatch.h"
@@ -16,7 +17,18 @@
 
 #define SCAN_ARGS_MAX 16u
 #define EMPTY_SCAN_REPLY "*2\r\n$1\r\n0\r\n*0\r\n"
-#define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
+#define STAMPS 4096u /* With it, a cursor stays exact as a double for shards of up to 2^31 keys. */
+#define LEADER_CHANGED \
+    "ERR A group has changed its leader during the scan, which would skip keys. Start again with cursor 0"
+
+/* The parts of a SCAN cursor, from the least significant. */
+typedef struct scan_cursor {
+    uint32_t group;
+    /* The leaders under which the scan began (stamp_of). A cursor with a group but the stamp 0 selects only that group,
+     * which the key browser uses to continue after a change of leaders. */
+    uint32_t stamp;
+    uint64_t position; /* The cursor within the group's keyspace, which is valid only for this replica. */
+} scan_cursor;
 
 /* The progress of a client's write on several shards. */
 typedef struct cross_shard_state {
@@ -35,21 +47,12 @@ static cross_shard_state *parts_of(const client *c) { return client_state(c, &kv
  * key. */
 static levels connection_levels(const client *c) { return kvs_levels_of(c, (fc_slice){NULL, 0}); }
 
-/* Returns whether the client's whole-keyspace commands cover the shard on this node. */
-static bool is_served(const client *c, const shard *sh)
+/* Returns the first shard from number `from` on that this node leads, or NULL. */
+static shard *next_led(const server *s, uint32_t from)
 {
-    if (sh->is_metadata)
-        return false;
-    if (sh->is_leader)
-        return true;
-    return connection_levels(c).read == FC_KV_ANY && replica_of(sh)->group;
-}
-
-static shard *next_served(const client *c, uint32_t from)
-{
-    shard *sh = shard_next(c->s, from);
-    while (sh && !is_served(c, sh))
-        sh = shard_next(c->s, sh->number + 1);
+    shard *sh = shard_next(s, from);
+    while (sh && !sh->is_leader)
+        sh = shard_next(s, sh->number + 1);
     return sh;
 }
 
@@ -58,7 +61,7 @@ static shard *next_served(const client *c, uint32_t from)
 static void count_keys(client *c)
 {
     uint64_t keys = 0;
-    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1))
+    for (shard *sh = next_led(c->s, FIRST_DATA_GROUP); sh; sh = next_led(c->s, sh->number + 1))
         keys += fc_keyspace_stats_of(sh->keyspace).keys;
     fc_resp_put_integer(&c->s->out, (int64_t)keys);
 }
@@ -69,7 +72,7 @@ static void random_key(client *c, const fc_command *command, const fc_slice *arg
     server *s = c->s;
     uint64_t keys = 0;
     shard *chosen = NULL;
-    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1)) {
+    for (shard *sh = next_led(c->s, FIRST_DATA_GROUP); sh; sh = next_led(c->s, sh->number + 1)) {
         uint64_t shard_keys = fc_keyspace_stats_of(sh->keyspace).keys;
         keys += shard_keys;
         /* This is weighted reservoir sampling: a shard replaces the choice with its share of the keys so far. */
@@ -94,7 +97,7 @@ static void join_keys(client *c, const fc_command *command, const fc_slice *args
     fc_resp_out joined = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
     uint64_t total = 0;
     size_t begin = out->n;
-    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1)) {
+    for (shard *sh = next_led(c->s, FIRST_DATA_GROUP); sh; sh = next_led(c->s, sh->number + 1)) {
         fc_call call = kvs_shard_call(sh);
         kvs_run_command(sh, command, args, argc, &call);
         if (out->failed || out->p[begin] == FC_RESP_ERROR)
@@ -114,62 +117,100 @@ static void join_keys(client *c, const fc_command *command, const fc_slice *args
     fc_resp_out_free(&joined);
 }
 
-/* Replies with the SCAN reply of shard `sh`, after translating its cursor into one that covers all shards. That reply
- * has the lines "*2", "$<length>" and the cursor, followed by the keys. */
-static void put_scan_reply(client *c, const shard *sh, const fc_resp_out *shard_reply)
+static scan_cursor unpack_cursor(uint64_t packed)
 {
-    fc_resp_out *out = &c->s->out;
-    const char *cursor_line = next_line(next_line(shard_reply->p));
-    const char *keys = next_line(cursor_line);
-    uint64_t shard_cursor = strtoull(cursor_line, NULL, 10);
-    /* A cursor of 0 ends this shard, so the scan continues with the next one, or ends if there is none. */
-    const shard *next_shard = shard_cursor ? sh : next_served(c, sh->number + 1);
-    uint64_t cursor = next_shard ? shard_cursor * CURSOR_SHARDS + next_shard->number : 0;
-    char digits[FC_RESP_INTEGER_MAX];
-    PUT_RAW(out, "*2\r\n");
-    fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)cursor));
-    fc_resp_put_raw(out, keys, (size_t)(shard_reply->p + shard_reply->n - keys));
+    return (scan_cursor){.group = (uint32_t)(packed % FC_KV_GROUPS_MAX),
+                         .stamp = (uint32_t)(packed / FC_KV_GROUPS_MAX % STAMPS),
+                         .position = packed / FC_KV_GROUPS_MAX / STAMPS};
 }
 
-/* SCAN visits the shards in order. Its cursor is (cursor within the shard) * CURSOR_SHARDS + (shard number). */
-static void scan(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+static uint64_t pack_cursor(scan_cursor cursor)
+{
+    return (cursor.position * STAMPS + cursor.stamp) * FC_KV_GROUPS_MAX + cursor.group;
+}
+
+/* Returns a number from 1 to STAMPS - 1 that changes with the epoch. */
+static uint32_t stamp_of(uint64_t epoch) { return 1 + (uint32_t)(epoch % (STAMPS - 1)); }
+
+/* Returns the cursor that follows a step of which the group's keyspace has returned `cursor.position`. */
+static uint64_t advance_cursor(const server *s, scan_cursor cursor)
+{
+    if (cursor.position)
+        return pack_cursor(cursor);
+    const shard *next = cursor.stamp ? next_led(s, cursor.group + 1) : NULL;
+    if (!next)
+        return 0;
+    cursor.group = next->number;
+    return pack_cursor(cursor);
+}
+
+/* Takes one step of SCAN in the shard of `cursor`, and replies. */
+static void scan_shard(client *c, scan_cursor cursor, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    int64_t cursor;
-    if (!arg_number(args[1], &cursor) || cursor < 0 || argc > SCAN_ARGS_MAX) {
-        PUT_ERROR(out, "ERR invalid cursor");
-        return;
-    }
-    uint32_t shard_number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
-    shard *sh = next_served(c, shard_number ? shard_number : FIRST_DATA_GROUP);
-    bool past_end = !sh;
-    if (past_end) /* Run SCAN on the first shard just to validate its options. */
-        sh = next_served(c, FIRST_DATA_GROUP);
-    if (!sh) {
-        PUT_RAW(out, EMPTY_SCAN_REPLY);
-        return;
-    }
-
-    /* The cursor within a shard is valid only for the shard that issued it. Any other shard is scanned from its
-     * start. */
-    uint64_t shard_cursor = sh->number == shard_number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
+    shard *sh = c->s->shards[cursor.group];
     char digits[FC_RESP_INTEGER_MAX];
     fc_slice shard_args[SCAN_ARGS_MAX];
     memcpy(shard_args, args, argc * sizeof *shard_args);
-    shard_args[1] = (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)shard_cursor)};
-    fc_resp_out shard_reply = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
+    shard_args[1] = (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)cursor.position)};
+    fc_resp_out reply = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
     fc_call call = kvs_shard_call(sh);
-    fc_keyspace_run(sh->keyspace, command, shard_args, argc, &call, &shard_reply);
+    fc_keyspace_run(sh->keyspace, command, shard_args, argc, &call, &reply);
 
-    if (shard_reply.failed || shard_reply.p[0] == FC_RESP_ERROR) {
-        out->failed |= shard_reply.failed;
-        fc_resp_put_raw(out, shard_reply.p, shard_reply.n);
-    } else if (past_end) {
-        PUT_RAW(out, EMPTY_SCAN_REPLY);
+    if (reply.failed || reply.p[0] == FC_RESP_ERROR) {
+        out->failed |= reply.failed;
+        fc_resp_put_raw(out, reply.p, reply.n);
     } else {
-        put_scan_reply(c, sh, &shard_reply);
+        /* The shard's reply has the lines "*2", "$<length>" and its cursor, followed by the keys. */
+        const char *cursor_line = next_line(next_line(reply.p));
+        const char *keys = next_line(cursor_line);
+        cursor.position = strtoull(cursor_line, NULL, 10);
+        PUT_RAW(out, "*2\r\n");
+        fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)advance_cursor(c->s, cursor)));
+        fc_resp_put_raw(out, keys, (size_t)(reply.p + reply.n - keys));
     }
-    fc_resp_out_free(&shard_reply);
+    fc_resp_out_free(&reply);
+}
+
+/* Returns whether the client may read the keys of the shard, which may be NULL. */
+static bool can_read(const client *c, const shard *sh)
+{
+    if (!sh || sh->is_metadata || !replica_of(sh)->group)
+        return false;
+    return sh->is_leader || connection_levels(c).read == FC_KV_ANY;
+}
+
+/* SCAN visits the shards that this node leads, in order. Returns false if it must wait. */
+static bool scan(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    int64_t packed;
+    if (!arg_number(args[1], &packed) || packed < 0 || argc > SCAN_ARGS_MAX)
+        return kvs_reject(c, command, "ERR invalid cursor", args, argc);
+    scan_cursor cursor = unpack_cursor((uint64_t)packed);
+    bool is_start = packed == 0;
+    if (is_start || cursor.stamp) {
+        coverage covered = kvs_check_coverage(c, command, args, argc, is_start);
+        if (covered.must_wait)
+            return false;
+        if (covered.error)
+            return kvs_reject(c, command, covered.error, args, argc);
+        if (!is_start && cursor.stamp != stamp_of(covered.epoch))
+            return kvs_reject(c, command, LEADER_CHANGED, args, argc);
+        kvs_announce_coverage(c->s, covered.epoch);
+        cursor.stamp = stamp_of(covered.epoch);
+    }
+    if (is_start) {
+        const shard *first = next_led(c->s, FIRST_DATA_GROUP);
+        if (!first) {
+            PUT_RAW(&c->s->out, EMPTY_SCAN_REPLY);
+            return true;
+        }
+        cursor.group = first->number;
+    }
+    if (!can_read(c, c->s->shards[cursor.group]))
+        return kvs_reject(c, command, "ERR invalid cursor: this node does not serve its group", args, argc);
+    scan_shard(c, cursor, command, args, argc);
+    return true;
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
@@ -211,20 +252,12 @@ static const char *check_write(const server *s, const fc_command *command, const
 static bool write_to_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     size_t from = c->s->out.n;
-    const char *error = check_write(c->s, command, args, argc);
-    if (error) {
-        kvs_reply_error(&c->s->out, "%s", error);
-        kvs_count_error(c->s, command, from, /* refused */ false);
-        return true;
-    }
     if (c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)
         return defer_request(c, HELD_RETRY);
     uint32_t previous_seq = c->replies.last_seq;
     /* This function counts as one part, so that `left` cannot reach 0 before the loop has visited every shard. */
     parts_of(c)->left = 1;
-    for (shard *sh = next_served(c, FIRST_DATA_GROUP); sh; sh = next_served(c, sh->number + 1)) {
-        if (!sh->is_leader)
-            continue;
+    for (shard *sh = next_led(c->s, FIRST_DATA_GROUP); sh; sh = next_led(c->s, sh->number + 1)) {
         parts_of(c)->left++;
         kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
         bool is_queued = c->replies.last_seq != previous_seq; /* A queued request takes the next sequence number. */
@@ -256,14 +289,26 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
 {
     if (c->pending)
         return defer_request(c, HELD_ORDER);
-    if (command->flags & FC_COMMAND_WRITES)
+    if (!strcmp(command->name, "scan"))
+        return scan(c, command, args, argc);
+    if (!strcmp(command->name, "randomkey")) { /* Any key is a right answer. */
+        random_key(c, command, args, argc);
+        return true;
+    }
+    coverage covered = kvs_check_coverage(c, command, args, argc, /* is_start */ true);
+    if (covered.must_wait)
+        return false;
+    bool writes = command->flags & FC_COMMAND_WRITES;
+    const char *error = covered.error;
+    if (!error && writes)
+        error = check_write(c->s, command, args, argc);
+    if (error)
+        return kvs_reject(c, command, error, args, argc);
+    kvs_announce_coverage(c->s, covered.epoch);
+    if (writes)
         return write_to_shards(c, command, args, argc);
     if (!strcmp(command->name, "dbsize"))
         count_keys(c);
-    else if (!strcmp(command->name, "randomkey"))
-        random_key(c, command, args, argc);
-    else if (!strcmp(command->name, "scan"))
-        scan(c, command, args, argc);
     else /* KEYS is the only other such read. */
         join_keys(c, command, args, argc);
     return true;

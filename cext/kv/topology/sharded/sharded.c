@@ -3,11 +3,13 @@
  * no group (leaderless_keys.c). */
 #include <stdio.h>
 
+#include "coverage.h"
 #include "cross_shard.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/pause.h"
 #include "kv/core/propose.h"
 #include "kv/core/reply.h"
+#include "kv/topology/cluster/leaders.h"
 #include "kv/topology/cluster/node.h"
 #include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
@@ -15,6 +17,8 @@
 #include "one_database.h"
 #include "sharded.h"
 #include "slots.h"
+
+#define REDIRECT_PAUSE_MS_MAX 3000u
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
@@ -92,31 +96,30 @@ static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_k
         return kvs_leader_exec_mode(sh, writes, read);
     if (!writes && read == FC_KV_ANY && r->group && !sh->error)
         return EXEC_LOCAL;
-    if (r->leader) /* If this node has been elected, it is still applying the entries of earlier terms. */
-        return r->leader == s->settings.id ? EXEC_WAIT : EXEC_REDIRECT;
+    /* If this node has been elected, it is still applying the entries of earlier terms. */
+    uint64_t leader = kvs_leader_of(s, sh->number);
+    if (leader == s->settings.id)
+        return EXEC_WAIT;
+    if (kvs_peers_find(s, leader))
+        return EXEC_REDIRECT;
     return kvs_replica_is_electing(sh) ? EXEC_WAIT : EXEC_REDIRECT;
 }
 
-static bool has_replica(const slot_group *g, uint64_t id)
-{
-    for (uint32_t i = 0; i < g->replica_count; i++)
-        if (g->replicas[i] == id)
-            return true;
-    return false;
-}
-
-/* Returns the node to which clients of Raft group `number` are redirected, or NULL. This is the leader or, if the
- * leader is unknown and this node does not host the group, any node that hosts it. */
+/* Returns the node to which clients of Raft group `number` are redirected, or NULL. A node with a replica redirects
+ * only to the leader, so that two followers do not send a client back and forth. */
 static const peer_info *redirect_target(server *s, uint32_t number)
 {
-    const slot_group *g = &cluster_of(s)->groups[number];
-    uint64_t leader = kvs_leader_of(s, number);
-    const peer_info *peer = leader && leader != s->settings.id ? kvs_peers_find(s, leader) : NULL;
-    if (peer || s->shards[number])
-        return peer;
-    for (uint32_t i = 0; i < g->replica_count && !peer; i++)
-        peer = kvs_peers_find(s, g->replicas[i]);
-    return peer;
+    uint64_t target = s->shards[number] ? kvs_leader_of(s, number) : kvs_primary_of(s, number);
+    return kvs_is_node_up(s, target) ? kvs_peers_find(s, target) : NULL;
+}
+
+/* A client that keeps asking for one slot does not follow redirects, so a shutdown need not wait for it. */
+static void note_redirect(server *s, uint32_t slot)
+{
+    cluster_state *cluster = cluster_of(s);
+    if (slot != cluster->redirected_slot)
+        cluster->redirected_ms = fc_loop_now_ms(s->loop);
+    cluster->redirected_slot = slot;
 }
 
 /* Returns the error for a request on a slot that this node cannot serve: MOVED if it knows where to send the client,
@@ -131,15 +134,12 @@ static const char *redirect_error(server *s, uint32_t slot)
         return "CLUSTERDOWN Hash slot not served";
     const peer_info *peer = redirect_target(s, number);
     if (peer) {
+        note_redirect(s, slot);
         snprintf(cluster_of(s)->redirect, sizeof cluster_of(s)->redirect, "MOVED %u %s:%u", slot, peer->host,
                  peer->port);
         return cluster_of(s)->redirect;
     }
-    /* Only a node with a replica knows whether an election is under way. A node without one assumes that it is, unless
-     * the group is assigned to this node, whose own replica is then missing. */
-    bool expects_leader =
-        sh ? kvs_replica_is_electing(sh) : !has_replica(&cluster_of(s)->groups[number], s->settings.id);
-    if (expects_leader || kvs_leader_of(s, number))
+    if ((sh && kvs_replica_is_electing(sh)) || kvs_leader_of(s, number))
         return "TRYAGAIN A leader election is in progress";
     return "CLUSTERDOWN The slot has no leader because a majority of its replicas is unreachable";
 }
@@ -160,18 +160,43 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
 /* --- scripts ------------------------------------------------------------------------------------------------------ */
 
 /* Returns whether the running script may issue a command: its keys must be in the script's slot or, with `any_slot`, in
- * another slot of the same shard. A command on the whole keyspace may only read. */
+ * another slot of the same shard. */
 static bool is_within_slot(const server *s, uint32_t script_slot, bool any_slot, const fc_command *command,
                            const fc_slice *args, uint32_t argc)
 {
-    if (command->flags & FC_COMMAND_ALL)
-        return !(command->flags & FC_COMMAND_WRITES);
     uint32_t slot;
     if (!kvs_slot_of_keys(command, args, argc, &slot))
         return false;
     if (slot == NO_SLOT || slot == script_slot)
         return true;
     return any_slot && kvs_shard_of_slot(s, slot) == s->scripting;
+}
+
+/* Returns the pattern of KEYS or SCAN, or "*" for any other command. */
+static fc_slice pattern_of(const fc_slice *args, uint32_t argc)
+{
+    fc_slice pattern = {"*", 1};
+    if (arg_is(args[0], "keys"))
+        return args[1];
+    if (!arg_is(args[0], "scan"))
+        return pattern;
+    for (uint32_t i = 2; i + 1 < argc; i += 2) /* The cursor is followed by options, each with a value. */
+        if (arg_is(args[i], "match"))
+            pattern = args[i + 1];
+    return pattern;
+}
+
+/* Returns the error for a script's command on the whole keyspace, or NULL. A script sees one shard, so the result would
+ * be partial, unless all keys that can match are in that shard. */
+static const char *find_partial_result_error(const server *s, const fc_slice *args, uint32_t argc)
+{
+    if (arg_is(args[0], "randomkey")) /* Any key is a right answer. */
+        return NULL;
+    uint32_t slot = kvs_slot_of_pattern(pattern_of(args, argc));
+    if (slot != NO_SLOT && kvs_shard_of_slot(s, slot) == s->scripting)
+        return NULL;
+    return "ERR A script cannot cover the whole keyspace of a sharded cluster. It may call KEYS or SCAN with a pattern "
+           "that begins with the {hash tag} of its declared keys";
 }
 
 /* Returns the error for a command that a script may not run in a sharded cluster, or NULL. */
@@ -185,9 +210,17 @@ static const char *script_command_error(const server *s, uint32_t slot, bool any
         return error;
     if (kvs_has_leaderless_key(s, command, args, argc))
         return "ERR Leaderless keys cannot be used in scripts";
+    if (command->flags & FC_COMMAND_ALL)
+        return find_partial_result_error(s, args, argc);
     if (!is_within_slot(s, slot, any_slot, command, args, argc))
         return "ERR Script attempted to access a key outside the slot of its declared keys";
     return NULL;
+}
+
+static void start_scripts(shard *sh)
+{
+    if (!replica_of(sh)->awaits_successor)
+        kvs_shard_start_scripts(sh);
 }
 
 /* --- the server's life -------------------------------------------------------------------------------------------- */
@@ -196,6 +229,8 @@ static void receive(server *s, uint64_t from, peer_message_type type, fc_slice p
 {
     if (type == PEER_LEADERLESS)
         kvs_leaderless_receive(s, from, payload);
+    else if (type == PEER_COVERAGE)
+        kvs_coverage_receive(s, payload);
 }
 
 static int open_node(server *s, fc_kv_diagnostic *diagnostic)
@@ -209,6 +244,7 @@ static void transfer_leaderships(server *s) { fc_raft_host_transfer_all(raft_hos
 static void tick(server *s)
 {
     kvs_cluster_tick(s);
+    kvs_coverage_tick(s);
     if (s->stats.error || s->draining_ms)
         transfer_leaderships(s);
 }
@@ -222,7 +258,21 @@ static bool has_been_redirected(const client *c)
     return c->blocked || (!c->pending && !c->in.len);
 }
 
-static bool is_drained(const server *s) { return kvs_cluster_is_drained(s, has_been_redirected); }
+/* Returns whether clients still take this node for the leader of some slots. Most ask for all leaders after one
+ * redirect, but valkey-glide does that only every 15 seconds, and its commands time out if this node leaves earlier.
+ * The longer the redirects have continued, the longer the pause that counts as their end. */
+static bool is_redirecting(const server *s)
+{
+    uint64_t last_ms = cluster_of(s)->redirected_ms;
+    if (last_ms < s->draining_ms || fc_raft_host_leader_count(raft_host(s)))
+        return false;
+    uint64_t continued_ms = last_ms - s->draining_ms;
+    uint64_t pause_ms = continued_ms < REDIRECT_PAUSE_MS_MAX ? continued_ms : REDIRECT_PAUSE_MS_MAX;
+    return fc_loop_now_ms(s->loop) < last_ms + pause_ms;
+}
+
+/* The owner of the server limits the wait to `timeouts.drain`. */
+static bool is_drained(const server *s) { return !is_redirecting(s) && kvs_cluster_is_drained(s, has_been_redirected); }
 
 static int stop(server *s)
 {
@@ -261,7 +311,7 @@ const topology kvs_sharded = {
     .finish_part = kvs_cross_shard_part_done,
     .rejection = rejection,
     .submit = kvs_shard_submit,
-    .start_scripts = kvs_shard_start_scripts,
+    .start_scripts = start_scripts,
     .script_command_error = script_command_error,
     .median_clock_base = kvs_median_clock_base,
     .publish = kvs_peers_send_publish,

@@ -1,6 +1,8 @@
-/* Maps keys to hash slots, and slots to the shards of this node. */
+/* Maps keys to hash slots, and slots to the shards of this node and to the nodes that serve them. */
 #include <stdlib.h>
+#include <string.h>
 
+#include "kv/topology/cluster/leaders.h"
 #include "slots.h"
 
 uint32_t kvs_slot_of_key(fc_slice key) { return fc_crc16_slot(key.p, key.n); }
@@ -72,4 +74,33 @@ shard *kvs_shard_of_slot(const server *s, uint32_t slot)
         return any_led_shard(s);
     uint32_t number = cluster_of(s)->group_of[slot];
     return number ? s->shards[number] : NULL;
+}
+
+/* A wildcard before the end of the hash tag could match a brace, so that part of the pattern must be literal. */
+uint32_t kvs_slot_of_pattern(fc_slice pattern)
+{
+    size_t literal = 0;
+    while (literal < pattern.n && !memchr("*?[\\", pattern.p[literal], 4))
+        literal++;
+    bool has_tag = fc_crc16_tag(pattern.p, literal).n < literal;
+    return has_tag || literal == pattern.n ? fc_crc16_slot(pattern.p, literal) : NO_SLOT;
+}
+
+static bool has_address(const server *s, uint64_t id) { return id == s->settings.id || kvs_peers_find(s, id); }
+
+uint64_t kvs_primary_of(const server *s, uint32_t number)
+{
+    uint64_t leader = kvs_leader_of(s, number);
+    if (has_address(s, leader))
+        return leader;
+    const slot_group *g = &cluster_of(s)->groups[number];
+    uint64_t fallback = 0;
+    for (uint32_t i = 0; i < g->replica_count; i++) {
+        if (!has_address(s, g->replicas[i]))
+            continue;
+        if (kvs_is_node_up(s, g->replicas[i]))
+            return g->replicas[i];
+        fallback = g->replicas[i];
+    }
+    return fallback;
 }

@@ -11,3 +11,9 @@ bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t 
 uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it);
 /* Implements topology.shard_of_slot. */
 shard *kvs_shard_of_slot(const server *s, uint32_t slot);
+/* Returns the hash slot of all keys that match a glob pattern, or NO_SLOT if they may be in different slots. */
+uint32_t kvs_slot_of_pattern(fc_slice pattern);
+/* Returns the node to which clients are sent for the slots of group `number`, or 0 if there is none with a known
+ * address. This is its leader. Without one it is a replica, which holds their commands during the election, if possible
+ * one that is up. */
+uint64_t kvs_primary_of(const server *s, uint32_t number);

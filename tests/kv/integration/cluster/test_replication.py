@@ -126,8 +126,7 @@ def test_deposed_leader_serves_no_stale_read_after_a_pause(cluster: KvCluster) -
 
 
 def is_leader(node: KvProcess) -> bool:
-    with node.client() as client:
-        return client.role()[0] == "master"
+    return bool(node.get("/status")["led_groups"])
 
 
 @pytest.mark.full
@@ -166,8 +165,8 @@ def test_redirects_transactions_pubsub_and_blocking_commands_work_in_a_cluster(c
         with pytest.raises(redis.exceptions.MovedError) as moved:
             other.set("k", 1)
         assert (moved.value.port, moved.value.slot_id) == (leader.port, client.cluster("KEYSLOT", "k"))
-        assert client.info("replication")["connected_slaves"] == 2 and other.info("replication")["role"] == "slave"
-        assert client.info("replication")["master_replid"] == other.info("replication")["master_replid"]
+        # Redisson sends WAIT for as many replicas as INFO reports, which must therefore agree with CLUSTER NODES.
+        assert client.info("replication")["connected_slaves"] == 0 and other.info("replication")["role"] == "master"
         client.set("k", 1)
         assert client.wait(2, 5000) == 2
         with client.pipeline() as pipe:
@@ -193,7 +192,7 @@ def test_redirects_transactions_pubsub_and_blocking_commands_work_in_a_cluster(c
         blocked = pool.submit(client.blpop, ["queue"], SECONDS)
         eventually(lambda: client.info("clients")["blocked_clients"], "the client to block")
         leader.stop()
-        with pytest.raises(redis.ResponseError, match="UNBLOCKED"):
+        with pytest.raises(redis.exceptions.MovedError):
             blocked.result(SECONDS)
     leader.start()
 
@@ -213,7 +212,7 @@ def test_restarted_follower_catches_up_by_snapshot_and_minority_rejects_commands
     with lagging.client() as client:
         client.readonly()
         eventually(lambda: client.get("last") == "one", "caught up")
-        eventually(lambda: client.dbsize() == 30 * 500 + 1, "the expired key to be removed")
+        eventually(lambda: lagging.get("/status")["keys"] == 30 * 500 + 1, "the expired key to be removed")
         assert client.get("{key:7}:77") == "77" * 100
     assert "kv_snapshots_received_total 1" in lagging.get("/metrics")
 
@@ -273,9 +272,7 @@ def test_write_that_only_the_leader_has_logged_is_discarded_after_failover(clust
         os.killpg(leader.process.pid, signal.SIGCONT)
         eventually(lambda: client.get("later") == "1", "the old leader to catch up")
         assert client.get("{kept}lost") is None and client.get("kept") == "replicated"
-        with pytest.raises(redis.ResponseError, match=r"UNKNOWN .* lost leadership"):
-            client.wait(2, 100)
-        assert client.wait(0, 100) == 0, "the error is reported once"
+        assert client.wait(1, 0) == 0, "no replica is known to have the uncommitted write"
     eventually(lambda: "truncated Raft log entries" in "".join(leader.log), "the truncation is logged")
 
 

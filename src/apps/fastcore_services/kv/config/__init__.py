@@ -52,8 +52,10 @@ class Timeouts(Section):
     0: never."""
     auth: Timeout = 10_000
     """A client that has not finished its TLS handshake and sent the password, if any, in this time is closed."""
-    drain: Timeout = 10_000
-    """On shutdown, the maximum time to wait for pending writes to reach the disk."""
+    drain: Timeout = 20_000
+    """On shutdown, the maximum time to wait for pending writes to reach the disk and, in sharded mode, for clients to
+    learn the new leaders.
+    """
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
     """In a cluster: the Raft election timeout. A follower starts an election after one to two times this long without a
     message from the leader. If nodes have different values, a follower waits at least as long as its leader's value,

@@ -1,0 +1,22 @@
+/* Makes a command on the whole keyspace cover each key once, or fail, although a client sends it to one node after
+ * another and each node covers only the groups that it leads. */
+#pragma once
+
+#include "kv/topology/cluster/cluster.h"
+
+typedef struct coverage {
+    bool must_wait;    /* The client is held, and its request is dispatched again later. */
+    const char *error; /* Why the command must fail, or NULL. */
+    uint64_t epoch;    /* Otherwise it may run, under the leaders that this number identifies. */
+} coverage;
+
+/* Decides whether a command on the whole keyspace may run now. Without `is_start` it continues a scan, whose caller
+ * compares the epochs. REQUIRES: the client has no pending commands. */
+coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, bool is_start);
+/* Tells the other nodes that this one runs such a command, which must not have replied yet. */
+void kvs_announce_coverage(server *s, uint64_t epoch);
+/* Takes that message, PEER_COVERAGE, from another node. */
+void kvs_coverage_receive(server *s, fc_slice payload);
+/* Records that the client has been sent the current list of nodes. */
+void kvs_coverage_note_topology_sent(client *c);
+void kvs_coverage_tick(server *s);

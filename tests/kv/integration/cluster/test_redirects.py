@@ -1,0 +1,164 @@
+"""A sharded cluster sends clients to a node that can serve them, during a handover, a crash and a broken link."""
+
+import contextlib
+import itertools
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import redis
+from redis.crc import key_slot
+
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.peer_relay import LossyPeerRelay
+from tests.kv.support.process import KvProcess
+from tests.kv.support.scripts import Pending
+from tests.support.waiting import SECONDS, eventually
+
+GROUPS = 16
+SLOTS_PER_GROUP = 16384 // GROUPS
+KEYS = list({key_slot(b"%d" % number) // SLOTS_PER_GROUP: str(number) for number in range(1000)}.values())
+"""One key of each group."""
+
+
+@pytest.fixture(scope="module")
+def three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), groups=GROUPS)
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def cluster(three_nodes: KvCluster) -> KvCluster:
+    three_nodes.start()
+    three_nodes.wait_until_balanced()
+    return three_nodes
+
+
+def list_led_keys(node: KvProcess) -> list[str]:
+    found = []
+    with node.client() as client:
+        for key in KEYS:
+            with contextlib.suppress(redis.exceptions.MovedError):
+                client.exists(key)
+                found.append(key)
+    return found
+
+
+def ask(node: KvProcess, *command: str) -> list:  # type: ignore[type-arg]
+    """Return the reply to a command, which redis-py would parse into a form of its own."""
+    with node.client(protocol=2) as client:
+        client.response_callbacks.clear()
+        return client.execute_command(*command)
+
+
+def test_stopping_node_answers_each_pending_request_with_its_result_or_a_redirect(cluster: KvCluster) -> None:
+    leaving = cluster.nodes[3]
+    keys = list_led_keys(leaving)
+    running = threading.Semaphore(0)
+
+    def repeat_until_refused(*commands: tuple[str | int, ...]) -> str:
+        with Pending(leaving) as connection:
+            for count in itertools.count():
+                connection.send(*commands)
+                for kind, text in [connection.reply() for _ in commands]:
+                    if kind == "-":
+                        return str(text.decode())
+                if count == 0:
+                    running.release()
+        raise AssertionError
+
+    requests = []
+    for key in keys:
+        requests.append([("INCR", key), ("GET", key)])
+        requests.append([("GET", key)])
+        requests.append([("EVAL", "return redis.call('incr', KEYS[1])", 1, key)])
+        requests.append([("MULTI",), ("INCR", key), ("EXEC",)])
+    with ThreadPoolExecutor(len(requests)) as pool, Pending(leaving, ("BLPOP", f"{{{keys[0]}}}list", 0)) as blocked:
+        errors = [pool.submit(repeat_until_refused, *commands) for commands in requests]
+        assert all(running.acquire(timeout=SECONDS) for _ in requests)
+        leaving.process.terminate()
+        replies = [blocked.error(), *(error.result() for error in errors)]
+    leaving.stop()
+    assert {reply.split()[0] for reply in replies} == {"MOVED"}
+
+
+def test_wait_returns_a_number_after_a_group_of_the_connection_has_moved(cluster: KvCluster) -> None:
+    cluster.nodes[3].stop()
+    eventually(lambda: sum(len(list_led_keys(node)) for node in cluster.running) == GROUPS, "new leaders")
+    staying = max(cluster.running, key=lambda node: len(list_led_keys(node)))
+    before = list_led_keys(staying)
+    with staying.client() as client:
+        for key in before:
+            client.incr(key)
+        cluster.start()
+        cluster.wait_until_balanced()
+        after = list_led_keys(staying)
+        assert set(before) - set(after)
+        client.incr(after[0])
+        assert client.wait(1, 0) == 1
+        client.incr(after[0])
+        assert client.wait(2, 0) == 2
+
+
+def test_dead_node_is_shown_as_failed_and_serves_no_slot(cluster: KvCluster) -> None:
+    asked, _, dead = cluster.nodes.values()
+    dead.kill()
+    eventually(lambda: ",fail " in str(ask(asked, "CLUSTER", "NODES")), "the failure to be shown")
+    ranges = ask(asked, "CLUSTER", "SLOTS")
+    assert len(ranges) == GROUPS
+    assert dead.port not in [port for _, _, *nodes in ranges for _, port, *_ in nodes]
+    shards = [
+        (slots, dict(zip(node[::2], node[1::2], strict=True)))
+        for _, slots, _, [node] in ask(asked, "CLUSTER", "SHARDS")
+    ]
+    assert [(slots, node["health"]) for slots, node in shards if node["port"] == dead.port] == [([], "fail")]
+    # The election may still be under way. A command then waits for it, instead of being sent to the dead node.
+    for key in KEYS:
+        assert dead.port not in follow_redirects(asked.port, key)
+
+
+def follow_redirects(port: int, key: str) -> list[int]:
+    """Increment `key`, starting at `port`. Return the ports that were asked."""
+    ports = [port]
+    while len(ports) <= 4:
+        with redis.Redis(port=ports[-1], socket_timeout=SECONDS, retry=None) as client:
+            try:
+                client.incr(key)
+            except redis.exceptions.MovedError as moved:
+                ports.append(moved.port)
+            else:
+                return ports
+    raise AssertionError(f"too many redirects: {ports}")
+
+
+@pytest.mark.full
+def test_both_ends_of_a_broken_link_stay_ready_and_redirect_across_it(tmp_path: Path) -> None:
+    dropped: set[tuple[int, int]] = set()
+    with contextlib.ExitStack() as stack:
+
+        def via(port: int) -> int:
+            return stack.enter_context(contextlib.closing(LossyPeerRelay(port, dropped))).port
+
+        cluster = KvCluster(tmp_path, count=5, groups=GROUPS, via=via)
+        stack.callback(cluster.kill)
+        cluster.wait_until_balanced()
+        ends = [cluster.nodes[1], cluster.nodes[3]]
+
+        def assert_all_is_served() -> None:
+            for node, key in itertools.product(ends, KEYS):
+                follow_redirects(node.port, key)
+            for node in ends:
+                eventually(node.ready, "readiness")
+                assert "fail" not in str(ask(node, "CLUSTER", "NODES"))
+
+        dropped.update([(1, 3), (3, 1)])
+        while not any("lost the connection to node 3" in line for line in ends[0].log):
+            assert_all_is_served()
+        assert_all_is_served()
+        ends[0].stop()
+        ends[0].start()  # It must now learn the other end's address from a third node.
+        assert_all_is_served()
+        assert f":{ends[1].port}@" in str(ask(ends[0], "CLUSTER", "NODES"))

@@ -1,0 +1,178 @@
+"""A command that a cluster client sends to every node covers each key exactly once, or fails."""
+
+import contextlib
+import itertools
+import os
+import signal
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import redis
+from redis.cluster import LoadBalancingStrategy, RedisCluster
+
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.kv.support.scripts import Pending
+from tests.support.waiting import eventually
+
+GROUPS = 12
+NAMES = sorted(f"key:{number}" for number in range(2000))
+
+
+def connect(node: KvProcess, **options: Any) -> RedisCluster:
+    return RedisCluster(host="127.0.0.1", port=node.port, decode_responses=True, **options)
+
+
+def count_keys(client: RedisCluster) -> int:
+    return int(client.dbsize(target_nodes=RedisCluster.PRIMARIES))
+
+
+def repeat_until_accepted(command: Callable[[], Any]) -> Any:
+    """Return the first result of `command` that is not a refusal."""
+
+    def attempt() -> list[Any]:
+        with contextlib.suppress(redis.RedisError):
+            return [command()]
+        return []
+
+    return eventually(attempt, "a result")[0]
+
+
+@pytest.fixture(scope="module")
+def loaded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), groups=GROUPS)
+    cluster.wait_until_balanced()
+    with connect(cluster.nodes[1]) as client:
+        client.mset_nonatomic(dict.fromkeys(NAMES, 1))
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def cluster(loaded: KvCluster) -> KvCluster:
+    """Return the cluster with all nodes running, once the changes of earlier tests no longer cause refusals."""
+    loaded.start()
+    loaded.wait_until_balanced()
+    with connect(loaded.nodes[1]) as client:
+        assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
+    return loaded
+
+
+def test_client_that_asks_for_replicas_sees_each_key_once(cluster: KvCluster) -> None:
+    with connect(cluster.nodes[1], load_balancing_strategy=LoadBalancingStrategy.ROUND_ROBIN) as client:
+        assert count_keys(client) == len(NAMES)
+        assert sorted(client.scan_iter(count=100)) == NAMES
+        assert client.get(NAMES[0]) == "1"
+
+
+@pytest.mark.parametrize(
+    "call", ["'keys', '*'", "'keys', 'key:*'", "'keys', '*{a}*'", "'scan', 0", "'dbsize'", "'scan', 0, 'match', '{a*'"]
+)
+def test_script_cannot_list_a_part_of_the_keyspace_as_if_it_were_all(cluster: KvCluster, call: str) -> None:
+    with connect(cluster.nodes[1]) as client, pytest.raises(redis.ResponseError, match="whole keyspace"):
+        client.eval(f"return redis.call({call})", 1, "{a}")
+
+
+def test_script_lists_the_keys_of_its_hash_tag(cluster: KvCluster) -> None:
+    script = """
+        redis.call('set', KEYS[1], 1)
+        local found = {redis.call('keys', 'q:{a}:*'), redis.call('scan', 0, 'count', 9999, 'match', 'q:{a}*')[2]}
+        redis.call('del', KEYS[1])
+        return found"""
+    with connect(cluster.nodes[1]) as client:
+        assert client.eval(script, 1, "q:{a}:1") == [["q:{a}:1"], ["q:{a}:1"]]
+        with pytest.raises(redis.ResponseError, match="whole keyspace"):
+            client.eval("return redis.call('keys', '{b}*')", 1, "{a}")
+
+
+def test_scan_fails_when_leaders_change_and_so_does_the_rest_of_a_command_that_has_begun(cluster: KvCluster) -> None:
+    first, second, leaving = cluster.nodes.values()
+    with first.client() as on_first, second.client() as on_second:
+        cursor, _ = on_first.scan()
+        leaving.stop()
+        # The first node now has groups that it has not counted, so the second must not complete the count.
+        for command in ("DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL", "FUNCTION FLUSH"):
+            with pytest.raises(redis.ResponseError, match="has just changed its leader"):
+                on_second.execute_command(*command.split())
+        with pytest.raises(redis.ResponseError, match="changed its leader during the scan"):
+            on_first.scan(cursor)
+
+
+@pytest.mark.full
+def test_scan_of_redis_py_does_not_end_early_when_a_node_restarts(cluster: KvCluster) -> None:
+    with connect(cluster.nodes[1]) as client:
+        keys = client.scan_iter()
+        assert len(list(itertools.islice(keys, 300))) == 300
+        cluster.nodes[3].stop()
+        cluster.start()
+        with pytest.raises(redis.ResponseError, match="changed its leader during the scan"):
+            list(keys)
+        cluster.wait_until_balanced()
+        assert repeat_until_accepted(lambda: sorted(client.scan_iter())) == NAMES
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_client_that_has_not_heard_of_a_returned_node_does_not_miss_its_keys(
+    cluster: KvCluster, reconnects: bool
+) -> None:
+    cluster.nodes[3].kill()
+    eventually(lambda: sum(node.get("/status")["led_groups"] for node in cluster.running) == GROUPS, "new leaders")
+    with connect(cluster.nodes[1]) as client:
+        assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
+        assert len(client.get_primaries()) == 2
+        cluster.start()
+        cluster.wait_until_balanced()
+        if reconnects:
+            client.disconnect_connection_pools()
+        else:  # Another client on this host has the current list.
+            for node in cluster.running:
+                connect(node).close()
+        assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
+
+
+@pytest.mark.full
+def test_node_that_was_paused_does_not_count_the_groups_that_it_has_lost(cluster: KvCluster) -> None:
+    paused, *others = cluster.nodes.values()
+    with Pending(paused, ("PING",)) as pending:
+        pending.reply()
+        os.killpg(paused.process.pid, signal.SIGSTOP)
+        pending.send(("DBSIZE",))
+        eventually(lambda: sum(node.get("/status")["led_groups"] for node in others) == GROUPS, "new leaders")
+        os.killpg(paused.process.pid, signal.SIGCONT)
+        kind, value = pending.reply()
+    assert kind == "-" or int(value) == 0
+
+
+@pytest.mark.full
+def test_command_fails_while_a_group_has_no_majority(cluster: KvCluster) -> None:
+    survivor, *others = cluster.nodes.values()
+    for node in others:
+        node.kill()
+    with survivor.client() as client, pytest.raises(redis.exceptions.ClusterDownError, match="no leader"):
+        client.dbsize()
+
+
+@pytest.mark.full
+def test_every_result_during_a_rolling_restart_is_exact(cluster: KvCluster) -> None:
+    def restart_all() -> None:
+        for node in cluster.nodes.values():
+            node.stop()
+            node.start()
+            cluster.wait_until_balanced()
+
+    def scan_node_by_node(client: RedisCluster) -> list[str]:
+        nodes = client.get_primaries()
+        return sorted(key for node in nodes for key in client.get_redis_connection(node).scan_iter(count=100))
+
+    with connect(cluster.nodes[1]) as client, ThreadPoolExecutor(1) as pool:
+        restarts = pool.submit(restart_all)
+        while not restarts.done():
+            with contextlib.suppress(redis.RedisError, redis.exceptions.RedisClusterException):
+                assert count_keys(client) == len(NAMES)
+                assert scan_node_by_node(client) == NAMES
+                assert sorted(client.keys(target_nodes=RedisCluster.PRIMARIES)) == NAMES
+        restarts.result()
+        assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
