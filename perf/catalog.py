@@ -121,6 +121,9 @@ BENCHMARKS = {
     "kv-forwarding": Benchmark(
         "perf.load.kv.forwarding", "Key-value store, through a follower", "--requests 20000 --pairs 1", BASELINE
     ),
+    "kv-sharding": Benchmark(
+        "perf.load.kv.sharding", "Key-value store, sharded against replicated", "--seconds 1 --pairs 1", BASELINE
+    ),
     "kv-cluster": Benchmark(
         "perf.load.kv.cluster", "Key-value store, three nodes", SHORT,
         "Both sides sync a write on two of three nodes before they reply, and reads are linearizable. etcd also keeps "

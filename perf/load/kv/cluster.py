@@ -5,11 +5,11 @@ usage: python -m perf.load.kv.cluster [--seconds N] [--pairs N] [--clients N] [-
   writes   Acknowledged once they are synced on two of the three nodes.
   reads    Linearizable.
 
-Both sides have 10,000 keys with 100-byte values, and each client has one request in flight. The clients either have a
+Both sides have 16,384 keys with 100-byte values, and each client has one request in flight. The clients either have a
 connection each, or share one per leader, as those of etcd's own library do. Requests go to the leader. fastcore runs in
 replicated mode, which has one Raft group like etcd, and in sharded mode, in which every node leads some groups. etcd
 runs with GOGC=800. redis-benchmark refills a shared connection only after all of its replies have arrived. With
---cluster, version 7.0 uses one slot of each node, and rounds the duration up to a multiple of 250 ms.
+--cluster, version 8 spreads its requests over all slots, and so over all groups.
 
 All nodes share one core, and the clients use another. The load comes from redis-benchmark or etcd_load.c; the CPU
 use of both is in the raw results. etcd's revision verifies its writes. Sync counts come from the servers' metrics.
@@ -38,7 +38,8 @@ from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, 
 
 MODES = ("replicated", "sharded")
 NODES = 3
-KEYS = 10_000
+KEYS = 16_384
+"""One for each hash slot."""
 VALUE_BYTES = 100
 START_SECONDS = 60
 
@@ -108,8 +109,9 @@ class Fastcore:
         # With --cluster, each connection of redis-benchmark talks to one node.
         leaders = len(self._ports) if self.name == "sharded" else 1
         connections = max(workload.connections, leaders)
+        names = KEYS if leaders == 1 else 1  # With --cluster, each name exists once in every slot.
         return [
-            "-t", "set" if workload.writes else "get", "-r", KEYS // leaders, "-d", VALUE_BYTES, "-c", connections,
+            "-t", "set" if workload.writes else "get", "-r", names, "-d", VALUE_BYTES, "-c", connections,
             "-P", workload.connections * workload.in_flight // connections, *["--cluster"] * (leaders > 1),
         ]  # fmt: skip
 
@@ -123,7 +125,7 @@ class Fastcore:
     def _fill(self) -> bool:
         try:
             redis_benchmark.run(self._leader(), 10 * KEYS, self._options(Workload(True, 6, 64, seconds=0)))
-        except RuntimeError:  # A leadership transfer causes TRYAGAIN.
+        except RuntimeError:  # A node is not ready yet.
             return False
         return True
 
