@@ -122,6 +122,14 @@ typedef struct progress {
     /* The follower grants no votes until this time, on the leader's now_ms clock, except in a leadership transfer. It
      * never decreases. */
     uint64_t lease_until;
+    /* Lag is measured in time, because entries differ in size (thesis 4.2.1). `awaited_index` was the commit index at
+     * the time `awaited_since`. Once the follower has it, that time becomes `current_as_of`, and the next wait begins.
+     * `has_caught_up` is false until the first wait has ended. */
+    uint64_t awaited_index, awaited_since, current_as_of;
+    bool has_caught_up;
+    /* The follower's latest response said that it keeps up with applying. A lost connection clears the flag, because
+     * the follower may be restarting. */
+    bool has_applied;
     uint32_t vote; /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
     uint8_t state; /* A progress_state. */
     /* A probe is unanswered, so no further one is sent. A heartbeat response also clears this flag, so that a lost
@@ -177,6 +185,7 @@ struct fc_raft {
     uint64_t last_contact; /* Time of the last message from a leader, or of startup. */
     uint32_t promise_ms;   /* How long votes are withheld after last_contact, to protect the leader's lease. */
     bool leader_in_doubt;  /* Since last_contact, the leader has disconnected or campaigned, so it may have resigned. */
+    bool is_applying;      /* See fc_raft_set_applying. */
     uint64_t rng;
 
     /* Persistence. Each change to the persistent state gets a sequence number. A change is first issued by
@@ -309,3 +318,7 @@ void raft_extend_lease(progress *p, const fc_raft_message *m);
 /* --- leadership_transfer.c ---------------------------------------------------------------------------------------- */
 /* Send TimeoutNow once the transfer target has caught up. Also starts a transfer if the leader has been removed. */
 void raft_advance_transfer(fc_raft *r);
+/* Measure how far each follower lags. The leader calls this on every tick. */
+void raft_track_lag(fc_raft *r);
+uint64_t raft_lag_ms(const fc_raft *r, const progress *p); /* See fc_raft_peer.lag_ms. */
+bool raft_is_ready(const fc_raft *r, const progress *p);   /* See fc_raft_peer.is_ready. */

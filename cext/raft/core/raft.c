@@ -341,6 +341,11 @@ static bool is_current(const fc_raft *r, const fc_raft_message *m)
     return !m->count || (m->term == r->current_term && r->role == FC_RAFT_LEADER && m->index >= r->log.snapshot_index);
 }
 
+static bool reports_applying(const fc_raft_message *m)
+{
+    return m->kind == FC_RAFT_HEARTBEAT_RESPONSE || (m->kind == FC_RAFT_APPEND_ENTRIES_RESPONSE && !m->rejected);
+}
+
 const fc_raft_message *fc_raft_outgoing(fc_raft *r)
 {
     while (r->out_next < r->out_len) {
@@ -349,6 +354,8 @@ const fc_raft_message *fc_raft_outgoing(fc_raft *r)
             r->out[r->out_kept++] = *w;
         } else if (is_current(r, &w->message)) {
             r->current_out = w->message;
+            if (reports_applying(&w->message))
+                r->current_out.is_applying = r->is_applying;
             return &r->current_out;
         }
     }
@@ -414,6 +421,7 @@ void fc_raft_tick(fc_raft *r, uint64_t now_ms)
         raft_become_follower(r, r->current_term, 0); /* A leader without a quorum steps down (Raft thesis 6.2). */
         return;
     }
+    raft_track_lag(r);
     if (r->transfer_target && r->time >= r->transfer_deadline)
         r->transfer_target = 0;
     if (r->time >= r->heartbeat_at) {

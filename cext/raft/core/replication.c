@@ -22,7 +22,9 @@ void raft_rebuild_progress(fc_raft *r)
         known[i] = p ? *p
                      : (progress){.id = members->all[i].id,
                                   .next_index = raft_log_last_index(&r->log) + 1,
-                                  .last_contact = r->time};
+                                  .last_contact = r->time,
+                                  .awaited_index = r->commit_index,
+                                  .awaited_since = r->time};
     }
     r->peers_len = members->len;
     for (uint32_t i = 0; i < members->len; i++)
@@ -405,6 +407,7 @@ void raft_handle_append_entries_response(fc_raft *r, const fc_raft_message *m)
     }
     if (m->index > raft_log_last_index(&r->log))
         return;
+    p->has_applied = !m->is_applying;
     if (m->index > p->match_index)
         p->match_index = m->index;
     if (!m->unsynced && m->index > p->durable_index)
@@ -423,6 +426,7 @@ void raft_handle_heartbeat_response(fc_raft *r, const fc_raft_message *m)
     progress *p = raft_find_progress(r, m->from);
     record_round(p, m->round);
     raft_extend_lease(p, m);
+    p->has_applied = !m->is_applying;
     p->paused = false;
     p->needs_probe = p->state == PROGRESS_REPLICATE && p->match_index + 1 < p->next_index;
 }
@@ -431,7 +435,10 @@ void fc_raft_unreachable(fc_raft *r, uint64_t id)
 {
     r->leader_in_doubt |= id == r->leader;
     progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, id) : NULL;
-    if (p && p->state == PROGRESS_REPLICATE) {
+    if (!p)
+        return;
+    p->has_applied = false;
+    if (p->state == PROGRESS_REPLICATE) {
         p->state = PROGRESS_PROBE;
         p->paused = false;
         p->next_index = p->match_index + 1;
@@ -458,6 +465,8 @@ bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer)
                                .match_index = id == r->o.id ? r->durable_index : p->match_index,
                                .next_index = p->next_index,
                                .since_contact_ms = id == r->o.id ? 0 : r->time - p->last_contact,
-                               .needs_snapshot = p->state == PROGRESS_SNAPSHOT};
+                               .lag_ms = id == r->o.id ? 0 : raft_lag_ms(r, p),
+                               .needs_snapshot = p->state == PROGRESS_SNAPSHOT,
+                               .is_ready = id == r->o.id ? !r->is_applying : raft_is_ready(r, p)};
     return p != NULL;
 }

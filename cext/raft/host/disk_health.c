@@ -14,7 +14,7 @@ void raft_health_failed(host *h, int error)
     h->stats.error = error;
     h->failed_at_ms = now_of(h);
     for (uint32_t i = 0; i < h->groups.len; i++)
-        raft_group_try_transfer(h->groups.all[i], 0);
+        raft_group_resign(h->groups.all[i]);
 }
 
 /* Return whether this node has led long enough to transfer leadership again. If all disks are slow, repeated transfers
@@ -22,6 +22,14 @@ void raft_health_failed(host *h, int error)
 static bool has_tenure(const group *g)
 {
     return g->leader_term && now_of(g->h) >= g->leader_since_ms + TENURE * (uint64_t)g->h->o.stall_ms;
+}
+
+/* Return whether a ready voter has stored more entries than this node. If none has, a transfer would not help. */
+static bool has_faster_successor(const group *g)
+{
+    fc_raft_peer successor;
+    return raft_group_find_successor(g, &successor) && successor.is_ready &&
+           successor.match_index > fc_raft_status_of(g->r).durable_index;
 }
 
 /* Stop this node's Raft groups after a WAL failure. A group that this node leads keeps running for up to one election
@@ -54,10 +62,8 @@ void raft_health_tick(host *h)
     else if (h->stats.sync_wait_ms >= h->o.stall_ms && !h->stats.bulk)
         for (uint32_t i = 0; i < h->groups.len; i++) {
             group *g = h->groups.all[i];
-            /* Transfer leadership only to a voter that has stored more entries than this node. If there is none, the
-             * other disks are no faster, and a transfer would not help. */
-            if (g->saves && has_tenure(g))
-                raft_group_try_transfer(g, fc_raft_status_of(g->r).durable_index + 1);
+            if (g->saves && has_tenure(g) && has_faster_successor(g))
+                raft_group_resign(g);
         }
 }
 

@@ -190,6 +190,7 @@ void raft_group_process(group *g)
 {
     if (g->failed)
         return;
+    fc_raft_set_applying(g->r, g->h->stats.applying);
     fc_raft_flush(g->r);
     apply_committed(g);
     if (!g->closed && !g->failed)
@@ -244,21 +245,25 @@ void raft_group_fail(group *g, int error)
         g->ops->failed(g->owner, error);
 }
 
-void raft_group_try_transfer(group *g, uint64_t min_match_index)
+bool raft_group_find_successor(const group *g, fc_raft_peer *successor)
 {
-    const fc_raft_members *members = fc_raft_members_of(g->r);
-    uint64_t target = 0;
-    for (uint32_t i = 0; i < members->len; i++) {
-        fc_raft_peer p;
-        uint64_t id = members->all[i].id;
-        if (id == g->h->o.id || !(members->all[i].role & FC_RAFT_VOTER) || !fc_raft_peer_of(g->r, id, &p) ||
-            p.since_contact_ms > 3 * g->h->o.heartbeat_ms || p.match_index < min_match_index)
-            continue;
-        min_match_index = p.match_index;
-        target = id;
-    }
-    if (target && fc_raft_transfer_leadership(g->r, target) == 0)
+    return fc_raft_peer_of(g->r, fc_raft_best_successor(g->r), successor) &&
+           successor->since_contact_ms <= FC_RAFT_PROMPT_HEARTBEATS * g->h->o.heartbeat_ms;
+}
+
+void raft_group_resign(group *g)
+{
+    fc_raft_peer successor;
+    if (raft_group_find_successor(g, &successor) && fc_raft_transfer_leadership(g->r, successor.id) == 0)
         raft_group_schedule(g);
+}
+
+bool raft_group_check_backlog(group *g)
+{
+    uint64_t commit_index = fc_raft_status_of(g->r).commit_index;
+    bool is_behind = g->last_applied < g->due_index && g->last_applied < commit_index;
+    g->due_index = commit_index;
+    return is_behind && !g->failed;
 }
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
@@ -317,6 +322,8 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     }
     uint64_t snapshot_index = fc_raft_status_of(g->r).snapshot_index;
     g->last_applied = options->snapshot.index > snapshot_index ? options->snapshot.index : snapshot_index;
+    g->due_index = UINT64_MAX; /* The whole stored log is overdue. */
+    h->stats.applying |= raft_group_check_backlog(g);
     raft_image_delete(&h->images, number);
     raft_group_schedule(g);
     *out = g;
@@ -405,12 +412,14 @@ int fc_raft_group_change(group *g, const fc_raft_members *new_config)
     return rc;
 }
 
-/* Return whether member `id` lacks committed entries. Such a member is a poor target for a leadership transfer, because
- * proposals are blocked until the target has caught up or the transfer times out. */
+/* Return whether member `id` is a poor target for a leadership transfer. Clients would wait until it has received and
+ * applied the log. */
 static bool lags(const group *g, uint64_t id)
 {
     fc_raft_peer p;
-    return fc_raft_peer_of(g->r, id, &p) && p.match_index < fc_raft_status_of(g->r).commit_index;
+    if (!fc_raft_peer_of(g->r, id, &p))
+        return false;
+    return !p.is_ready || p.lag_ms > FC_RAFT_PROMPT_HEARTBEATS * g->h->o.heartbeat_ms;
 }
 
 int fc_raft_group_transfer(group *g, uint64_t to)

@@ -73,8 +73,10 @@ static void on_tick(fc_timer *timer, void *ctx)
     host *h = FC_CONTAINER_OF(timer, host, tick);
     uint64_t now = now_of(h);
     raft_busy_tick(h);
+    h->stats.applying = false;
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
+        h->stats.applying |= raft_group_check_backlog(g);
         if (!g->failed) {
             fc_raft_tick(g->r, now);
             raft_group_schedule(g);
@@ -202,7 +204,7 @@ void fc_raft_host_transfer_all(host *h)
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
         if (!g->failed)
-            raft_group_try_transfer(g, 0);
+            raft_group_resign(g);
     }
 }
 

@@ -168,6 +168,7 @@ struct fc_raft_group {
     /* The last entry that was passed to the state machine or added to `parts`. It exceeds the commit index only after a
      * power loss has reset the log; reads and snapshots then wait until the leader has restored it. */
     uint64_t last_applied;
+    uint64_t due_index;   /* The commit index at the previous tick. A group that keeps up has applied it by the next. */
     fc_grow parts;        /* The entries up to last_applied that belong to an incomplete proposal. */
     uint64_t parts_after; /* The index before the first of those entries. */
     uint64_t leader;      /* Leader last reported through ops->leader_changed. */
@@ -213,9 +214,12 @@ void raft_group_finish(group *g);
 void raft_group_close(group *g);
 void raft_group_free(group *g);
 void raft_group_fail(group *g, int error);
-/* Start a leadership transfer to the responsive voter with the most log entries. Does nothing if no voter has reached
- * `min_match_index`. */
-void raft_group_try_transfer(group *g, uint64_t min_match_index);
+/* Get the progress of the best successor (fc_raft_best_successor). Returns false if no other voter responds. */
+bool raft_group_find_successor(const group *g, fc_raft_peer *successor);
+/* Start a leadership transfer to that successor, if there is one. */
+void raft_group_resign(group *g);
+/* Return whether entries that were committed at the previous call are still not applied. Call it once per tick. */
+bool raft_group_check_backlog(group *g);
 
 /* --- entry_cache.c ------------------------------------------------------------------------------------------------ */
 

@@ -176,12 +176,38 @@ static void check_single_leader(simulation *w, uint32_t id)
     w->leader_of[s.term] = id;
 }
 
+/* A leader must not take a member for ready that has reported nothing but its replay, or that is far behind. It must
+ * prefer a ready successor. */
+static void check_successor(simulation *w, uint32_t id)
+{
+    const fc_raft *r = w->nodes[id].r;
+    const fc_raft_members *members = fc_raft_members_of(r);
+    fc_raft_peer best;
+    if (!fc_raft_peer_of(r, fc_raft_best_successor(r), &best))
+        return;
+    for (uint32_t i = 0; i < members->len; i++) {
+        fc_raft_peer peer;
+        uint32_t other = (uint32_t)members->all[i].id;
+        if (other == id || !fc_raft_peer_of(r, other, &peer) || !peer.is_ready)
+            continue;
+        if (!w->nodes[other].has_replayed || peer.needs_snapshot)
+            report_violation(w, "node %u takes node %u for ready, which has not applied its log", id, other);
+        bool has_just_responded = peer.since_contact_ms <= TICK_MS;
+        if ((members->all[i].role & FC_RAFT_VOTER) && has_just_responded && !best.is_ready)
+            report_violation(w, "node %u prefers a successor that is not ready to node %u", id, other);
+    }
+}
+
 /* Do the work of a Raft caller at the end of an event loop iteration. */
 static void drive_node(simulation *w, uint32_t id)
 {
     node *n = &w->nodes[id];
+    bool is_replaying = w->now < n->replays_until;
+    n->has_replayed |= !is_replaying;
+    fc_raft_set_applying(n->r, is_replaying);
     fc_raft_flush(n->r);
     check_single_leader(w, id);
+    check_successor(w, id);
     apply(w, id);
     complete_ops(w, id);
     fc_raft_status s = fc_raft_status_of(n->r);
@@ -215,6 +241,7 @@ static void start(simulation *w, uint32_t id)
         o.heartbeat_ms = o.election_ms == w->election_ms ? 200 : 50;
     }
     n->incarnation++;
+    n->replays_until = w->now + o.seed % REPLAY_MS;
     n->r = fc_raft_new(&o, &d->state, clock_of(w, id));
     n->applied_state = d->snapshot.applied_state;
     for (uint64_t i = d->state.snapshot_index + 1; d->state.snapshot_index && i <= d->last; i++)

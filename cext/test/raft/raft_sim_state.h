@@ -13,6 +13,7 @@
 #define INDEX_MAX 40000u
 #define TERM_MAX 4000u
 #define TICK_MS 40u
+#define REPLAY_MS 1500u
 #define OPS 64u /* Maximum number of pending client operations. */
 
 /* State machine: the last applied index and an order-dependent checksum of the entries. */
@@ -62,7 +63,9 @@ typedef struct node {
     snapshot new_snapshot; /* Snapshot to persist with the next save. */
     bool has_new_snapshot;
     uint64_t paused_until, disk_stalls_until;
-    uint32_t clock_rate; /* Local milliseconds per 1000 simulated milliseconds. */
+    uint64_t replays_until; /* After a start, the node reports until this time that it is still applying. */
+    bool has_replayed;      /* It has ever reported otherwise. Such a message may be delayed beyond a restart. */
+    uint32_t clock_rate;    /* Local milliseconds per 1000 simulated milliseconds. */
     uint32_t disk_ms;
 } node;
 

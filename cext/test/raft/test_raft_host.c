@@ -157,6 +157,60 @@ static void leadership_transfer_before_shutdown_is_fast_and_loses_no_writes(void
     end();
 }
 
+static bool is_ready(uint64_t leader, uint64_t id)
+{
+    fc_raft_peer peer;
+    return fc_raft_group_peer_of(nodes[leader].owners[1].g, id, &peer) && peer.is_ready;
+}
+
+/* Keep node `id` from applying group `number`, and wait until the leader of group 1 has noticed. */
+static void fall_behind(uint64_t id, uint64_t number)
+{
+    fc_raft_group_pause(nodes[id].owners[number].g, true);
+    AWAIT(write_one(number, 1));
+    AWAIT(fc_raft_host_stats_of(nodes[id].h).applying);
+    AWAIT(!is_ready(leader_of(1), id));
+}
+
+/* The backlog is in group 1 or in group 2, and on the first or on the second follower. */
+static void leadership_passes_over_a_node_that_has_not_applied_its_log(uint64_t number, uint64_t follower, bool removed)
+{
+    begin(3, 2);
+    AWAIT(leader_of(1) && leader_of(2));
+    uint64_t leader = leader_of(1);
+    uint64_t behind = (leader + follower - 1) % 3 + 1;
+    uint64_t successor = 6 - leader - behind;
+    fc_raft_group *g = nodes[leader].owners[1].g;
+    AWAIT(is_ready(leader, behind));
+    fall_behind(behind, number);
+    AWAIT(is_ready(leader, successor));
+    CHECK(fc_raft_group_transfer(g, behind) == FC_RAFT_EBUSY);
+    if (removed) {
+        fc_raft_members others = members_of_all;
+        others.all[leader - 1].role = FC_RAFT_LEARNER;
+        AWAIT(fc_raft_group_change(g, &others) == 0);
+    } else {
+        fc_raft_host_transfer_all(nodes[leader].h);
+    }
+    AWAIT(leader_of(1) && leader_of(1) != leader);
+    CHECK(leader_of(1) == successor);
+    fc_raft_group_pause(nodes[behind].owners[number].g, false);
+    AWAIT(fc_raft_group_transfer(nodes[successor].owners[1].g, behind) == 0);
+    AWAIT(leader_of(1) == behind);
+    end();
+}
+
+static void stopping_leader_falls_back_on_a_node_that_has_not_applied_its_log(void)
+{
+    begin(2, 1);
+    AWAIT(leader_of(1));
+    uint64_t leader = leader_of(1);
+    fall_behind(3 - leader, 1);
+    fc_raft_host_transfer_all(nodes[leader].h);
+    AWAIT(leader_of(1) == 3 - leader);
+    end();
+}
+
 /* --- unsynced entries --------------------------------------------------------------------------------------------- */
 
 static bool all_equal(void) { return leader_of(1) && have_all(1, nodes[1].owners[1].applied_state.count); }
@@ -318,6 +372,12 @@ int main(void)
     new_member_catches_up_from_snapshot();
     reads_are_linearizable_and_fail_without_quorum();
     leadership_transfer_before_shutdown_is_fast_and_loses_no_writes();
+    for (uint64_t follower = 1; follower <= 2; follower++) {
+        leadership_passes_over_a_node_that_has_not_applied_its_log(1, follower, /* removed */ false);
+        leadership_passes_over_a_node_that_has_not_applied_its_log(2, follower, /* removed */ false);
+        leadership_passes_over_a_node_that_has_not_applied_its_log(1, follower, /* removed */ true);
+    }
+    stopping_leader_falls_back_on_a_node_that_has_not_applied_its_log();
     entries_replicated_without_fsync_survive_power_loss_of_the_leader();
     leader_with_a_full_disk_accepts_only_proposals_flagged_urgent();
     proposal_that_exceeds_the_reserve_of_a_new_log_does_not_block_later_ones();

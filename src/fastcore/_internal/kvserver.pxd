@@ -200,7 +200,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         int64_t clock_jump_ms, clock_error_ms
         int error, snapshot_error
         uint32_t groups, led_groups, groups_without_leader, connected
-        bint bulk
+        bint bulk, applying
         uint64_t leader_changes, snapshots_received
         bint full, ready, requires_login, users_unconfirmed
         fc_leaderless_stats leaderless

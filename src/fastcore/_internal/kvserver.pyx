@@ -532,7 +532,7 @@ cdef class Node:
 
         Its keys are `number`, `leader` (0 if unknown), `term`, `members` (the role of each node), `changing`,
         `commit_index`, `keys`, `bytes`, `checksum` and `checksum_index`. On the leader, `up` lists the members that
-        have responded recently, and `ready` those that have caught up.
+        have responded recently, and `ready` those that have caught up and applied the log.
         """
         cdef fc_kv_group group
         cdef uint32_t i

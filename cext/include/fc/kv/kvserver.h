@@ -177,7 +177,7 @@ typedef struct fc_kv_stats {
     uint32_t groups, led_groups;    /* Numbers of data groups that this node hosts, and that it leads. */
     uint32_t groups_without_leader; /* Groups in the cluster that have no known leader. */
     uint32_t connected;             /* Connected peers. */
-    bool bulk;                      /* See fc_raft_host_stats. */
+    bool bulk, applying;            /* See fc_raft_host_stats. */
     uint64_t leader_changes;        /* New leaders that this node has seen in its data groups. */
     uint64_t snapshots_received;    /* Snapshots installed from other nodes. */
     bool full;                      /* The disk is full or nearly full, so writes that add data may be rejected. */
@@ -293,7 +293,7 @@ typedef struct fc_kv_group {
     /* This replica's latest data checksum and the index at which it was taken. checksum_index is 0 if there is none. */
     uint64_t checksum_index, checksum;
     /* Bitmasks indexed like `members`, set only on the leader. `up` marks the members that have responded recently, and
-     * `ready` those that have also nearly caught up with the log. */
+     * `ready` those that have also caught up with the log and applied it. */
     uint32_t up, ready;
 } fc_kv_group;
 

@@ -166,6 +166,9 @@ typedef struct fc_raft_message {
         uint64_t hint;
         /* In a heartbeat or TimeoutNow, how many power losses the recipient has reported to the leader so far. */
         uint64_t known_loss_count;
+        /* In a heartbeat response or a successful AppendEntries response, 1 if the sender is behind with applying
+         * entries (fc_raft_set_applying). Older versions send 0 and ignore the field. */
+        uint64_t is_applying;
     };
     union {
         uint64_t leader_commit; /* AppendEntries, heartbeat: index up to which the follower may commit. */
@@ -202,11 +205,18 @@ typedef struct fc_raft_status {
     bool recovering;
 } fc_raft_status;
 
+/* A member that has been silent, or lags, for more heartbeat intervals than this would delay a leadership transfer. */
+#define FC_RAFT_PROMPT_HEARTBEATS 3u
+
 /* Replication progress of one member, as seen by the leader. */
 typedef struct fc_raft_peer {
     uint64_t id, match_index, next_index;
     uint64_t since_contact_ms;
+    /* The member has every entry that was committed this long ago. UINT64_MAX if it has not caught up in this term. */
+    uint64_t lag_ms;
     bool needs_snapshot;
+    /* The member responds, lags by less than an election timeout and has applied its log, so it could lead at once. */
+    bool is_ready;
 } fc_raft_peer;
 
 typedef struct fc_raft fc_raft;
@@ -266,6 +276,13 @@ const fc_raft_members *fc_raft_members_of(const fc_raft *r);
  * The leader sends TimeoutNow only once its whole log is committed. If the caller applies committed entries before it
  * sends messages, it can therefore reply to all pending proposals before it loses leadership. */
 int fc_raft_transfer_leadership(fc_raft *r, uint64_t to);
+/* Return the other voter that is best suited to take over, or 0 if there is none or this is not the leader. That is a
+ * ready one (fc_raft_peer.is_ready) if possible, and among equals the one with the longest log. Voters that have not
+ * responded for FC_RAFT_PROMPT_HEARTBEATS come last. */
+uint64_t fc_raft_best_successor(const fc_raft *r);
+/* Report whether the caller is behind with applying committed entries, as after a restart. Responses tell the leader,
+ * because a member serves no clients until it has applied its log. */
+void fc_raft_set_applying(fc_raft *r, bool is_applying);
 /* Get the replication progress of member `id`. Returns false if this is not the leader or `id` is not a member. */
 bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer);
 /* Report that the connection to member `id` broke, so that unacknowledged entries are resent. */

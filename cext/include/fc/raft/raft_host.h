@@ -154,7 +154,7 @@ void fc_raft_host_send(fc_raft_host *h, uint64_t to, fc_slice text);
 bool fc_raft_host_receive_datagram(fc_raft_host *h, fc_slice text);
 /* Write the queued messages to the network now, instead of at the end of the event loop iteration. */
 void fc_raft_host_flush(fc_raft_host *h);
-/* Start a leadership transfer in every group that this node leads, typically before shutdown. New proposals fail with
+/* Transfer each group that this node leads to its best successor, typically before shutdown. New proposals fail with
  * FC_RAFT_EBUSY meanwhile, and accepted ones commit before leadership moves. */
 void fc_raft_host_transfer_all(fc_raft_host *h);
 /* Return the number of groups that this node leads. */
@@ -177,6 +177,9 @@ typedef struct fc_raft_host_stats {
     int error;             /* Permanent WAL error, or 0. */
     bool bulk;             /* A very large proposal was stored recently, so slow syncs do not mean a faulty disk. */
     bool full;             /* The disk is full, so only FC_RAFT_URGENT proposals are accepted. */
+    /* Some group is behind with applying its log, as after a restart. That keeps the event loop busy, so the node is
+     * not ready to lead any group. */
+    bool applying;
 } fc_raft_host_stats;
 
 fc_raft_host_stats fc_raft_host_stats_of(const fc_raft_host *h);
@@ -232,8 +235,8 @@ bool fc_raft_group_lease(const fc_raft_group *g);
 
 /* Start a membership change. Returns the same values as fc_raft_change_membership. */
 int fc_raft_group_change(fc_raft_group *g, const fc_raft_members *new_config);
-/* Start a leadership transfer like fc_raft_transfer_leadership. Also returns FC_RAFT_EBUSY if `to` lacks committed
- * entries. */
+/* Start a leadership transfer like fc_raft_transfer_leadership. Also returns FC_RAFT_EBUSY if `to` lags or has not
+ * applied its log. */
 int fc_raft_group_transfer(fc_raft_group *g, uint64_t to);
 bool fc_raft_group_peer_of(const fc_raft_group *g, uint64_t id, fc_raft_peer *peer);
 const fc_raft_members *fc_raft_group_members(const fc_raft_group *g);

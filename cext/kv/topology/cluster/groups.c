@@ -13,8 +13,6 @@
 #include "replica.h"
 #include "routing.h"
 
-#define READY_ENTRIES 256u /* A member that lags by at most this many entries counts as caught up. */
-
 /* --- local replicas ----------------------------------------------------------------------------------------------- */
 
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *initial_members, uint32_t count)
@@ -116,19 +114,17 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
 
 static bool is_open(const shard *sh) { return sh && replica_of(sh)->group; }
 
-/* Sets the bits of the members that are reachable in g->up, and of those that have also caught up in g->ready. */
-static void fill_member_status(const shard *sh, uint64_t last_index, fc_kv_group *g)
+/* Sets the bits of the members that are reachable in g->up, and of those that could lead at once in g->ready. */
+static void fill_member_status(const shard *sh, fc_kv_group *g)
 {
     const server *s = sh->s;
     for (uint32_t i = 0; i < g->members.len; i++) {
         fc_raft_peer peer;
-        bool is_self = g->members.all[i].id == s->settings.id;
-        if (!is_self && !fc_raft_group_peer_of(replica_of(sh)->group, g->members.all[i].id, &peer))
+        if (!fc_raft_group_peer_of(replica_of(sh)->group, g->members.all[i].id, &peer))
             continue;
-        bool up = is_self || peer.since_contact_ms < s->settings.election_ms;
-        bool caught_up = is_self || (!peer.needs_snapshot && peer.match_index + READY_ENTRIES >= last_index);
+        bool up = peer.since_contact_ms < s->settings.election_ms;
         g->up |= (uint32_t)up << i;
-        g->ready |= (uint32_t)(up && caught_up) << i;
+        g->ready |= (uint32_t)(up && peer.is_ready) << i;
     }
 }
 
@@ -153,7 +149,7 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
                            .bytes = keys.bytes};
     /* Only the leader tracks the progress of the other members. */
     if (status.raft.role == FC_RAFT_LEADER)
-        fill_member_status(sh, status.raft.last_log_index, group);
+        fill_member_status(sh, group);
     return true;
 }
 

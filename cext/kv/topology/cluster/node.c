@@ -133,6 +133,7 @@ void kvs_cluster_add_stats(server *s, fc_kv_stats *stats)
     count_groups(s, stats);
     count_peers(s, stats);
     stats->bulk = fc_raft_host_stats_of(raft_host(s)).bulk;
+    stats->applying = fc_raft_host_stats_of(raft_host(s)).applying;
     stats->full |= kvs_cluster_is_own_disk_full(s);
 }
 
