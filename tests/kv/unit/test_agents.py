@@ -4,6 +4,7 @@ Raft and the network are simulated by tests/support/models/kv_simulation.py, whi
 """
 
 from collections import Counter
+from itertools import combinations
 from math import ceil, floor
 
 import pytest
@@ -11,10 +12,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from fastcore_services.cli.kv.status import assess_health, format_status
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, PeersMissingError
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate
 from fastcore_services.kv.cluster.metadata.state import META, Node
 from fastcore_services.kv.cluster.node_record import Record
+from fastcore_services.kv.cluster.view import ClusterView, build_view
 from tests.support.models.kv_simulation import World
 from tests.support.short_runs import runs
 
@@ -38,6 +41,14 @@ def submit(world: World, node: int, command: Command) -> str:
         assert world.run(60, lambda count=count: len(replies) > count), "the command got no reply"
         world.run(0.5)
     return replies[-1][1]
+
+
+def view_of(world: World, node: int) -> ClusterView:
+    return build_view(world.running[node].agent, {}, world.now)
+
+
+def status_of(world: World, node: int) -> str:
+    return "\n".join(format_status(view_of(world, node)))
 
 
 def is_balanced(world: World) -> bool:
@@ -195,6 +206,36 @@ events = st.lists(
 def test_cluster_converges_after_random_faults_and_membership_changes(seed, nodes, zones, scenario):
     world = World(seed)
     world.start_cluster(nodes, groups=8, zones=zones)
+    run_scenario(world, scenario, zones)
+
+
+@settings(max_examples=runs(12), deadline=None)
+@given(st.integers(0, 2**32), st.integers(3, 6), st.integers(1, 3), events)
+def test_cluster_with_little_room_and_slow_restarts_comes_to_rest_and_explains_what_is_missing(
+    seed, nodes, zones, scenario
+):
+    """The model fails if a node receives more than its limit, or is to lead while it applies its log."""
+    world = World(seed)
+    world.start_cluster(nodes, groups=8, zones=zones)
+    settle(world)
+    world.sizes = {number: world.random.randrange(1000) for number in range(1, 9)}
+    for node in range(1, 10):
+        world.memory_limits[node] = int(1.1 * world.memory_used(node)) + world.random.randrange(1, 2000)
+    world.replay_seconds = 8
+    world.run(3)
+    run_scenario(world, scenario, zones)
+    world.run(30)
+    settle(world)
+    world.run(10)
+    before = world.latest(), world.transfers
+    world.run(20)
+    assert (world.latest(), world.transfers) == before
+    if assess_health(view_of(world, 1)) != "healthy":
+        assert "No node has room for" in status_of(world, 1)
+
+
+def run_scenario(world: World, scenario: list[tuple[str, int]], zones: int) -> None:
+    """Apply the events, then heal all faults and wait until the cluster has settled."""
     for kind, number in scenario:
         world.run(number / 40)
         known = sorted(world.node_configs)
@@ -234,3 +275,66 @@ def test_partitioned_node_loses_its_replicas_and_gets_replicas_again_after_heali
     world.cut.clear()
     settle(world)
     assert world.latest().held_by(1)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(4))
+def test_restarted_node_gets_its_share_of_the_leaders_at_once_when_it_has_applied_its_log(seed):
+    world = World(seed, loss=0)
+    world.start_cluster(5, groups=64)
+    assert world.run(60, lambda: world.is_settled() and is_balanced(world))
+    world.kill(2)
+    world.run(8)
+    world.replay_seconds = 10
+    world.start(world.node_configs[2], world.plan)
+    world.transfers = 0
+
+    def leads_or_is_healthy() -> bool:
+        leads = any(group.leader == 2 for group in world.groups.values())
+        return leads or assess_health(view_of(world, 1)) == "healthy"
+
+    assert not world.run(9.5, leads_or_is_healthy)
+    assert "Node 2 is still applying the log." in status_of(world, 1)
+    assert world.run(7, lambda: is_balanced(world))
+    world.run(10)
+    assert world.transfers <= 13 + 2, "few transfers may be needed besides those to the restarted node"
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("link", list(combinations(range(1, 6), 2)))
+def test_broken_link_is_named_everywhere_and_neither_fails_a_node_nor_stops_a_join(link):
+    world = World(sum(link))
+    world.start_cluster(5, groups=16)
+    settle(world)
+    world.cut.add(frozenset(link))
+    assert not world.run(40, lambda: any(node.failed for node in world.latest().nodes.values()))
+    for node in world.running:
+        assert f"Nodes {link[0]} and {link[1]} cannot reach each other." in status_of(world, node)
+        assert {member.state for member in view_of(world, node).nodes} == {"up"}
+    assert world.groups[META].leader not in link
+    assert not any(group.leader in link for group in world.groups.values() if set(link) <= group.voters)
+    transfers = world.transfers
+    world.run(10)
+    assert world.transfers == transfers
+
+    world.start(new_node(6))
+    world.cut.add(frozenset((6, link[0])))
+    settle(world)
+    assert len(world.latest().held_by(6)) >= 8
+    world.cut.clear()
+    assert world.run(30, lambda: is_balanced(world) and assess_health(view_of(world, 1)) == "healthy")
+
+
+def test_node_that_dies_or_restarts_is_not_mistaken_for_a_broken_link():
+    world = World(1)
+    world.start_cluster(4, groups=4)
+    settle(world)
+
+    def names_a_link() -> bool:
+        return any(process.agent.links.broken for process in world.running.values())
+
+    world.kill(4)
+    assert view_of(world, 1).nodes[3].state == "down"
+    assert not world.run(6, names_a_link)
+    world.start(world.node_configs[4], world.plan)
+    assert not world.run(10, names_a_link)

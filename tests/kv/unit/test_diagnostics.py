@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from fastcore_services.cli.kv.status import assess_health, format_status
-from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
+from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, Shortage
 from fastcore_services.kv.control.diagnostics import diagnose_cluster, diagnose_node
 
 HEALTHY_STATS = {
@@ -70,6 +70,17 @@ def test_draining_node_is_reported_only_when_draining_is_blocked_or_finished() -
         "Node 4 cannot be drained, because no other node can take the replicas."
     ]
     assert problems(cluster(*nodes, node(4, "drained"))) == ["Node 4 has been drained."]
+
+
+def test_loss_that_could_not_be_absorbed_is_only_a_warning() -> None:
+    small = node(2, memory_max=1100, disk_free=5000)
+    view = cluster(replace(node(1), shortage_if_lost=Shortage(replicas=2, bytes=700)), small, node(3, disk_full=True))
+    assert problems(view)[-1] == (
+        "If node 1 is lost, the cluster stays degraded. Without node 1, there is no room for 2 replica(s) of 700B in all "
+        "(node 2 uses 0.977KB of 1.07KB of memory and has 4.88KB of free disk; node 3 uses 0.977KB of memory and has a "
+        "full disk)."
+    )
+    assert assess_health(replace(view, nodes=[view.nodes[0], small, node(3)])) == "healthy"
 
 
 def test_disk_errors_and_high_memory_use_are_reported() -> None:

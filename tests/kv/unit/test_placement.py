@@ -1,14 +1,9 @@
 """Property tests of replica placement, and of the safety of each move, while nodes join, leave, fail and return."""
 
-import random
-from collections import Counter
-from math import ceil, floor
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from fastcore_services.kv.cluster import messages
 from fastcore_services.kv.cluster.metadata import commands, state
 from fastcore_services.kv.cluster.metadata.commands import (
     Assign,
@@ -21,14 +16,12 @@ from fastcore_services.kv.cluster.metadata.commands import (
     Resume,
     apply,
 )
-from fastcore_services.kv.cluster.metadata.state import Cluster, Group, Node
-from fastcore_services.kv.cluster.placement.planner import PlannerOptions, Report, next_move, plan_actions
-from fastcore_services.kv.cluster.placement.targets import compute_goals, fair_shares, initial_metadata, zone_limit
+from fastcore_services.kv.cluster.metadata.state import Cluster, Group
+from fastcore_services.kv.cluster.placement.observations import Report
+from fastcore_services.kv.cluster.placement.planner import next_move
+from fastcore_services.kv.cluster.placement.targets import initial_metadata, zone_limit
+from tests.kv.support.placement import World, check_rules, goals_of, node
 from tests.support.short_runs import runs
-
-
-def node(number: int, zone: int = 0, weight: float = 1) -> Node:
-    return Node(number, f"host{number}", 6382, zone=f"zone{zone}", weight=weight)
 
 
 @st.composite
@@ -43,22 +36,8 @@ def clusters(draw: st.DrawFn) -> Cluster:
 
 def settled(cluster: Cluster) -> Cluster:
     """Return the cluster with every replica on its target node."""
-    cluster = apply(cluster, Assign(cluster.epoch, compute_goals(cluster)))
+    cluster = apply(cluster, Assign(cluster.epoch, goals_of(cluster)))
     return replace(cluster, groups={i: replace(g, voters=g.goal, learners=()) for i, g in cluster.groups.items()})
-
-
-def check_rules(cluster: Cluster, goals: dict[int, tuple[int, ...]]) -> None:
-    usable = cluster.usable()
-    count = min(cluster.replicas, len(usable))
-    limit = zone_limit([member.zone for member in usable], count)
-    shares = fair_shares(usable, len(cluster.groups), count, limit)
-    load = Counter(i for members in goals.values() for i in members)
-    for number, members in goals.items():
-        usable_members = [i for i in members if cluster.nodes[i].usable]
-        assert len(usable_members) == count and len(set(members)) == len(members) <= cluster.replicas, number
-        assert max(Counter(cluster.nodes[i].zone for i in usable_members).values(), default=0) <= limit
-    for number, share in shares.items():
-        assert floor(share + 1e-6) <= load[number] <= ceil(share - 1e-6), (number, share, load)
 
 
 def moved(before: dict[int, tuple[int, ...]], after: dict[int, tuple[int, ...]]) -> int:
@@ -77,16 +56,16 @@ changes = st.one_of(
 @settings(max_examples=runs(150), deadline=None)
 @given(clusters(), st.lists(changes, max_size=6))
 def test_placement_respects_weights_and_zones_after_any_change(cluster, scenario):
-    check_rules(cluster, compute_goals(cluster))
+    check_rules(cluster, goals_of(cluster))
     for change in scenario:
         try:
             cluster = apply(cluster, change)
         except commands.CommandRejectedError:
             continue
-        goals = compute_goals(cluster)
+        goals = goals_of(cluster)
         check_rules(cluster, goals)
         cluster = settled(cluster)
-        assert compute_goals(cluster) == goals  # The placement is a fixed point.
+        assert goals_of(cluster) == goals  # The placement is a fixed point.
         assert state.decode(state.encode(cluster)) == cluster
 
 
@@ -94,10 +73,10 @@ def test_placement_respects_weights_and_zones_after_any_change(cluster, scenario
 @given(st.integers(3, 20), st.sampled_from([16, 64, 100]), st.sampled_from([1, 3]))
 def test_join_or_failure_moves_a_near_minimal_number_of_replicas(nodes, groups, replicas):
     cluster = initial_metadata([node(i) for i in range(1, nodes + 1)], groups=groups, replicas=replicas)
-    before = compute_goals(cluster)
-    joined = compute_goals(apply(cluster, Join(node(99))))
+    before = goals_of(cluster)
+    joined = goals_of(apply(cluster, Join(node(99))))
     assert moved(before, joined) == sum(99 in members for members in joined.values())
-    left = compute_goals(apply(cluster, Fail(1)))
+    left = goals_of(apply(cluster, Fail(1)))
     replica_count = sum(1 in members for members in before.values()) if nodes > replicas else 0
     # An extra move is needed if all nodes with spare capacity already hold the group.
     assert replica_count <= moved(before, left) <= 1.1 * replica_count + 1
@@ -105,97 +84,10 @@ def test_join_or_failure_moves_a_near_minimal_number_of_replicas(nodes, groups, 
 
 def test_zone_spreading_takes_priority_over_even_load():
     few = [node(1, 0), node(2, 1), *(node(i, 2) for i in range(3, 9))]
-    for members in compute_goals(initial_metadata(few, groups=64, replicas=3)).values():
+    for members in goals_of(initial_metadata(few, groups=64, replicas=3)).values():
         assert {1, 2} < set(members)
     assert zone_limit(["a", "a", "b", "b"], 3) == 2
     assert zone_limit(["a", "b", "c", "c", "c"], 5) == 3
-
-
-class World:
-    """Simulated Raft groups that follow the cluster metadata after random delays, with the downtime of each node."""
-
-    PLANNER_OPTIONS = PlannerOptions(max_moves=3, failure_timeout=10, down_timeout=2)
-
-    def __init__(self, cluster: Cluster, seed: int):
-        self.cluster = cluster
-        self.random = random.Random(seed)
-        self.members = {i: (g.version, g.voters, g.learners) for i, g in cluster.groups.items()}
-        self.leaders = {i: g.voters[0] for i, g in cluster.groups.items()}
-        self.replicas = {i: set(g.voters) for i, g in cluster.groups.items()}
-        self.downtime: dict[int, float] = {}
-        self.moves = 0
-
-    def has_majority(self, group: int) -> bool:
-        voters = self.members[group][1]
-        return 2 * sum(i not in self.downtime for i in voters) > len(voters)
-
-    def reports(self) -> dict[int, Report]:
-        reports = {}
-        for number, group in self.cluster.groups.items():
-            version, voters, learners = self.members[number]
-            if not self.has_majority(number):
-                continue
-            up = [i for i in voters if i not in self.downtime]
-            if version < group.version and self.random.random() < 0.5:
-                both = {*voters} | {*group.voters}
-                assert len(both) + len(group.learners) < 15  # FC_RAFT_MEMBERS
-                assert 2 * sum(i not in self.downtime for i in group.voters) > len(group.voters)
-                self.members[number] = (group.version, group.voters, group.learners)
-                version, voters, learners = self.members[number]
-            if self.leaders[number] not in set(voters) - set(self.downtime):
-                self.leaders[number] = self.random.choice([i for i in voters if i not in self.downtime] or up)
-            reachable = {i for i in voters + learners if i not in self.downtime}
-            for learner in reachable & set(learners):
-                if self.random.random() < 0.5:
-                    self.replicas[number].add(learner)
-            ready = reachable & set(learners) & self.replicas[number]
-            reports[number] = Report(self.leaders[number], 1, version, tuple(reachable), tuple(ready))
-        return reports
-
-    def tick(self) -> bool:
-        """Simulate one second. Return False if there was nothing left to do."""
-        self.downtime = {i: seconds + 1 for i, seconds in self.downtime.items()}
-        for returned in [
-            member for member in self.cluster.nodes.values() if member.failed and member.id not in self.downtime
-        ]:
-            self.cluster = apply(self.cluster, Join(replace(returned, failed=False)))
-        reports = self.reports()
-        plan = plan_actions(self.cluster, reports, self.downtime, self.PLANNER_OPTIONS)
-        for command in plan.commands:
-            self.cluster = apply(
-                self.cluster, messages.decode(messages.encode(messages.CommandRequest(1, command))).command
-            )
-            self.moves += isinstance(command, Move)
-        for group, leader, to in plan.transfers:
-            assert self.leaders[group] == leader and to in self.members[group][1]
-            self.leaders[group] = to
-        for number, group in self.cluster.groups.items():
-            self.replicas[number] &= set(group.members)  # Nodes that are no longer members delete their replica.
-            for voters in (group.voters, self.members[number][1]):  # The group may still use its old configuration.
-                assert set(voters) <= self.replicas[number], "every voter must have a complete replica"
-        moving = [i for i, group in self.cluster.groups.items() if group.learners and self.has_majority(i)]
-        assert len(moving) <= self.PLANNER_OPTIONS.max_moves
-        lagging = any(self.members[i][0] < g.version and self.has_majority(i) for i, g in self.cluster.groups.items())
-        return bool(plan.commands or plan.transfers or moving or lagging)
-
-    def settle(self, *, always_up: bool = True) -> None:
-        quiet = 0
-        for _ in range(3000):
-            quiet = 0 if self.tick() else quiet + 1
-            if always_up:
-                assert all(self.has_majority(i) for i in self.members)
-            if quiet > self.PLANNER_OPTIONS.failure_timeout:
-                return
-        raise AssertionError("rebalancing did not finish")
-
-    def check_settled(self) -> None:
-        check_rules(self.cluster, {i: group.voters for i, group in self.cluster.groups.items()})
-        up = {i: [v for v in group.voters if v not in self.downtime] for i, group in self.cluster.groups.items()}
-        led = Counter(self.leaders.values())
-        for number in self.cluster.nodes:
-            share = sum(1 / len(voters) for voters in up.values() if number in voters)
-            if not any(member.draining for member in self.cluster.nodes.values()):
-                assert floor(share + 1e-6) <= led[number] <= ceil(share - 1e-6)
 
 
 events = st.lists(

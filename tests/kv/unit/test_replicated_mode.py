@@ -9,9 +9,10 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.kv.cluster.metadata.commands import CommandRejectedError, Drain, Fail, Join, Replicate, apply
-from fastcore_services.kv.cluster.placement.targets import compute_goals, initial_metadata
+from fastcore_services.kv.cluster.placement.targets import initial_metadata
 from fastcore_services.kv.cluster.startup import load_identity
 from fastcore_services.kv.config import Kv, load_settings
+from tests.kv.support.placement import goals_of
 
 
 def node(number: int, replicated: bool = True) -> state.Node:
@@ -21,11 +22,11 @@ def node(number: int, replicated: bool = True) -> state.Node:
 def test_every_node_has_a_replica_as_nodes_join_fail_and_leave() -> None:
     cluster = initial_metadata([node(i) for i in range(1, 6)])
     assert {i: group.voters for i, group in cluster.groups.items()} == dict.fromkeys((0, 1), (1, 2, 3, 4, 5))
-    assert compute_goals(apply(cluster, Join(node(6))))[1] == (1, 2, 3, 4, 5, 6)
-    assert compute_goals(apply(cluster, Fail(2)))[1] == (1, 2, 3, 4, 5)
-    assert compute_goals(apply(cluster, Drain(2)))[1] == (1, 3, 4, 5)
+    assert goals_of(apply(cluster, Join(node(6))))[1] == (1, 2, 3, 4, 5, 6)
+    assert goals_of(apply(cluster, Fail(2)))[1] == (1, 2, 3, 4, 5)
+    assert goals_of(apply(cluster, Drain(2)))[1] == (1, 3, 4, 5)
     replaced = apply(cluster, Join(replace(node(9), alias=2)))
-    assert compute_goals(replaced)[1] == (1, 3, 4, 5, 9)
+    assert goals_of(replaced)[1] == (1, 3, 4, 5, 9)
 
 
 def test_number_of_replicas_stays_within_its_limits() -> None:

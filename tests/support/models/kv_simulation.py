@@ -20,10 +20,13 @@ from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Node
 from fastcore_services.kv.cluster.node_record import Record
 from fastcore_services.kv.cluster.placement.planner import PlannerOptions
+from fastcore_services.kv.cluster.placement.room import Limits, Space
 from fastcore_services.kv.cluster.placement.targets import compute_goals
 
 STEP_INTERVAL = 0.1
 """Seconds between simulated Raft steps. In each step a group replicates, or elects a leader."""
+STALE_SECONDS = 2.0
+"""Seconds for which the metadata leader may overlook that a node has restarted."""
 PLANNER_OPTIONS = PlannerOptions(max_moves=4, failure_timeout=20, down_timeout=5)
 
 
@@ -63,6 +66,12 @@ class Host:
         """The leader and term of each group, as last seen by this node."""
         self.slot_map: Sequence[tuple[int, int, int, Collection[int]]] = ()
         self.peers: set[int] = set()
+        self.started = world.now
+        self.replays_until = world.now + world.replay_seconds
+
+    @property
+    def is_applying(self) -> bool:
+        return self.world.now < self.replays_until
 
     def set_cluster_id(self, cluster_id: str) -> None:
         pass  # World.reaches compares the IDs.
@@ -99,6 +108,9 @@ class Host:
             votes = self.id in group.voters and self.id in group.lost_replicas
             assert not votes, f"node {self.id} is a voter of group {number}, but has lost its Raft state"
             group.progress[self.id] = 0
+            limit = self.world.memory_limits.get(self.id, 0)
+            if limit and not initial_voters and number != META:
+                assert self.world.memory_used(self.id) <= limit, f"node {self.id} has no room for group {number}"
         self.open.add(number)
 
     def drop_group(self, number: int) -> None:
@@ -121,7 +133,8 @@ class Host:
         self.leaderless_nodes = set(nodes)
 
     def stats(self) -> dict[str, int]:
-        return {"leaderless_keys": 0, "full": 0}
+        memory_max = self.world.memory_limits.get(self.id, 0)
+        return {"leaderless_keys": 0, "full": 0, "memory_max": memory_max, "applying": self.is_applying}
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         raise AssertionError("simulated entries can always be applied")
@@ -142,7 +155,9 @@ class Host:
         voters, learners = group.pending_change or (group.voters, group.learners)
         roles = dict.fromkeys(old, "old voter") | dict.fromkeys(voters, "voter") | dict.fromkeys(learners, "learner")
         up = [node for node in group.members if self.world.reaches(self.id, node) and node in group.progress]
-        ready = [node for node in up if group.progress[node] == len(group.log) + 1]
+        applied = [node for node in up if not self.world.running[node].host.is_applying]
+        ready = [node for node in applied if group.progress[node] == len(group.log) + 1]
+        is_loaded = group.progress[self.id] and not self.is_applying
         return {
             "number": number,
             "leader": leader,
@@ -153,7 +168,7 @@ class Host:
             "ready": ready if leads else [],
             "commit_index": group.progress[self.id],
             "keys": 0,
-            "bytes": 0,
+            "bytes": self.world.sizes.get(number, 0) if is_loaded else 0,
             "checksum_index": 0,
             "checksum": 0,
         }
@@ -177,7 +192,14 @@ class Host:
         group = self._led(number)
         if to not in group.voters:
             raise ValueError("the new leader must be a voter")
-        if self.world.reaches(self.id, to) and group.progress.get(to) == group.progress[self.id]:
+        if not self.world.reaches(self.id, to):
+            return
+        target = self.world.running[to].host
+        if target.is_applying:
+            assert self.world.now < target.started + STALE_SECONDS, f"node {to} is to lead while it applies its log"
+            raise BlockingIOError
+        if group.progress.get(to) == group.progress[self.id]:
+            self.world.transfers += 1
             self.world.elect(group, to)
 
     def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:
@@ -254,6 +276,14 @@ class World:
         self.cut: set[frozenset[int]] = set()
         """Pairs of nodes that cannot reach each other."""
         self.epochs: dict[int, int] = {}
+        self.sizes: dict[int, int] = {}
+        """The bytes of each group that is not empty."""
+        self.memory_limits: dict[int, int] = {}
+        """The limit of each node that has one."""
+        self.replay_seconds = 0.0
+        """How long the nodes that start from now on take to apply their logs."""
+        self.transfers = 0
+        """The number of leadership transfers so far."""
         self.at(0, self._step_groups)
 
     def at(self, seconds: float, action: Callable[[], object]) -> None:
@@ -307,6 +337,9 @@ class World:
         for group in self.groups.values():
             group.progress.pop(node, None)
             group.lost_replicas.add(node)
+
+    def memory_used(self, node: int) -> int:
+        return sum(self.sizes.get(number, 0) for number, group in self.groups.items() if node in group.progress)
 
     def kill(self, node: int) -> None:
         del self.running[node]
@@ -422,7 +455,9 @@ class World:
         if META not in self.groups or not self.groups[META].log or len(self.groups) < len(self.latest().groups):
             return False
         cluster = self.latest()
-        if compute_goals(cluster) != {number: group.goal for number, group in cluster.groups.items()}:
+        limits = {node: Limits(memory=limit) for node, limit in self.memory_limits.items()}
+        space = Space(self.sizes, limits).assume_room(cluster)
+        if compute_goals(cluster, space) != {number: group.goal for number, group in cluster.groups.items()}:
             return False
         for number, group in cluster.groups.items():
             real = self.groups[number]

@@ -107,6 +107,9 @@ HEALTH_GAUGES = {
 CLUSTER_GAUGES = {
     "pending_moves": "Replicas that still have to move to another node",
     "degraded_groups": "Groups with a replica that is down, lagging or missing",
+    "replicas_without_room": "Replicas that cannot be rebuilt, moved or added because no node has room for them",
+    "indispensable_nodes": "Nodes for whose replicas the other nodes would have no room",
+    "broken_links": "Pairs of running nodes that cannot reach each other",
     "diverged_groups": "Groups whose replicas have different checksums",
     "lag_entries": "Committed log entries that this node lacks",
     "stalled": "1 while this node avoids leadership because its disk is overloaded",
@@ -189,6 +192,9 @@ class ClusterMetrics:
             gauge.set(states[state])
         self._gauges["pending_moves"].set(cluster.pending_moves)
         self._gauges["degraded_groups"].set(len(find_degraded_groups(cluster)))
+        self._gauges["replicas_without_room"].set(cluster.shortage.replicas if cluster.shortage else 0)
+        self._gauges["indispensable_nodes"].set(sum(node.shortage_if_lost is not None for node in cluster.nodes))
+        self._gauges["broken_links"].set(len(cluster.broken_links))
         self._gauges["diverged_groups"].set(sum(group.mismatch is not None for group in cluster.groups))
         me = next((node for node in cluster.nodes if node.id == cluster.node), None)
         if me:

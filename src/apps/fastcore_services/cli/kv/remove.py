@@ -8,7 +8,7 @@ from fastcore_client._shared.exits import FAILED, OK, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.cli.kv.status import find_node
-from fastcore_services.kv.cluster.view import ClusterView, NodeView
+from fastcore_services.kv.cluster.view import ClusterView, NodeView, explain_lack_of_room
 
 POLL_SECONDS = 0.5
 STUCK_SECONDS = 10.0
@@ -18,9 +18,9 @@ EXAMPLES = """\
   fastcore kv remove 10.0.0.4:6380        by address
   fastcore kv remove 4 -c kv.yaml         through the node with these settings
 
-The node keeps serving until its data has moved. A node that is down is marked as failed immediately. After Ctrl-C the
-node continues draining; run the command again to finish the removal. In replicated mode, removing a node lowers
-the number of replicas."""
+Nothing changes unless the other nodes have room for the data. The node keeps serving until its data has moved. A node
+that is down is marked as failed immediately. After Ctrl-C the node continues draining; run the command again to finish
+the removal. In replicated mode, removing a node lowers the number of replicas."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -38,6 +38,7 @@ def run(arguments: argparse.Namespace) -> int:
     control = ControlClient(arguments)
     node = _fetch_node(control, arguments.node)
     cluster = control.cluster()
+    _check_room(cluster, node)
     if cluster.replicated:
         _check_majority_remains(cluster, node)
         # Only draining lowers the number of replicas. A node that has merely failed keeps its replica.
@@ -60,6 +61,13 @@ def _fetch_node(control: ControlClient, name: str) -> NodeView:
     if node is None:
         raise CommandError(f"there is no node {name}; `fastcore kv status` lists the nodes", FAILED)
     return node
+
+
+def _check_room(cluster: ClusterView, node: NodeView) -> None:
+    """Raise CommandError unless the other nodes have room for the replicas of `node`."""
+    reason = explain_lack_of_room(cluster, node.id)
+    if reason:
+        raise CommandError(f"cannot remove node {node.id}: {reason}", FAILED)
 
 
 def _check_majority_remains(cluster: ClusterView, node: NodeView) -> None:
@@ -100,6 +108,9 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
 def _check_can_drain(control: ControlClient, node: NodeView) -> None:
     """Raise CommandError with the reason, if one is known, why the data of `node` has stopped moving."""
     cluster = control.cluster()
+    _check_room(cluster, node)
+    if node.replicas and cluster.pending_moves:  # Other moves are making room.
+        return
     if node.replicas or node.state == "up":
         advice = "remove the failed nodes first" if cluster.replicated else "add a node or lower the replica count"
         raise CommandError(f"no other node can take over the replicas of node {node.id}: {advice}", FAILED)

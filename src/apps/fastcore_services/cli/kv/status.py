@@ -27,9 +27,9 @@ EXAMPLES = """\
 lag: log entries that the node has not applied yet. A learner is receiving the data and does not vote yet. In sharded
 mode, leads: groups that the node leads. replicas: groups that it stores.
 
-The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down, a disk is full, a
-replica lags, is missing or has diverged, or a group has no leader), and 69 if the node does not respond. Warnings do
-not change it."""
+The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down or still applies
+its log, a link is broken, a disk is full, a replica lags, is missing or has diverged, or a group has no leader), and 69
+if the node does not respond. Warnings, such as that the loss of a node could not be absorbed, do not change it."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -118,7 +118,7 @@ def _format_replicas(node: NodeView) -> str:
 
 
 def _format_header(*replication: str) -> tuple[str, ...]:
-    return "node", "address", "zone", "state", *replication, "keys", "memory", "lag", "load"
+    return "node", "address", "zone", "state", *replication, "keys", "memory", "limit", "lag", "load"
 
 
 def _format_row(node: NodeView, *replication: str) -> tuple[str, ...]:
@@ -132,6 +132,7 @@ def _format_row(node: NodeView, *replication: str) -> tuple[str, ...]:
         *replication,
         f"{node.keys:,}",
         readable_bytes(node.bytes),
+        readable_bytes(node.memory_max) if node.memory_max else "-",
         f"{node.lag:,}",
         f"{node.load} %",
     )

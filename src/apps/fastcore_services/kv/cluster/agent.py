@@ -10,7 +10,7 @@ import contextlib
 import logging
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -24,6 +24,7 @@ from fastcore_services.kv.cluster.clock_skew import Clocks
 from fastcore_services.kv.cluster.entry_skipping import EXCLUDED, agreed_skips, describe_pending, pending_skips
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNodes
 from fastcore_services.kv.cluster.host import Host
+from fastcore_services.kv.cluster.links import Links
 from fastcore_services.kv.cluster.messages import (
     Bootstrap,
     ChecksumRequest,
@@ -32,6 +33,7 @@ from fastcore_services.kv.cluster.messages import (
     Message,
     MetadataUpdate,
     NodeStatus,
+    Relayed,
     TransferRequest,
 )
 from fastcore_services.kv.cluster.metadata import state
@@ -39,6 +41,8 @@ from fastcore_services.kv.cluster.metadata.commands import Command, Join
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Node
 from fastcore_services.kv.cluster.metadata.writer import REQUEST_TIMEOUT, MetadataWriter, ResultCallback
 from fastcore_services.kv.cluster.node_record import Record, new_node_id
+from fastcore_services.kv.cluster.placement.leadership import LeadershipTransfer
+from fastcore_services.kv.cluster.placement.observations import Observations, Report
 from fastcore_services.kv.cluster.placement.planner import DEFAULT_OPTIONS, PlannerOptions, plan_actions
 from fastcore_services.kv.cluster.replicas import ReplicaManager
 from fastcore_services.kv.cluster.reports import StatusTable
@@ -51,6 +55,8 @@ BUSY_INTERVAL = 0.2
 """Seconds between calls of `Agent.tick` while the cluster is changing. The interval is short because moving one replica
 takes many ticks.
 """
+TRANSFER_SECONDS = 2.0
+"""Seconds for which the metadata leader waits for the reports that show its leadership transfers."""
 PENDING_MAX = 1000
 ALL_PEERS = 0
 """The recipient that makes `Host.send_message` send to every connected node."""
@@ -73,6 +79,7 @@ class Agent:
         record: The contents of this node's `cluster.json`, which include its node ID.
         plan: The settings for creating a new cluster, or None if this node can only join an existing one.
         wall_clock: Returns the Unix time. It is used only to report clock skew between nodes.
+        read_disk_free: Returns the free bytes on this node's disk, or None if they are unknown.
     """
 
     def __init__(
@@ -83,10 +90,12 @@ class Agent:
         plan: BootstrapPlan | None,
         options: PlannerOptions = DEFAULT_OPTIONS,
         wall_clock: Callable[[], float] = time.time,
+        read_disk_free: Callable[[], int | None] = lambda: None,
     ):
         self.me = replace(me, id=record.node, directory_id=record.directory_id, alias=record.alias)
         self.record = record
         self.status_table = StatusTable()
+        self.links = Links(host, self.me.id)
         self.foreign = ForeignNodes(lambda: self._now)
         self.unsaved: Record | None = None
         self.rejection = ""
@@ -94,15 +103,18 @@ class Agent:
         self._host = host
         self._plan = plan
         self._options = options
+        self._read_disk_free = read_disk_free
         self._replicas = ReplicaManager(host, self.me.id)
         self._writer = MetadataWriter(host)
         self.checksums = Checksums(host)
         self.clocks = Clocks(self.me.id, wall_clock)
         self._encoded_metadata: bytes | None = None
         self._last_broadcast: tuple[float, object] = (float("-inf"), None)
-        """When this node last broadcast its status, and the epoch and led groups in that status."""
+        """When this node last broadcast its status, and the parts of that status on which others act."""
         self._leader_since: float | None = None
-        self._leaders_balanced_at = float("-inf")
+        self._transferred_terms: dict[int, int] = {}
+        """The term in which each group was when this node last requested leadership transfers."""
+        self._transferred_at = -inf
         self._pending: dict[int, _PendingRequest] = {}
         # Start the request IDs at a random value, so that a late response to a request from before a restart cannot
         # match a new request.
@@ -141,9 +153,14 @@ class Agent:
             return False
         return not self.cluster or not self._is_member(self.cluster)
 
-    def is_reachable(self, node: int) -> bool:
-        """Return whether `node` is this node or is connected to it."""
-        return node == self.me.id or self._host.is_connected(node)
+    def live_statuses(self, now: float) -> dict[int, NodeStatus]:
+        """Return the status of each member that is known to be running, by node ID.
+
+        A node that has died is left out as soon as its connection closes, long before its status expires.
+        """
+        members = self.cluster.nodes if self.cluster else {}
+        statuses = self.status_table.statuses(now)
+        return {node: status for node, status in statuses.items() if node in members and self.links.is_current(node)}
 
     def _is_member(self, cluster: Cluster) -> bool:
         return self.me.id in cluster.nodes and cluster.nodes[self.me.id].directory_id == self.me.directory_id
@@ -310,9 +327,20 @@ class Agent:
             self.cluster, closed={number for number, _, _ in unagreed_skips}
         )
         stats = self._host.stats()
-        # The empty string is `plan`, which only a node that waits for the bootstrap sets.
-        status = NodeStatus(self.cluster.epoch, "", replicas, led_groups, stats["leaderless_keys"], unagreed_skips)
-        self._broadcast_status(replace(status, disk_full=bool(stats["full"])))
+        status = NodeStatus(
+            epoch=self.cluster.epoch,
+            replicas=replicas,
+            led_groups=led_groups,
+            leaderless_keys=stats["leaderless_keys"],
+            unappliable=unagreed_skips,
+            disk_full=bool(stats["full"]),
+            memory_max=stats["memory_max"],
+            disk_free=self._read_disk_free(),
+            applying=bool(stats["applying"]),
+            connected=tuple(node for node in self._list_peers() if self._host.is_connected(node)),
+        )
+        self._broadcast_status(status)
+        self.links.update(self.live_statuses(now), now)
         self.checksums.tick(self.cluster, self.me.id, self.status_table.statuses(now), now)
         self._ensure_registered(self.cluster)
         self._confirm_metadata()
@@ -326,6 +354,7 @@ class Agent:
             self.status_table.metadata_leader(now)
             and self._writer.is_idle
             and not self.unsaved
+            and not status.applying
             and not is_moving(self.cluster)
         )
         return IDLE_INTERVAL if is_stable else BUSY_INTERVAL
@@ -338,11 +367,12 @@ class Agent:
             self._broadcast_status(NodeStatus())
 
     def _broadcast_status(self, status: NodeStatus) -> None:
-        """Broadcast this node's status every second, and at once if its metadata version or led groups changed."""
+        """Broadcast this node's status every second, and at once if a part on which others act has changed."""
         self.status_table.update(self.me.id, status, self._now)
         last_sent_at, last_sent = self._last_broadcast
-        if self._now >= last_sent_at + IDLE_INTERVAL or last_sent != (status.epoch, status.led_groups):
-            self._last_broadcast = self._now, (status.epoch, status.led_groups)
+        urgent = status.epoch, status.led_groups, status.applying, status.connected
+        if self._now >= last_sent_at + IDLE_INTERVAL or last_sent != urgent:
+            self._last_broadcast = self._now, urgent
             ahead = self.clocks.list_ahead(self.status_table.statuses(self._now))
             self._send(ALL_PEERS, replace(status, time=self.clocks.read(), ahead=ahead))
 
@@ -395,21 +425,37 @@ class Agent:
         if not self._writer.is_idle:
             return
         cluster = state.decode(self._encoded_metadata)
-        actions = plan_actions(
-            cluster,
-            self.status_table.reports(self._now),
-            self._measure_silence(cluster.nodes.values(), alive),
-            self._options,
-            unfit,
+        statuses = self.live_statuses(self._now)
+        seen = Observations(
+            reports=self.status_table.reports(self._now, statuses),
+            space=self.status_table.measure_space(self._now),
+            live={node for node, status in statuses.items() if status.epoch},
+            silent=self._measure_silence(cluster.nodes.values(), alive),
+            applying={node for node, status in statuses.items() if status.applying},
+            unfit=set(unfit),
+            broken_links=self.links.broken,
         )
+        actions = plan_actions(cluster, seen, self._options)
         skips = agreed_skips(cluster, self.status_table.statuses(self._now))
         for command in (*actions.commands, *skips):
             # The result is not needed, because the next plan starts from whatever the metadata then says.
             self._writer.submit(command, lambda epoch, rejection: None, self._now)
-        if self._now >= self._leaders_balanced_at + IDLE_INTERVAL:
-            self._leaders_balanced_at = self._now
-            for group, leader, to in actions.transfers:
-                self._send(leader, TransferRequest(group, to))
+        self._request_transfers(actions.transfers, seen.reports)
+
+    def _request_transfers(self, transfers: Sequence[LeadershipTransfer], reports: Mapping[int, Report]) -> None:
+        """Request the `transfers`, unless the `reports` behind them do not show the previous ones yet.
+
+        A plan from such reports would move too many leaders, which would then have to move back.
+        """
+        are_shown = all(
+            number in reports and reports[number].term > term for number, term in self._transferred_terms.items()
+        )
+        if not transfers or not (are_shown or self._now >= self._transferred_at + TRANSFER_SECONDS):
+            return
+        self._transferred_at = self._now
+        self._transferred_terms = {transfer.group: reports[transfer.group].term for transfer in transfers}
+        for group, leader, to in transfers:
+            self._send(leader, TransferRequest(group, to))
 
     def _measure_silence(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
         """Return {node ID: seconds since its last status message} for the `nodes` that are not in `alive`.
@@ -465,13 +511,21 @@ class Agent:
             log.warning("cannot decode a message from node %d: %s", sender, error)
             return False
 
-    def _handle(self, sender: int, message: Message) -> bool:
+    def _handle(self, sender: int, message: Message, is_relayed: bool = False) -> bool:
         """Act on a decoded message. Return whether a tick should follow at once, which a status does not need."""
         match message:
             case NodeStatus():
                 self.status_table.update(sender, message, self._now)
+                self.links.note_status(sender, is_relayed, self._now)
                 self.clocks.observe(sender, message)
                 self._send_missing_metadata(sender, message)
+                return False
+            case Relayed(source, to, text) if to == self.me.id:
+                return self._handle(source, messages.decode(text), is_relayed=True)
+            case Relayed(_, to, _):
+                recipient = self.status_table.statuses(self._now).get(to)
+                if recipient and recipient.connected is not None:
+                    self._host.send_message(to, messages.encode(message))
                 return False
             case MetadataUpdate(payload):
                 self._receive_metadata(payload)
@@ -514,10 +568,22 @@ class Agent:
             log.debug("cannot transfer the leadership of group %d to node %d: %s", group, to, error)
 
     def _send(self, to: int, message: Message) -> None:
+        """Send a message to one node or to ALL_PEERS, and a copy around each link that is in doubt."""
         if to == self.me.id:
             self._handle(to, message)
-        else:
-            self._host.send_message(to, messages.encode(message))
+            return
+        text = messages.encode(message)
+        self._host.send_message(to, text)
+        for node in self._list_peers() if to == ALL_PEERS else [to]:
+            if self.links.is_in_doubt(node, self._now):
+                relay = self.links.find_relay(node, self.status_table.statuses(self._now), self._now)
+                if relay:
+                    self._host.send_message(relay, messages.encode(Relayed(self.me.id, node, text)))
+
+    def _list_peers(self) -> list[int]:
+        """Return the IDs of the other members, and of the nodes that are about to join."""
+        members = self.cluster.nodes if self.cluster else {}
+        return sorted({*members, *self.status_table.statuses(self._now)} - {self.me.id})
 
     def _retry_requests(self, now: float) -> None:
         for number, request in list(self._pending.items()):

@@ -20,7 +20,7 @@ class GroupState(TypedDict):
     up: list[int]
     """The members that have responded recently. This list and `ready` are filled only on the group's leader."""
     ready: list[int]
-    """The members that have caught up with the leader's log."""
+    """The members that have caught up with the leader's log, and have applied it."""
     commit_index: int
     """The index of the last committed log entry on this node."""
     keys: int
@@ -97,7 +97,8 @@ class Host(Protocol):
         """Return the server's counters and gauges by name.
 
         They must include `leaderless_keys`, the number of local keys that are replicated by quorum instead of by Raft,
-        and `full`, which is true if the disk is full.
+        `full`, which is true if the disk is full, `memory_max`, the limit of the keys' memory or 0, and `applying`,
+        which is true while some group is behind with applying its log.
         """
 
     def groups(self) -> list[GroupState]:

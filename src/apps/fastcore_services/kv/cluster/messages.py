@@ -25,7 +25,7 @@ class LeaderStatus(Struct, frozen=True, array_like=True):
     Attributes:
         version: The version number of the latest membership change that the group has committed.
         up: The IDs of the leader and of the members that have responded to it recently.
-        ready: The IDs of the learners that have caught up with the leader's log.
+        ready: The IDs of the members that have caught up with the leader's log, and have applied it.
     """
 
     term: int
@@ -59,6 +59,14 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     ahead: dict[int, float] = {}
     """The nodes whose clocks are ahead of the sender's, with the difference in seconds."""
     disk_full: bool = False
+    memory_max: int = 0
+    """The bytes of memory that the sender's keys may take, or 0 if there is no known limit."""
+    disk_free: int | None = None
+    """The free bytes on the sender's disk. Like `connected`, it is None if the sender runs version 0.1.0."""
+    applying: bool = False
+    """Whether the sender is behind with applying the log of some group, as after a restart."""
+    connected: tuple[int, ...] | None = None
+    """The nodes to which the sender has a connection."""
 
 
 class MetadataUpdate(Struct, frozen=True, tag=2, array_like=True):
@@ -106,7 +114,27 @@ class Bootstrap(Struct, frozen=True, tag=9, array_like=True):
     """Tells the node that coordinates cluster creation that an operator has asked to create the cluster."""
 
 
-Message = NodeStatus | MetadataUpdate | CommandRequest | CommandResponse | TransferRequest | ChecksumRequest | Bootstrap
+class Relayed(Struct, frozen=True, tag=17, array_like=True):
+    """Carries an encoded message around a broken link, through one other node; see links.py.
+
+    It is sent only to nodes that report `NodeStatus.connected`, because the others cannot decode it.
+    """
+
+    source: int
+    to: int
+    text: bytes
+
+
+Message = (
+    NodeStatus
+    | MetadataUpdate
+    | CommandRequest
+    | CommandResponse
+    | TransferRequest
+    | ChecksumRequest
+    | Bootstrap
+    | Relayed
+)
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Message).decode

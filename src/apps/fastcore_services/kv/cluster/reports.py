@@ -1,10 +1,12 @@
 """Tracks the latest status message from each node."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from math import inf
 
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus
 from fastcore_services.kv.cluster.metadata.state import META
-from fastcore_services.kv.cluster.placement.planner import Report
+from fastcore_services.kv.cluster.placement.observations import Report
+from fastcore_services.kv.cluster.placement.room import Limits, Space
 
 STATUS_TTL = 5.0
 """Seconds after which a status message expires."""
@@ -45,13 +47,43 @@ class StatusTable:
                     found[number] = node, leader_status
         return found
 
-    def reports(self, now: float) -> dict[int, Report]:
-        """Return the latest report from each Raft group's leader, by group number, for planning replica placement."""
+    def reports(self, now: float, live: Collection[int]) -> dict[int, Report]:
+        """Return the latest report of each Raft group whose leader is among the `live` nodes, by group number."""
         return {
             number: Report(node, leader_status.term, leader_status.version, leader_status.up, leader_status.ready)
             for number, (node, leader_status) in self.leaders(now).items()
+            if node in live
         }
+
+    def measure_space(self, now: float) -> Space:
+        """Return the groups' sizes and the nodes' limits. A node that is silent keeps the limits that it reported last.
+
+        A group's size is that of its leader's replica, because others may lag. Without a leader that has applied its
+        log, it is that of the largest replica.
+        """
+        statuses = self.statuses(now)
+        sizes: dict[int, int] = {}
+        for status in statuses.values():
+            for number, replica in status.replicas.items():
+                sizes[number] = max(sizes.get(number, 0), replica.bytes)
+        for number, (leader, _) in self.leaders(now).items():
+            if not statuses[leader].applying:
+                sizes[number] = statuses[leader].replicas[number].bytes
+        sizes.pop(META, None)  # The metadata is exempt from the memory limit.
+        limits = {node: _limits_of(status) for node, (status, _) in self._statuses.items() if status.epoch}
+        return Space(sizes, limits)
 
     def metadata_leader(self, now: float) -> int:
         """Return the ID of the node that leads the metadata Raft group (group 0), or 0 if the leader is unknown."""
         return self.leaders(now).get(META, (0,))[0]
+
+
+def _limits_of(status: NodeStatus) -> Limits:
+    memory = status.memory_max or inf
+    if status.disk_full:
+        return Limits(memory, disk=0)
+    if status.disk_free is None:
+        return Limits(memory)
+    # The node's replicas are taken to fill as much of the disk as of the memory.
+    stored = sum(replica.bytes for replica in status.replicas.values())
+    return Limits(memory, disk=status.disk_free + stored)

@@ -10,6 +10,7 @@ from pathlib import Path
 import gevent
 from gevent import socket
 from gevent.event import AsyncResult, Event
+from msgspec.structs import replace
 
 from fastcore_client._shared import units
 from fastcore_services.common.runtime import background
@@ -23,13 +24,18 @@ from fastcore_services.kv.cluster.gossip.node_load import LoadMonitor, ResourceU
 from fastcore_services.kv.cluster.gossip.transport import Gossip
 from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, MemberUpdate, Profile
 from fastcore_services.kv.cluster.host import Host
-from fastcore_services.kv.cluster.metadata.changelog import describe_liveness, describe_metadata, describe_skew
+from fastcore_services.kv.cluster.metadata.changelog import (
+    describe_links,
+    describe_liveness,
+    describe_metadata,
+    describe_skew,
+)
 from fastcore_services.kv.cluster.metadata.commands import Command
 from fastcore_services.kv.cluster.node_record import Record, save, save_with_new_node_id
 from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
 from fastcore_services.kv.cluster.reports import STATUS_TTL
 from fastcore_services.kv.cluster.resolver import PeerResolver
-from fastcore_services.kv.cluster.view import ClusterView, build_view
+from fastcore_services.kv.cluster.view import ClusterView, build_view, describe_shortage, find_shortage
 from fastcore_services.kv.events import log_events
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -85,6 +91,9 @@ class ClusterRuntime:
         self._started = time.monotonic()
         self._down: set[int] = set()
         """The nodes that were last logged as down."""
+        self._broken_links: set[frozenset[int]] = set()
+        """The links that were last logged as broken."""
+        self._lacks_room = False
         self._skewed: dict[int, float] = {}
         """The clock offset that was last logged for each skewed node, in seconds."""
         self._logged_error = ""
@@ -157,9 +166,23 @@ class ClusterRuntime:
         """The gossip state of each node."""
         return self._gossip.member.members
 
-    def view(self) -> ClusterView:
-        """Return the current state of the cluster according to this node."""
-        return build_view(self.agent, self.members, time.monotonic())
+    def view(self, simulate_losses: bool = True) -> ClusterView:
+        """Return the current state of the cluster according to this node.
+
+        Args:
+            simulate_losses: Whether to set each node's `shortage_if_lost`.
+        """
+        now = time.monotonic()
+        cluster = self.agent.cluster
+        view = build_view(self.agent, self.members, now)
+        if cluster is None or not simulate_losses:
+            return view
+        space = self.agent.status_table.measure_space(now)
+        nodes = []
+        for node in view.nodes:
+            nodes.append(replace(node, shortage_if_lost=find_shortage(cluster, space, without=node.id)))
+            gevent.sleep()  # Each node takes milliseconds in a large cluster, so let the clients go first.
+        return replace(view, nodes=nodes)
 
     # --- cluster ID --------------------------------------------------------------------------------------------------
 
@@ -262,6 +285,7 @@ class ClusterRuntime:
         self._apply_prefixes()
         self._update_leaderless_nodes()
         self._log_liveness(now)
+        self._log_shortage(now)
         self._log_membership_error()
         offsets = agent.clocks.estimate_offsets(agent.status_table.statuses(now))
         log_events(describe_skew(self._skewed, offsets))
@@ -299,6 +323,21 @@ class ClusterRuntime:
             down = {node for node in silent if node in self._down or not self._host.is_connected(node)}
             log_events(describe_liveness(self._down, down, agent.cluster))
             self._down = down
+            log_events(describe_links(self._broken_links, agent.links.broken))
+            self._broken_links = agent.links.broken
+
+    def _log_shortage(self, now: float) -> None:
+        """Log when replicas begin to lack room, and when they no longer do."""
+        agent = self.agent
+        if agent.cluster is None or agent.is_removed:
+            return
+        shortage = find_shortage(agent.cluster, agent.status_table.measure_space(now))
+        if shortage and not self._lacks_room:
+            description = describe_shortage(self.view(simulate_losses=False), shortage)
+            log.warning("no node has room for %s; they move once one has", description)
+        elif self._lacks_room and not shortage:
+            log.info("there is room for all replicas again")
+        self._lacks_room = shortage is not None
 
     def _apply_prefixes(self) -> None:
         """Pass the quorums of the leaderless prefixes to the server if they have changed, and log new refusals."""

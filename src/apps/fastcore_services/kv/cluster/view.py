@@ -5,16 +5,32 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from fastcore_client._shared.units import Address
+from fastcore_services.common.runtime.progress import readable_bytes
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported_checksums
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
 from fastcore_services.kv.cluster.gossip.updates import MemberUpdate
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Group, Node
+from fastcore_services.kv.cluster.placement.room import DISK_COPIES, MEMORY_FILL_MAX, Space
+from fastcore_services.kv.cluster.placement.targets import find_unplaced
 from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
 
 LAG_MAX = 256
-"""Maximum number of committed log entries by which a replica may lag and still count as healthy."""
+"""Maximum number of committed log entries by which a healthy replica may lag while no leader reports on it."""
+DESCRIBED_MAX = 5
+"""Maximum number of nodes whose room is described."""
+MAKE_ROOM = (
+    f"Moves may fill {MEMORY_FILL_MAX:.0%} of a node's memory limit, and need {DISK_COPIES} times the data's size on "
+    "disk. Add a node, raise limits.memory or maxmemory, free disk space or delete keys."
+)
+
+
+class Shortage(Struct, frozen=True):
+    """Replicas for which no node has room."""
+
+    replicas: int
+    bytes: int
 
 
 class NodeView(Struct, frozen=True):
@@ -51,6 +67,14 @@ class NodeView(Struct, frozen=True):
     """Seconds by which the node's clock is ahead of the cluster's median; negative if it is behind."""
     disk_full: bool = False
     """Whether the node's disk has no space for another segment of the log."""
+    disk_free: int | None = None
+    """The free bytes on the node's disk, or None if they are unknown."""
+    memory_max: int = 0
+    """The limit of `bytes`, or 0 if none is known."""
+    applying: bool = False
+    """Whether the node is behind with applying its log, as after a restart. It is given no leadership meanwhile."""
+    shortage_if_lost: Shortage | None = None
+    """The node's replicas for which the other nodes have no room, or None if they could take over all."""
 
 
 class GroupView(Struct, frozen=True):
@@ -102,6 +126,10 @@ class ClusterView(Struct, frozen=True):
     """
     replicated: bool = False
     """Whether the cluster is in replicated mode, in which every node has a replica of the only data group."""
+    shortage: Shortage | None = None
+    """The replicas that cannot be rebuilt, moved off a draining node or added until a node has room, or None."""
+    broken_links: list[tuple[int, int]] = []
+    """The pairs of running nodes that cannot reach each other."""
 
     @property
     def data_groups(self) -> list[GroupView]:
@@ -110,9 +138,11 @@ class ClusterView(Struct, frozen=True):
 
 
 def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) -> ClusterView:
-    """Build the cluster view from the agent's metadata, the nodes' status messages and the gossip state."""
+    """Build the cluster view from the agent's metadata, the nodes' status messages and the gossip state.
+
+    `NodeView.shortage_if_lost` is left unset, because it is expensive; see `ClusterRuntime.view`.
+    """
     cluster = agent.cluster
-    statuses = agent.status_table.statuses(now)
     if cluster is None:
         return ClusterView(
             epoch=0,
@@ -125,9 +155,7 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
             groups=[],
             cluster_id=agent.record.cluster_id,
         )
-    # Ignore the status of disconnected nodes. Otherwise a dead node would appear to be up until its last status message
-    # expires, several seconds later.
-    statuses = {node: status for node, status in statuses.items() if agent.is_reachable(node)}
+    statuses = agent.live_statuses(now)
     leaders = agent.status_table.leaders(now)
     offsets = agent.clocks.estimate_offsets(statuses)
     groups = [
@@ -152,7 +180,45 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
         foreign=agent.foreign.list_recent(),
         refused_prefixes=[policy.refusal for policy in reconcile_prefixes(cluster, agent.me) if policy.refusal],
         replicated=cluster.replicated,
+        shortage=find_shortage(cluster, agent.status_table.measure_space(now)),
+        broken_links=sorted((min(link), max(link)) for link in agent.links.broken if link <= statuses.keys()),
     )
+
+
+def find_shortage(cluster: Cluster, space: Space, without: int = 0) -> Shortage | None:
+    """Return the replicas for which no node has room, or would have if node `without` were lost. None means all fit."""
+    unplaced = find_unplaced(cluster, space, without)
+    if not unplaced:
+        return None
+    return Shortage(len(unplaced), sum(space.sizes.get(number, 0) for number in unplaced))
+
+
+def describe_shortage(cluster: ClusterView, shortage: Shortage, without: int = 0) -> str:
+    """Return the size of a shortage, followed by the room of the nodes, except `without`, that could take replicas."""
+    nodes = [node for node in cluster.nodes if node.state == "up" and node.id != without]
+    nodes.sort(key=lambda node: node.replicas)  # Those with the fewest replicas are the likeliest targets.
+    rooms = "; ".join(_describe_room(node) for node in nodes[:DESCRIBED_MAX])
+    return f"{shortage.replicas} replica(s) of {readable_bytes(shortage.bytes)} in all ({rooms})"
+
+
+def explain_lack_of_room(cluster: ClusterView, number: int) -> str:
+    """Return why the replicas of node `number` do not fit on the other nodes and what to do, or "" if they fit."""
+    [shortage] = [node.shortage_if_lost for node in cluster.nodes if node.id == number]
+    if shortage is None:
+        return ""
+    return f"the other nodes have no room for {describe_shortage(cluster, shortage, without=number)}. {MAKE_ROOM}"
+
+
+def _describe_room(node: NodeView) -> str:
+    text = f"node {node.id} uses {readable_bytes(node.bytes)}"
+    if node.memory_max:
+        text += f" of {readable_bytes(node.memory_max)}"
+    text += " of memory"
+    if node.disk_full:
+        text += " and has a full disk"
+    elif node.disk_free is not None:
+        text += f" and has {readable_bytes(node.disk_free)} of free disk"
+    return text
 
 
 def find_degraded_groups(cluster: ClusterView) -> list[GroupView]:
@@ -184,19 +250,23 @@ def _group(
     successor = max((replica.leader for replica in replicas.values()), default=0)
 
     def is_healthy(node: int) -> bool:
-        """Return whether the replica on `node` is a Raft voter that has caught up with the log.
+        """Return whether the replica on `node` is a Raft voter that has caught up with the log and applied it.
 
         Status messages can be a second old, so it is enough that either the leader or the replica reports it as caught
         up.
         """
-        if node not in statuses or (leader_status and node not in leader_status.voters):
+        if node not in statuses or statuses[node].applying:
+            return False
+        if leader_status and node not in leader_status.voters:
             return False
         if leader_status and node in leader_status.ready:
             return True
         # If the group has a leader and this replica knows of none, the replica is cut off.
         if node not in replicas or (leader_status and not replicas[node].leader):
             return False
-        return commit_index - replicas[node].commit_index <= LAG_MAX
+        # A few entries can take long to receive and apply, so only a replica that lacks none overrules its leader.
+        lag_max = 0 if leader_status else LAG_MAX
+        return commit_index - replicas[node].commit_index <= lag_max
 
     return GroupView(
         number=number,
@@ -244,6 +314,9 @@ def _node(
         leaderless_keys=status.leaderless_keys,
         clock_offset=clock_offset,
         disk_full=status.disk_full,
+        disk_free=status.disk_free,
+        memory_max=status.memory_max,
+        applying=status.applying,
     )
 
 

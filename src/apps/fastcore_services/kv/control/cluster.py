@@ -12,7 +12,7 @@ from fastcore_services.kv.cluster.bootstrap import BootstrapError, PeersMissingE
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate, Resume
 from fastcore_services.kv.cluster.metadata.state import Replicas
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
-from fastcore_services.kv.cluster.view import ClusterView
+from fastcore_services.kv.cluster.view import ClusterView, explain_lack_of_room
 from fastcore_services.kv.control.node import send_json
 from fastcore_services.kv.control.state import ServiceState
 
@@ -100,6 +100,8 @@ class ClusterViews:
                 raise falcon.HTTPNotFound(description=f"there is no node {node} in the cluster")
             if kind is Remove:
                 self._check_empty(int(node))
+            if kind is Drain:
+                self._check_room(int(node))
             self._submit(resp, kind(int(node)))
 
         return Endpoint(path, summary, handle, method="POST", schema=Changed, errors=CHANGE_ERRORS)
@@ -119,6 +121,12 @@ class ClusterViews:
             raise falcon.HTTPConflict(
                 description=f"node {number} is {state}, and may have keys that others lack: {advice}"
             )
+
+    def _check_room(self, number: int) -> None:
+        """Raise HTTP 409 unless the other nodes have room for the replicas of node `number`."""
+        reason = explain_lack_of_room(self._runtime().view(), number)
+        if reason:
+            raise falcon.HTTPConflict(description=f"cannot drain node {number}: {reason}")
 
     def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
         send_json(resp, self._runtime().view())

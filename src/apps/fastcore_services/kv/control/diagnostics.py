@@ -8,7 +8,14 @@ from fastcore_services.kv.cluster import checksums
 from fastcore_services.kv.cluster.clock_skew import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.entry_skipping import EXCLUDED
 from fastcore_services.kv.cluster.metadata.state import SLOTS
-from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, find_degraded_groups
+from fastcore_services.kv.cluster.view import (
+    MAKE_ROOM,
+    ClusterView,
+    GroupView,
+    NodeView,
+    describe_shortage,
+    find_degraded_groups,
+)
 from fastcore_services.kv.storage_errors import has_failed
 
 LISTED_MAX = 5
@@ -84,6 +91,21 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     yield from _check_leaders(cluster)
     yield from _check_checksums(cluster.groups)
     yield from _check_liveness(cluster)
+    for first, second in cluster.broken_links[:LISTED_MAX]:
+        yield Diagnostic(
+            f"Nodes {first} and {second} cannot reach each other.",
+            "Both are running. Check the network and the firewalls between their peer ports, in both directions. "
+            "Leadership moves to nodes that reach both, so do not stop another node.",
+            degraded=True,
+        )
+    nodes = [node for node in cluster.nodes if node.applying]
+    if nodes:
+        yield Diagnostic(
+            f"{_names(nodes)} {_conjugate('is', nodes)} still applying the log.",
+            "This is normal after a restart. Do not stop another node until it has finished.",
+            degraded=True,
+        )
+    yield from _check_room(cluster)
     nodes = [node for node in cluster.nodes if node.disk_full]
     if nodes:
         yield Diagnostic(
@@ -143,6 +165,26 @@ def _advise_outsider(cluster: ClusterView) -> str:
     return "If this persists, check that the nodes reach each other by TCP and UDP and have the same peer_secret."
 
 
+def _check_room(cluster: ClusterView) -> Iterator[Diagnostic]:
+    """Report the replicas for which no node has room or, if there are none, the nodes whose loss would cause that."""
+    if cluster.shortage:
+        yield Diagnostic(
+            f"No node has room for {describe_shortage(cluster, cluster.shortage)}.",
+            f"{MAKE_ROOM} The replicas then move by themselves.",
+            degraded=bool(find_degraded_groups(cluster)),
+        )
+        return
+    shortages = {node.id: node.shortage_if_lost for node in cluster.nodes if node.shortage_if_lost}
+    if shortages:
+        worst = max(shortages, key=lambda node: shortages[node].bytes)
+        names = _names([node for node in cluster.nodes if node.id in shortages]).lower()
+        yield Diagnostic(
+            f"If {'any of ' if len(shortages) > 1 else ''}{names} is lost, the cluster stays degraded. Without node "
+            f"{worst}, there is no room for {describe_shortage(cluster, shortages[worst], without=worst)}.",
+            MAKE_ROOM,
+        )
+
+
 def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
     """Report drained nodes, draining that cannot finish, and too few nodes for the replicas."""
     drained = [node for node in cluster.nodes if node.state == "drained"]
@@ -153,7 +195,7 @@ def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
         )
     draining = [node for node in cluster.nodes if node.state == "draining"]
     stuck = [node for node in draining if node.replicas and not node.outgoing_replicas]
-    if stuck:
+    if stuck and not cluster.shortage:  # A shortage is reported by itself.
         if cluster.replicated:
             advice = "Start or remove the failed nodes."
         else:

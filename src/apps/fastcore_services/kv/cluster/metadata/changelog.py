@@ -1,6 +1,6 @@
 """Turns changes of the cluster metadata and of the nodes' liveness and clocks into log events."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Set
 from logging import INFO, WARNING
 
 from fastcore_client._shared.units import Address
@@ -34,6 +34,14 @@ def describe_liveness(down_before: Collection[int], down: Collection[int], clust
             yield WARNING, None, f"node {node} is down"
         elif node in down_before and node not in down:
             yield INFO, None, f"node {node} is up"
+
+
+def describe_links(broken_before: Set[frozenset[int]], broken: Set[frozenset[int]]) -> Iterator[Event]:
+    """Yield an event for each link that has broken, or no longer counts as broken."""
+    for link in broken - broken_before:
+        yield WARNING, None, f"nodes {min(link)} and {max(link)} cannot reach each other"
+    for link in broken_before - broken:
+        yield INFO, None, f"the link between nodes {min(link)} and {max(link)} is no longer reported as broken"
 
 
 def describe_skew(skewed: dict[int, float], offsets: Mapping[int, float]) -> Iterator[Event]:

@@ -11,35 +11,18 @@ committed:
 2. Once it has caught up, it replaces the old voter by joint consensus, and the old voter becomes a learner.
 3. The old node is removed from the group and deletes its replica.
 
-The number of replicas therefore never drops during a move, and each group moves one replica at a time.
+The number of replicas therefore never drops during a move, and each group moves one replica at a time. A move whose
+target runs out of room before step 2 is abandoned.
 """
 
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from msgspec import Struct
-
 from fastcore_services.kv.cluster.metadata.commands import Assign, Command, Fail, Move, Remove
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
-from fastcore_services.kv.cluster.placement.rebalancing import Hop, rebalance
+from fastcore_services.kv.cluster.placement.leadership import LeadershipTransfer, plan_transfers
+from fastcore_services.kv.cluster.placement.observations import Observations, Report
 from fastcore_services.kv.cluster.placement.targets import compute_goals
-
-
-class Report(Struct, frozen=True):
-    """The state of a Raft group as reported by its leader.
-
-    The planner does not check whether a report is stale, so give it only recent reports from the group's highest term.
-    """
-
-    leader: int
-    term: int
-    version: int
-    """The version number of the latest membership change that the Raft group has committed."""
-    up: tuple[int, ...]
-    """The leader and the members that have responded to it recently."""
-    ready: tuple[int, ...] = ()
-    """The learners that have caught up with the leader's log."""
 
 
 class PlannerOptions(NamedTuple):
@@ -52,18 +35,10 @@ class PlannerOptions(NamedTuple):
     than a normal restart.
     """
     down_timeout: float = 5.0
-    """Seconds until an unresponsive node stops receiving new replicas."""
+    """Seconds until an unresponsive node that has been replaced, and has no replicas left, is removed."""
 
 
 DEFAULT_OPTIONS = PlannerOptions()
-
-
-class LeadershipTransfer(NamedTuple):
-    """A planned transfer of a group's leadership from node `leader` to node `to`."""
-
-    group: int
-    leader: int
-    to: int
 
 
 class Actions(NamedTuple):
@@ -73,37 +48,24 @@ class Actions(NamedTuple):
     transfers: Sequence[LeadershipTransfer] = ()
 
 
-def plan_actions(
-    cluster: Cluster,
-    reports: Mapping[int, Report],
-    silent: Mapping[int, float],
-    options: PlannerOptions = DEFAULT_OPTIONS,
-    unfit: Collection[int] = (),
-) -> Actions:
+def plan_actions(cluster: Cluster, seen: Observations, options: PlannerOptions = DEFAULT_OPTIONS) -> Actions:
     """Return the next metadata commands and leadership transfers that balance the Raft groups across nodes.
 
-    The result is empty if the cluster is balanced, or if all remaining steps have to wait.
-
-    Args:
-        reports: The latest report from each group's leader, by group number.
-        silent: The seconds for which each node has been unresponsive, by node ID. Nodes that are up are not listed.
-            Time before this node became the metadata leader must not be counted.
-        unfit: Nodes that should not lead groups, for example because they are overloaded.
+    The result is empty if the cluster is balanced, or if all remaining steps have to wait or would be unsafe.
     """
     # Each stage plans from the result of the one before, so it waits until that one has nothing to change.
-    retirements = list(_retire_lost_nodes(cluster, silent, options))
+    retirements = list(_retire_lost_nodes(cluster, seen.silent, options))
     if retirements:
         return Actions(retirements)
-    goals = compute_goals(cluster)
+    goals = compute_goals(cluster, seen.space)
     changed_goals = {number: goal for number, goal in goals.items() if goal != cluster.groups[number].goal}
     if changed_goals:
         return Actions([Assign(cluster.epoch, changed_goals)])
-    live = set()
-    for node_id, node in cluster.nodes.items():
-        if not node.failed and silent.get(node_id, 0) < options.down_timeout:
-            live.add(node_id)
-    moves = list(_plan_moves(cluster, reports, live, options.max_moves))
-    return Actions(moves, _plan_transfers(cluster, reports, options.max_moves, unfit))
+    moves = list(_plan_moves(cluster, seen, options.max_moves))
+    is_moving = bool(moves) or any(
+        _is_advancing(cluster.groups[number], report) for number, report in seen.reports.items()
+    )
+    return Actions(moves, plan_transfers(cluster, seen, is_moving))
 
 
 def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: PlannerOptions) -> Iterator[Command]:
@@ -114,10 +76,12 @@ def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: P
             yield Remove(number)
 
 
-# --- members ---------------------------------------------------------------------------------------------------------
+def _is_advancing(group: Group, report: Report) -> bool:
+    """Return whether the group has a move in progress that is not waiting for a node that is down."""
+    return report.version != group.version or not set(group.learners).isdisjoint(report.up)
 
 
-def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int], limit: int) -> Iterator[Move]:
+def _plan_moves(cluster: Cluster, seen: Observations, limit: int) -> Iterator[Move]:
     """Yield the next step of each move in progress, and start the most urgent others, up to `limit` in all."""
 
     def urgency(number: int) -> tuple[bool, bool, int]:
@@ -128,7 +92,7 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
     waiting = []
     moving = 0
     for number, group in cluster.groups.items():
-        report = reports.get(number)
+        report = seen.reports.get(number)
         # Skip a Raft group if no leader has reported its status. A group without a leader cannot move replicas, so it
         # does not count towards the limit on concurrent moves.
         if report is None:
@@ -138,7 +102,10 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
             moving += 1
         if report.version != group.version:  # The next step must wait until the previous one is committed.
             continue
-        move = next_move(number, group, report, live)
+        unreachable = seen.cut_off_from(report.leader, group.goal)
+        # A node that is still applying its log does not know yet how large its groups are.
+        available = set() if report.leader in seen.applying else seen.live - seen.applying
+        move = next_move(number, group, report, available, unreachable)
         if not move:
             continue
         if in_progress:
@@ -149,17 +116,23 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
     yield from waiting[: max(0, limit - moving)]
 
 
-def next_move(number: int, group: Group, report: Report, live: Collection[int]) -> Move | None:
+def next_move(
+    number: int, group: Group, report: Report, available: Collection[int], unreachable: Collection[int] = ()
+) -> Move | None:
     """Return the next membership change that moves Raft group `number` towards its target nodes.
 
-    `report` comes from the group's leader, and `live` holds the nodes that may receive a replica. Returns None if no
-    change is needed, or if the group must wait for a learner or a quorum.
+    Returns None if no change is needed, or if the group must wait for a learner or a quorum.
+
+    Args:
+        report: The state of the group according to its leader.
+        available: The nodes that may receive a replica.
+        unreachable: The nodes to which the leader has a broken link, so that it cannot send them one.
     """
     voters = set(group.voters)
     learners = set(group.learners)
     goal = set(group.goal)
     leaving = sorted(voters - goal, key=lambda node: (node in report.up, node))  # Unreachable voters leave first.
-    newcomers = learners & goal
+    newcomers = (learners & goal) - set(unreachable)
     caught_up = newcomers & set(report.ready)
     missing = goal - voters
     if caught_up:  # Promote one learner, in exchange for a voter that has to leave.
@@ -169,13 +142,13 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
         learners = (learners - {promoted}) | demoted
     elif newcomers:  # They are still catching up.
         return None
-    elif learners:  # None of them belongs to the goal.
+    elif learners:  # None of them belongs to the goal, or can catch up.
         learners = set()
     elif missing:  # Add one missing node as a learner, so that it can catch up before it votes.
-        available = missing & set(live)
-        if not available:
+        candidates = missing.intersection(available).difference(unreachable)
+        if not candidates:
             return None
-        learners = {min(available)}
+        learners = {min(candidates)}
     elif leaving:  # Demote the surplus voters to learners. The next move removes them.
         voters = goal
         learners = set(leaving)
@@ -185,51 +158,3 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
     if not has_quorum:
         return None
     return Move(number, group.version, tuple(sorted(voters)), tuple(sorted(learners)))
-
-
-# --- leaders ---------------------------------------------------------------------------------------------------------
-
-
-def _plan_transfers(
-    cluster: Cluster, reports: Mapping[int, Report], limit: int, unfit: Collection[int]
-) -> list[LeadershipTransfer]:
-    """Plan up to `limit` leadership transfers that spread the Raft leaders evenly over the nodes.
-
-    Nodes in `unfit` are avoided. Groups whose membership is changing are skipped.
-    """
-    eligible: dict[int, set[int]] = {}
-    for number, report in reports.items():
-        group = cluster.groups[number]
-        is_stable = report.version == group.version and not group.learners and report.leader in group.voters
-        if is_stable:
-            up = set(group.voters) & set(report.up)
-            fit = {node for node in up if node not in unfit and not cluster.nodes[node].draining}
-            eligible[number] = fit or up  # If no node is fit, the group still needs a leader.
-    # Each group's one leadership is divided equally among the nodes that could lead it.
-    shares: dict[int, float] = defaultdict(float)
-    for nodes in eligible.values():
-        for node in nodes:
-            shares[node] += 1 / len(nodes)
-    # Keep each Raft group's current leader if it is eligible, and otherwise pick the eligible node with the lowest ID.
-    # `rebalance` then evens out the number of groups that each node leads.
-    leaders = {}
-    for number, nodes in eligible.items():
-        current = reports[number].leader
-        leaders[number] = {current if current in nodes else min(nodes)}
-
-    def is_allowed(hop: Hop) -> bool:
-        number, _, target = hop
-        return target in eligible[number]
-
-    def rank_of(hop: Hop) -> int:
-        number, _, _ = hop
-        return number
-
-    rebalance(leaders, shares, is_allowed, rank_of)
-    transfers = []
-    for number, nodes in sorted(leaders.items()):
-        current = reports[number].leader
-        target = nodes.pop()
-        if target != current:
-            transfers.append(LeadershipTransfer(number, current, target))
-    return transfers[:limit]

@@ -11,7 +11,11 @@ Hop = tuple[int, int, int]
 
 
 def rebalance(
-    assignment: Assignment, shares: Mapping[int, float], is_allowed: Callable[[Hop], bool], rank: Callable[[Hop], int]
+    assignment: Assignment,
+    shares: Mapping[int, float],
+    is_allowed: Callable[[Hop], bool],
+    rank: Callable[[Hop], int],
+    on_arrival: Callable[[int, int], None] = lambda item, node: None,
 ) -> None:
     """Move items (Raft replicas or leaderships) between nodes until each node has its share, rounded up or down.
 
@@ -25,6 +29,7 @@ def rebalance(
         shares: The number of items that each node should hold. The sum must equal the total that the nodes hold now.
         is_allowed: Returns whether a move is allowed, assuming that nothing else changes.
         rank: Scores a move. Among the possible moves to a node, the one with the lowest score is chosen.
+        on_arrival: Called with the item and the target node of each move that is made.
     """
     # The tolerance keeps a whole share from being rounded the wrong way by a floating-point error.
     low = {node: floor(share + 1e-6) for node, share in shares.items()}
@@ -37,6 +42,7 @@ def rebalance(
             for item, source, target in path:
                 assignment[item].remove(source)
                 assignment[item].add(target)
+                on_arrival(item, target)
 
 
 def _find_path(

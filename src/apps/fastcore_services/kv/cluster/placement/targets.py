@@ -1,4 +1,4 @@
-"""Computes the target placement of replicas: on distinct nodes, spread across zones, and balanced by weight.
+"""Computes the target placement of replicas: on distinct nodes with room, across zones, and balanced by weight.
 
 The algorithm is greedy. It starts from the previous placement, assigns missing replicas by weighted rendezvous hashing
 among the nodes with spare capacity, and then evens out the load. Typically, a joining node receives its share while the
@@ -7,15 +7,17 @@ its former replicas back.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from math import ceil
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from fastcore.hashing import Rendezvous
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, META, REPLICAS_MAX, SLOTS, Cluster, Group, Node
 from fastcore_services.kv.cluster.placement.rebalancing import Assignment, Hop, rebalance
+from fastcore_services.kv.cluster.placement.room import Ledger, Space
 
 T = TypeVar("T")
 
@@ -52,68 +54,155 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
         unplaced_groups[number] = Group(voters=(), goal=(), slots=(first_slot, last_slot))
     nodes_by_id = {node.id: node for node in nodes}
     cluster = Cluster(epoch=1, replicas=replicas, nodes=nodes_by_id, groups=unplaced_groups, replicated=replicated)
-    goals = compute_goals(cluster)
+    goals = compute_goals(cluster, Space({}, {}).assume_room(cluster))
     placed = {
         number: replace(group, voters=goals[number], goal=goals[number]) for number, group in unplaced_groups.items()
     }
     return replace(cluster, groups=placed)
 
 
-def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
+def compute_goals(cluster: Cluster, space: Space) -> dict[int, tuple[int, ...]]:
     """Return {Raft group number: IDs of the nodes that should store it}.
 
-    Each node gets a share of the replicas according to its weight. A group's replicas are on distinct nodes and are
-    spread across zones. If there are too few healthy nodes, a group keeps its failed or draining voters, because they
-    may return.
+    Each node gets a share of the replicas according to its weight, as far as it has room. A group's replicas are on
+    distinct nodes and are spread across zones. If too few healthy nodes have room, a group keeps its failed or draining
+    voters, because they may return.
 
-    The algorithm is greedy: it prefers to leave replicas in place, but does not guarantee the fewest moves. Once the
-    result is applied, another call returns the same assignment.
+    The algorithm is greedy: it prefers to leave replicas in place, but does not guarantee the fewest moves. Sizes only
+    ever forbid a move and never cause one, so the goals of a balanced cluster do not change with them.
     """
-    usable = {node.id: node for node in cluster.usable()}
-    count = min(cluster.replicas, len(usable))
-    limit = zone_limit([node.zone for node in usable.values()], count)
-    shares = fair_shares(usable.values(), len(cluster.groups), count, limit)
-    ranks = _ranks(usable, cluster.groups)
-    zones = {node_id: node.zone for node_id, node in usable.items()}
-
-    # Start from the current goals, and take away the replicas that exceed the count or a zone's limit.
-    assignment: Assignment = {}
-    load: Counter[int] = Counter()
-    for number, group in cluster.groups.items():
-        assignment[number] = {node for node in group.goal if node in usable}
-        load.update(assignment[number])
-    for nodes in assignment.values():
-        removed = _trim(nodes, count, limit, zones, lambda node: (load[node] - shares[node], node))
-        load.subtract(removed)
-
-    # Give each missing replica to the least loaded node. On a tie, prefer a node that is already a voter.
-    for number, nodes in assignment.items():
-        voters = cluster.groups[number].voters
-        while len(nodes) < count:
-            in_zone = Counter(zones[node] for node in nodes)
-            free = [node for node in usable if node not in nodes and in_zone[zones[node]] < limit]
-            best = min(
-                free, key=lambda node: (_excess(load[node] + 1, shares[node]), node not in voters, ranks[number][node])
-            )
-            nodes.add(best)
-            load[best] += 1
-
-    # Finally, even out the load by moving replicas between nodes. No move may exceed the limit of its target's zone.
-    def is_allowed(hop: Hop) -> bool:
-        number, source, target = hop
-        zone = zones[target]
-        return zones[source] == zone or sum(zones[node] == zone for node in assignment[number]) < limit
-
-    def rank_of(hop: Hop) -> int:
-        number, _, target = hop
-        return ranks[number][target]
-
-    rebalance(assignment, shares, is_allowed, rank_of)
+    placement = _Placement(cluster, space)
+    placement.fill()
+    placement.even_out()
     goals = {}
-    for number, nodes in assignment.items():
+    for number, nodes in placement.assignment.items():
         retained = _retained_voters(cluster, number, nodes)
         goals[number] = tuple(sorted([*nodes, *retained]))
     return goals
+
+
+def find_unplaced(cluster: Cluster, space: Space, without: int = 0) -> list[int]:
+    """Return the group number of each replica for which no node will have room once the planned moves are done.
+
+    Args:
+        without: The ID of a node whose replicas must go elsewhere too. Only its groups are then listed.
+    """
+    groups = {number: replace(group, voters=group.goal, learners=()) for number, group in cluster.groups.items()}
+    nodes = {node.id: replace(node, draining=True) if node.id == without else node for node in cluster.nodes.values()}
+    placement = _Placement(replace(cluster, groups=groups, nodes=nodes), space.assume_room(cluster))
+    placement.fill()
+    unplaced = []
+    for number, assigned in placement.assignment.items():
+        if not without or without in groups[number].goal:
+            unplaced += [number] * (placement.count - len(assigned))
+    return unplaced
+
+
+class _Placement:
+    """An assignment of replicas to the usable nodes. It starts as those of the current goals that may stay."""
+
+    def __init__(self, cluster: Cluster, space: Space):
+        usable = cluster.usable()
+        self.count = min(cluster.replicas, len(usable))
+        """The number of replicas that each group should have."""
+        self._groups = cluster.groups
+        self._zones = {node.id: node.zone for node in usable}
+        self._zone_limit = zone_limit(list(self._zones.values()), self.count)
+        self._shares = fair_shares(usable, len(cluster.groups), self.count, self._zone_limit)
+        self._order = Rendezvous({str(node.id): node.weight for node in usable})
+        self._ranks: dict[int, dict[int, int]] = {}
+        self._ledger = Ledger(cluster, space)
+        self.assignment: Assignment = {
+            number: self._zones.keys() & group.goal for number, group in cluster.groups.items()
+        }
+        self._abandon_oversized_moves()
+        self._planned = {number: set(nodes) for number, nodes in self.assignment.items()}
+        """The current goals for which there is room."""
+        self._load = Counter(node for nodes in self.assignment.values() for node in nodes)
+        for nodes in self.assignment.values():
+            self._trim(nodes)
+
+    def _abandon_oversized_moves(self) -> None:
+        """Give up the moves whose targets have run out of room, first those that have not begun."""
+        for number, group in self._groups.items():
+            for node in self.assignment[number] - set(group.members):
+                if not self._ledger.can_continue(number, node):
+                    self.assignment[number].remove(node)
+                    self._ledger.release(number, node)
+        for number, group in self._groups.items():
+            for node in self.assignment[number] & set(group.learners):
+                if not self._ledger.can_continue(number, node):
+                    self.assignment[number].remove(node)
+
+    def _trim(self, nodes: set[int]) -> None:
+        """Take away the replicas that exceed the count or a zone's limit, from the most overloaded nodes first."""
+        while True:
+            crowded = [node for node in nodes if self._count_in_zone(nodes, node) > self._zone_limit]
+            if not crowded and len(nodes) <= self.count:
+                return
+            worst = max(crowded or nodes, key=lambda node: (self._load[node] - self._shares[node], node))
+            nodes.remove(worst)
+            self._load[worst] -= 1
+
+    def fill(self) -> None:
+        """Give each missing replica to the best node that has room for it, if there is one."""
+        # If room is scarce, it goes to the groups with the fewest replicas. Large ones are the hardest to fit.
+        order = sorted(self._groups, key=lambda number: (len(self.assignment[number]), -self._ledger.size_of(number)))
+        for number in order:
+            nodes = self.assignment[number]
+            while len(nodes) < self.count:
+                candidates = [
+                    node
+                    for node in self._zones.keys() - nodes
+                    if node in self._planned[number] or self._ledger.can_repair(number, node)
+                ]
+                if not candidates:
+                    break
+                best = min(candidates, key=partial(self._rate, number))
+                nodes.add(best)
+                self._load[best] += 1
+                self._ledger.reserve(number, best)
+
+    def _rate(self, number: int, node: int) -> tuple[bool, bool, int, bool, int]:
+        """Return a sort key for `node` as the place of a missing replica. Lower is better.
+
+        A replica in a crowded zone is better than none, but does not move on to another crowded zone.
+        """
+        is_crowded = self._count_in_zone(self.assignment[number], node) >= self._zone_limit
+        return (
+            is_crowded,
+            is_crowded and node not in self._planned[number],
+            _excess(self._load[node] + 1, self._shares[node]),
+            node not in self._groups[number].voters,
+            self._rank(number, node),
+        )
+
+    def even_out(self) -> None:
+        """Even out the load by moving replicas between nodes. No move may exceed its target's room or zone limit."""
+
+        def is_allowed(hop: Hop) -> bool:
+            number, source, target = hop
+            stays_in_zone = self._zones[source] == self._zones[target]
+            if not stays_in_zone and self._count_in_zone(self.assignment[number], target) >= self._zone_limit:
+                return False
+            return self._ledger.can_balance(number, target)
+
+        def rank_of(hop: Hop) -> int:
+            number, _, target = hop
+            return self._rank(number, target)
+
+        rebalance(self.assignment, self._shares, is_allowed, rank_of, self._ledger.reserve)
+
+    def _count_in_zone(self, nodes: Iterable[int], node: int) -> int:
+        """Return how many of `nodes` are in the zone of `node`."""
+        return sum(self._zones[other] == self._zones[node] for other in nodes)
+
+    def _rank(self, number: int, node: int) -> int:
+        """Return the node's rank for a group by rendezvous hashing. Rank 0 is the group's most preferred node."""
+        if number not in self._ranks:
+            preferred = self._order.lookup_n(str(number), len(self._zones))
+            self._ranks[number] = {int(name): rank for rank, name in enumerate(preferred)}
+        return self._ranks[number][node]
 
 
 def zone_limit(zones: Sequence[str], count: int) -> int:
@@ -171,32 +260,6 @@ def _divide_by_weight(total: float, weights: Mapping[T, float], capacity: Mappin
 def _excess(load: int, share: float) -> int:
     """Return by how many replicas a node's count (`load`) exceeds its fair `share`, rounded up, or 0 if it does not."""
     return max(0, ceil(load - share - 1e-6))
-
-
-def _ranks(nodes: Mapping[int, Node], groups: Iterable[int]) -> dict[int, dict[int, int]]:
-    """Return {Raft group: {node ID: rank}} by rendezvous hashing. Rank 0 is the group's most preferred node."""
-    order = Rendezvous({str(node_id): node.weight for node_id, node in nodes.items()})
-    ranks = {}
-    for number in groups:
-        preferred = order.lookup_n(str(number), len(nodes))
-        ranks[number] = {int(name): rank for rank, name in enumerate(preferred)}
-    return ranks
-
-
-def _trim(nodes: set[int], count: int, limit: int, zones: Mapping[int, str], excess: Callable[[int], Any]) -> set[int]:
-    """Shrink a group's `nodes` to at most `count` in total and `limit` per zone, and return the removed nodes.
-
-    The most overloaded nodes, according to the sort key `excess`, are removed first.
-    """
-    removed: set[int] = set()
-    while True:
-        in_zone = Counter(zones[node] for node in nodes)
-        crowded = [node for node in nodes if in_zone[zones[node]] > limit]
-        if not crowded and len(nodes) <= count:
-            return removed
-        worst = max(crowded or nodes, key=excess)
-        nodes.remove(worst)
-        removed.add(worst)
 
 
 def _retained_voters(cluster: Cluster, number: int, nodes: set[int]) -> list[int]:

@@ -67,7 +67,7 @@ class Session(contextlib.ExitStack):
 
     @functools.cached_property
     def cluster(self) -> ClusterView | None:
-        return self.service.cluster.view() if self.service.cluster else None
+        return self.service.cluster.view(simulate_losses=False) if self.service.cluster else None
 
     @property
     def sharded_cluster(self) -> ClusterView | None:
