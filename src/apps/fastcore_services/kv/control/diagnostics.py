@@ -105,7 +105,6 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             "This is normal after a restart. Do not stop another node until it has finished.",
             degraded=True,
         )
-    yield from _check_room(cluster)
     nodes = [node for node in cluster.nodes if node.disk_full]
     if nodes:
         yield Diagnostic(
@@ -125,6 +124,7 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             "Do not stop another node. Replicas catch up automatically once their nodes are up.",
             degraded=True,
         )
+    yield from _check_room(cluster)
     for refusal in cluster.refused_prefixes[:LISTED_MAX]:
         # Report differing `leaderless` settings only as a warning. They are normal during a rolling restart, and
         # marking the cluster as degraded would tell operators to halt that restart.
