@@ -70,6 +70,14 @@ def test_kv_repair_rejects_a_manifest_that_names_files_outside_the_directory(hom
 
 
 @pytest.mark.full
+def test_kv_convert_writes_the_data_as_its_owner_and_the_settings_as_root(home: Path) -> None:
+    data = create_kv_directory(home)
+    result = run("kv", "convert", "--data", data, "--dir", home / "private/node")
+    assert result.returncode == 0, result.stderr
+    assert (owners(data), owners(home / "private")) == ({NOBODY.pw_uid}, {0})
+
+
+@pytest.mark.full
 @pytest.mark.parametrize(
     "command",
     [

@@ -6,7 +6,18 @@ from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.kv import backup, bootstrap, cluster, importer, remove, repair, setup, status, verify
+from fastcore_services.cli.kv import (
+    backup,
+    bootstrap,
+    cluster,
+    convert,
+    importer,
+    remove,
+    repair,
+    setup,
+    status,
+    verify,
+)
 from fastcore_services.kv.config import CONFIG_VARIABLE
 from fastcore_services.kv.serving import SERVICE
 
@@ -16,6 +27,7 @@ EXAMPLES = """\
   fastcore kv --write memory               no log: a crash loses all writes since the last snapshot
   fastcore kv cluster --nodes 3            run a local test cluster
   fastcore kv init --host 10.0.0.1         prepare the first node of a cluster; others `join` it
+  fastcore kv convert --data /srv/kv       make a stopped standalone node the first node of a cluster
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
   fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
   fastcore kv import dump.rdb              import the data of a Redis, from a file or a redis:// URL
@@ -46,7 +58,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=run)
     add_process_flags(parser)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
-    for subcommand in (setup, bootstrap, status, verify, repair, remove, cluster, backup, importer):
+    for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, backup, importer):
         subcommand.add(commands)
 
 

@@ -4,7 +4,8 @@ Settings alone never create a cluster, because a node cannot tell a first start 
 
 * `fastcore kv bootstrap` asks running nodes. All of `peers` must be waiting with the same settings, and only the one
   with the lowest number creates the cluster, so concurrent requests create at most one.
-* `fastcore kv init` and `fastcore kv cluster` create all initial data directories themselves.
+* `fastcore kv init` and `fastcore kv cluster` create all initial data directories themselves, and
+  `fastcore kv convert` turns a standalone node's directory into the first one.
 
 Either way the first metadata names the data directory of every initial node (`Node.directory_id`). No other directory
 can ever vote under these node IDs.

@@ -22,9 +22,9 @@ CLUSTER_NAME_PREFIX = b"0" * 24
 standalone node the file holds random hex digits, so this prefix distinguishes the two.
 """
 STANDALONE = (
-    "this directory belongs to a standalone node, but the settings are those of a cluster node. To move its keys to "
-    "a cluster, start it without `peers` and `join`, run `fastcore kv backup`, and run `fastcore kv restore` against "
-    "that cluster"
+    "this directory belongs to a standalone node, but the settings are those of a cluster node. To make it the "
+    "first node in replicated mode, run `fastcore kv convert`. To move its keys to another cluster, start it without "
+    "`peers` and `join`, run `fastcore kv backup`, and run `fastcore kv restore` against that cluster"
 )
 IDS = range(100_000, 1_000_000)
 """The range of random IDs for joining nodes. IDs are short because operators type them. A collision is detected before

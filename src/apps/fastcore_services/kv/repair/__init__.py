@@ -5,4 +5,5 @@ replay       applies log entries in a child process, to find those that crash or
 diagnosis    finds what cannot be read or applied
 leaderless   merges and repairs the stores of leaderless keys
 procedures   chooses and performs a repair
+conversion   rebuilds a standalone node's directory as that of the first node of a cluster
 """

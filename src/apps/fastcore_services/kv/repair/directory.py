@@ -46,7 +46,7 @@ def check_no_pending_repair(path: Path) -> None:
     if (path / PENDING).exists():
         raise OSError(
             errno.EILSEQ,
-            "a repair was interrupted and left a mixture of old and new files in the data directory",
+            "a conversion or a repair was interrupted and left a mixture of old and new files in the data directory",
         )
 
 
@@ -120,15 +120,16 @@ def staging(path: Path) -> Iterator[Path]:
         shutil.rmtree(path / STAGING, ignore_errors=True)
 
 
-def commit(path: Path, replaced: Iterable[str]) -> Path:
+def commit(path: Path, replaced: Iterable[str], prefix: str = BACKUP) -> Path:
     """Install the repaired files from the staging directory into the data directory `path`.
 
-    The old files named in `replaced` are moved to a new backup directory, whose path is returned.
+    The old files named in `replaced` are moved to a new backup directory, whose name starts with `prefix` and whose
+    path is returned.
     """
     number = 1
-    while (path / f"{BACKUP}{number}").exists():
+    while (path / f"{prefix}{number}").exists():
         number += 1
-    backup = f"{BACKUP}{number}"
+    backup = f"{prefix}{number}"
     for file in (path / STAGING).rglob("*"):
         durable.sync(file)
     durable.write(path / STAGING / MANIFEST, json.dumps({"backup": backup, "replaced": list(replaced)}).encode())
