@@ -264,6 +264,8 @@ int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (removed > 0)
         stream_group_save(change.value, &g);
     edit_end(&change, removed > 0);
+    if (removed > 0)
+        ks_notify_changed(k, args[1]);
     return ks_reply_integer(out, removed);
 }
 
@@ -323,8 +325,10 @@ static void transfer(claim *c, stream_pending p, list_pos at)
 /* Saves the group, ends the edit, and replies with the array of claimed entries. */
 static void finish_claim(claim *c, fc_resp_out *out)
 {
-    if (c->changed)
+    if (c->changed) {
         stream_group_save(c->x.value, &c->group);
+        ks_notify_changed(c->x.k, entry_key(c->x.e));
+    }
     edit_end(&c->x, c->changed);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, c->count);
     ks_reply_buffered(out, &c->claimed);

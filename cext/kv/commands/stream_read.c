@@ -272,6 +272,8 @@ static bool serve_stream(fc_keyspace *k, const fc_slice *args, const fc_stream_r
     edit_end(&change, /*is_changed=*/true);
     if (created)
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[i]);
+    else
+        ks_notify_changed(k, args[i]);
     return true;
 }
 

@@ -84,7 +84,7 @@ typedef struct feature {
     void (*key_ready)(server *s, uint8_t db, fc_slice key);
     void (*key_event)(shard *sh, uint8_t db, const char *event, fc_slice key);
     bool (*key_missed)(shard *sh, uint8_t db, fc_slice key); /* Returns true to hide the event from later features. */
-    void (*key_changed)(shard *sh, fc_slice key, bool by_command);
+    void (*key_changed)(shard *sh, uint8_t db, fc_slice key, bool by_command);
 
     /* --- shards and other nodes --- */
     void (*shard_created)(shard *sh);

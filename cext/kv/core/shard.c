@@ -48,9 +48,9 @@ static void on_key_ready(void *owner, uint8_t db, fc_slice key)
     RUN_HOOK(key_ready, sh->s, db, key);
 }
 
-static void on_key_changed(void *owner, fc_slice key, bool by_command)
+static void on_key_changed(void *owner, uint8_t db, fc_slice key, bool by_command)
 {
-    RUN_HOOK(key_changed, owner, key, by_command);
+    RUN_HOOK(key_changed, owner, db, key, by_command);
 }
 
 static void on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)

@@ -155,7 +155,7 @@ static void invalidate_all(shard *sh)
 }
 
 /* Sends invalidations to the clients that track the key or a prefix of it. If key.p is NULL, all keys have changed. */
-static void on_key_changed(shard *sh, fc_slice key, bool by_command)
+static void on_key_changed(shard *sh, uint8_t db, fc_slice key, bool by_command)
 {
     server *s = sh->s;
     /* A client with NOLOOP is not told about its own writes. */

@@ -20,10 +20,15 @@ void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
     if ((k->observed & FC_NOTIFY_CHANGES) && is_change) {
         /* The owner is told whether a client's command, rather than expiry or eviction, changed the key. */
         bool is_automatic = (class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)) || strcmp(event, "hexpired") == 0;
-        k->ops->changed(k->owner, key, !is_automatic);
+        k->ops->changed(k->owner, k->db, key, !is_automatic);
     }
     if (k->observed & class)
         k->ops->event(k->owner, k->db, event, key);
+}
+
+void ks_notify_changed(fc_keyspace *k, fc_slice key)
+{
+    ks_notify(k, /*class=*/0, "", key); /* Nobody observes an event without a class. */
 }
 
 void ks_notify_miss(fc_keyspace *k, fc_slice key)
@@ -43,7 +48,7 @@ void ks_notify_expired(fc_keyspace *k)
 void ks_notify_flushed(fc_keyspace *k)
 {
     if ((k->observed & FC_NOTIFY_CHANGES) && !k->trial.on)
-        k->ops->changed(k->owner, (fc_slice){NULL, 0}, true);
+        k->ops->changed(k->owner, k->db, (fc_slice){NULL, 0}, true);
 }
 
 /* --- blocked clients ---------------------------------------------------------------------------------------------- */

@@ -66,6 +66,8 @@ uint8_t ks_select(fc_keyspace *k, uint8_t db);
  * each key that it changes, with the events that Redis uses and in the same order. The events "new", "expired" and
  * "keymiss" are reported by the keyspace itself. */
 void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key);
+/* Reports a change of `key` for which Redis has no event, such as XACK, to fc_keyspace_ops.changed alone. */
+void ks_notify_changed(fc_keyspace *k, fc_slice key);
 
 /* --- limits.c: bounds on the memory of one command ---------------------------------------------------------------- */
 

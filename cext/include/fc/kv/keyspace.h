@@ -249,7 +249,7 @@ typedef struct fc_keyspace_ops {
     /* Reports that a key was written, deleted, evicted or has expired, possibly more than once per command. After
      * FLUSHDB, FLUSHALL or SWAPDB, it is called once, and key.p is NULL. `by_command` is false for expiry and eviction.
      */
-    void (*changed)(void *owner, fc_slice key, bool by_command);
+    void (*changed)(void *owner, uint8_t db, fc_slice key, bool by_command);
 } fc_keyspace_ops;
 /* Registers callbacks. `ops` is borrowed, and `owner` is passed to each callback. */
 void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner);

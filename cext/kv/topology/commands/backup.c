@@ -10,7 +10,13 @@
  *     BACKUP SPACES                  returns each prefix and its CRDT type
  *     BACKUP KEYS prefix part after  see fc_leaderless_list; returns null if the partition is on other nodes
  *
- * The client requests one chunk at a time, so a backup takes no more event loop time than any other client. */
+ * The client requests one chunk at a time, so a backup takes no more event loop time than any other client.
+ *
+ * Without shards, a client can also keep a copy up to date, by reading the keys again that have changed:
+ *
+ *     BACKUP CHANGES                 returns the changes since the connection's previous call, each as a database, a
+ *                                    key, and 1 if a command caused it or 0 for expiry and eviction; returns null if
+ *                                    any key may have changed, as at the first call */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -24,14 +30,25 @@
 #include "kv/topology/sharded/leaderless_keys.h"
 
 #define CHUNK_MAX (256u << 10)
+#define CHANGES_BYTES_MAX (64u << 20) /* Per client. */
 
 typedef struct backup_state {
-    fc_file *file; /* The snapshot opened by BACKUP OPEN, or NULL. */
+    fc_file *file;          /* The snapshot opened by BACKUP OPEN, or NULL. */
+    bool is_recording;      /* The client has sent BACKUP CHANGES, and is in the list `recorders`. */
+    client *next_recording; /* The next client in that list. */
+    fc_resp_out changes;    /* The items of its next reply. `failed` means that they do not cover all changes. */
+    uint64_t change_count;
 } backup_state;
+
+/* The clients whose changes are recorded. */
+typedef struct recorders {
+    client *first;
+} recorders;
 
 extern feature kvs_backup_feature;
 
 static backup_state *backup_of(const client *c) { return client_state(c, &kvs_backup_feature); }
+static recorders *recorders_of(const server *s) { return server_state(s, &kvs_backup_feature); }
 
 /* Returns the shard of a slot if this node has all its acknowledged writes. Otherwise replies with an error and returns
  * NULL. */
@@ -193,6 +210,93 @@ static void list_keys(server *s, const fc_slice *args)
         kvs_reply_error(&s->out, "ERR cannot list the leaderless keys: %s", fc_store_strerror(error));
 }
 
+/* --- changes ------------------------------------------------------------------------------------------------------ */
+
+static uint32_t observed_events(const server *s) { return recorders_of(s)->first ? FC_NOTIFY_CHANGES : 0; }
+
+static void on_keyspace_replaced(shard *sh)
+{
+    for (client *c = recorders_of(sh->s)->first; c; c = backup_of(c)->next_recording)
+        backup_of(c)->changes.failed = true;
+}
+
+static void on_key_changed(shard *sh, uint8_t db, fc_slice key, bool by_command)
+{
+    if (!key.p) { /* A flush or SWAPDB. */
+        on_keyspace_replaced(sh);
+        return;
+    }
+    for (client *c = recorders_of(sh->s)->first; c; c = backup_of(c)->next_recording) {
+        backup_state *state = backup_of(c);
+        if (state->changes.failed)
+            continue;
+        fc_resp_put_aggregate(&state->changes, FC_RESP_ARRAY, 3);
+        fc_resp_put_integer(&state->changes, db);
+        fc_resp_put_blob(&state->changes, key.p, key.n);
+        fc_resp_put_integer(&state->changes, by_command);
+        state->change_count++;
+    }
+}
+
+static void start_recording(client *c)
+{
+    backup_state *state = backup_of(c);
+    state->is_recording = true;
+    state->next_recording = recorders_of(c->s)->first;
+    state->changes = (fc_resp_out){.failed = true}; /* Earlier changes were not recorded. */
+    recorders_of(c->s)->first = c;
+    kvs_update_observed_events(c->s);
+}
+
+static void stop_recording(client *c)
+{
+    backup_state *state = backup_of(c);
+    if (!state->is_recording)
+        return;
+    client **link = &recorders_of(c->s)->first;
+    while (*link != c)
+        link = &backup_of(*link)->next_recording;
+    *link = state->next_recording;
+    state->is_recording = false;
+    fc_resp_out_free(&state->changes);
+    kvs_update_observed_events(c->s);
+}
+
+/* BACKUP CHANGES: with the earlier replies, the reply covers every write that was acknowledged before the request. */
+static void put_changes(client *c)
+{
+    server *s = c->s;
+    backup_state *state = backup_of(c);
+    if (s->topology->cluster_enabled) {
+        PUT_ERROR(&s->out, "ERR BACKUP CHANGES is not available in sharded mode");
+        return;
+    }
+    if (!require_current(c, (fc_slice){"0", 1})) /* All slots belong to one shard. */
+        return;
+    if (!state->is_recording)
+        start_recording(c);
+    if (state->changes.failed) {
+        fc_resp_put_null(&s->out);
+    } else {
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, state->change_count);
+        if (state->change_count)
+            fc_resp_put_raw(&s->out, state->changes.p, state->changes.n);
+    }
+    fc_resp_out_free(&state->changes);
+    /* The next reply must fit in the client's output buffer, because its changes would otherwise be lost. */
+    size_t room = s->settings.output_bytes / 2;
+    state->changes = fc_resp_out_growing(room < CHANGES_BYTES_MAX ? room : CHANGES_BYTES_MAX, /*protocol=*/2);
+    state->change_count = 0;
+}
+
+/* --- the command -------------------------------------------------------------------------------------------------- */
+
+static void reset_client(client *c)
+{
+    close_snapshot(c);
+    stop_recording(c);
+}
+
 static void backup(client *c, const fc_slice *args, uint32_t argc)
 {
     if (argc == 3 && arg_is(args[1], "begin"))
@@ -205,6 +309,8 @@ static void backup(client *c, const fc_slice *args, uint32_t argc)
         list_spaces(c->s);
     else if (argc == 5 && arg_is(args[1], "keys"))
         list_keys(c->s, args);
+    else if (argc == 2 && arg_is(args[1], "changes"))
+        put_changes(c);
     else
         kvs_reply_subcommand_error(c, args);
 }
@@ -215,6 +321,7 @@ static const fc_command backup_subcommands[] = {
     {.name = "backup|read", .syntax = "offset count"},
     {.name = "backup|spaces", .syntax = ""},
     {.name = "backup|keys", .syntax = "prefix part after"},
+    {.name = "backup|changes", .syntax = ""},
     {.name = "backup|help", .syntax = ""},
     {0},
 };
@@ -228,6 +335,11 @@ static const server_command commands[] = {
 
 feature kvs_backup_feature = {
     .commands = commands,
+    .server_bytes = sizeof(recorders),
     .client_bytes = sizeof(backup_state),
-    .client_reset = close_snapshot,
+    .client_reset = reset_client,
+    .observed_events = observed_events,
+    .key_changed = on_key_changed,
+    .keyspace_replaced = on_keyspace_replaced,
+    .shard_removed = on_keyspace_replaced,
 };
