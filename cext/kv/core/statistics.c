@@ -1,5 +1,6 @@
 /* The statistics of the whole server. */
 #include "statistics.h"
+#include "clock.h"
 #include "eviction.h"
 
 const char *fc_kvserver_node_id(const fc_kvserver *s) { return s->node; }
@@ -19,11 +20,15 @@ static void add_keyspace(fc_keyspace_stats *total, fc_keyspace_stats one)
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
 {
     fc_kv_stats stats = s->stats;
+    uint64_t now_ms = kvs_clock_us(s) / 1000; /* kvs_clock_ms needs the event loop, which may not exist yet. */
     FOR_SHARDS (s, sh) {
         if (!sh->is_metadata)
             add_keyspace(&stats.keyspace, fc_keyspace_stats_of(sh->keyspace));
         stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
         stats.snapshot_bytes += sh->snapshot.bytes;
+        uint64_t paused_until_ms = fc_keyspace_paused_until(sh->keyspace);
+        if (paused_until_ms > now_ms)
+            stats.expiry_pause_ms = paused_until_ms - now_ms;
     }
     stats.ready = true; /* A cluster's topology overrides this in add_stats. */
     stats.users_unconfirmed = s->users_unconfirmed;

@@ -195,7 +195,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         fc_keyspace_stats keyspace
         uint64_t memory_max
         bint evicts
-        uint64_t log_bytes, syncs, sync_ns, http_requests, slow, clock_jumps
+        uint64_t log_bytes, syncs, sync_ns, http_requests, slow, clock_jumps, expiry_pause_ms
         uint64_t log_pending_bytes "waiting", peer_pending_bytes "peers_waiting"
         int64_t clock_jump_ms, clock_error_ms
         int error, snapshot_error

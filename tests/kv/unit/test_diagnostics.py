@@ -16,6 +16,7 @@ HEALTHY_STATS = {
     "evicts": 0,
     "clock_error_ms": 0,
     "clock_jump_ms": 0,
+    "expiry_pause_ms": 0,
 }
 
 

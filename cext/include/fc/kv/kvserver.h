@@ -171,6 +171,7 @@ typedef struct fc_kv_stats {
     /* How far the system clock is ahead of the median of all nodes' clocks (negative if behind). Differences of up to 5
      * seconds are reported as 0. */
     int64_t clock_error_ms;
+    uint64_t expiry_pause_ms;       /* The time until PAUSEEXPIRY lets keys expire again, or 0. */
     uint64_t slow;                  /* Commands recorded in SLOWLOG. */
     int error;                      /* The failure that disabled writes: -errno or an FC_WAL_E* code. 0: none. */
     int snapshot_error;             /* -errno if the last snapshot failed. The log grows until one succeeds. */

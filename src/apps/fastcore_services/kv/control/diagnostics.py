@@ -59,6 +59,12 @@ def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
             f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
             "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node.",
         )
+    if pause_ms := stats["expiry_pause_ms"]:
+        yield Diagnostic(
+            f"No key expires for the next {pause_ms / 1000:.0f} s, because an import or PAUSEEXPIRY has paused expiry.",
+            "Finish `fastcore kv import --follow` before applications use the store. If the importer has exited, run "
+            "it again, or keep the keys as they are with `fastcore kv import --accept`, which resumes expiry.",
+        )
     if error_ms := stats["clock_error_ms"]:
         relation = "behind" if error_ms < 0 else "ahead of"
         yield Diagnostic(
