@@ -16,10 +16,15 @@ import redis
 from fastcore.resp import pack
 from fastcore_services.kv.transfer.client import Connection
 from perf.load.kv.import_cpu import fill
+from perf.support import programs
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
 NO_DELAY = {"repl-diskless-sync-delay": "0"}
+SERVERS = sorted(
+    {*filter(None, [programs.find_system("redis-server"), *map(programs.find, ["redis-server", "valkey-server"])])}
+)
+"""The system's Redis, and the current Redis and Valkey if tools/benchmark-peers has installed them."""
 SESSIONS = 20
 SESSION_MS = 3000
 READS: dict[bytes, tuple[Any, ...]] = {
@@ -143,12 +148,12 @@ def migrate(source: RedisServer, ports: list[int], keys: int, fault: Callable[[]
 
             def has_recovered() -> bool:
                 with contextlib.suppress(redis.RedisError), redis.Redis(port=ports[-1]) as client:
-                    return int(client.get("string:count")) > count
+                    return int(client.get("string:count") or 0) > count
                 return False
 
             eventually(has_recovered, "the writes after the fault", 60)
         paused_at = time.monotonic()
         importer.finish()
         pause = time.monotonic() - paused_at
-        assert "cannot continue" not in importer.output
+        assert "cannot continue" not in importer.output or "reply was lost" in importer.output
     return compare(ports[-1], source.port), pause

@@ -10,21 +10,20 @@ import pytest
 import redis
 
 from fastcore.resp import pack
+from fastcore_services.cli.main import main
+from fastcore_services.common.runtime.progress import Progress
 from fastcore_services.kv.transfer.client import Connection, StoreClient
-from fastcore_services.kv.transfer.follow import Stream
-from fastcore_services.kv.transfer.writer import MARKER, Writer, join_requests
-from perf.support import programs
-from tests.kv.support.follow import NO_DELAY, Importer, migrate
+from fastcore_services.kv.transfer.follow import CAUGHT_UP, SAFE, Follower
+from fastcore_services.kv.transfer.source import RedisSource
+from fastcore_services.kv.transfer.stream import Stream
+from fastcore_services.kv.transfer.writer import MARKER, TransferError, Writer, join_requests
+from tests.kv.support.follow import NO_DELAY, SERVERS, Importer, migrate
 from tests.kv.support.process import KvProcess
 from tests.kv.support.rdb import read_all, read_key
 from tests.support.fragmenting import Pki
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
-SERVERS = sorted(
-    {*filter(None, [programs.find_system("redis-server"), *map(programs.find, ["redis-server", "valkey-server"])])}
-)
-"""The system's Redis, and the current Redis and Valkey if tools/benchmark-peers has installed them."""
 LIBRARY = "#!lua name=%s\nredis.register_function('%s', function() return 42 end)"
 WRITES = """\
 flushall|set a 1 ex 900|set a 2 ifeq 1|set a 3 ifne 1 keepttl|incrbyfloat a 1.5|set gone 1|delex gone|increx n ex 900
@@ -123,7 +122,8 @@ def test_batch_is_applied_once_if_its_connection_fails(
 
     with closing(StoreClient(("127.0.0.1", node.port))) as store:
         monkeypatch.setattr(Connection, "send", fail_once)
-        Writer(store, "source").commit(join_requests([pack("INCR", "n")]), "position")
+        has_replies = Writer(store, "source").commit(join_requests([pack("INCR", "n")]), "position")
+        assert has_replies != is_delivered
         assert (ours.get("n"), Writer(store, "source").position) == (b"1", "position")
 
 
@@ -178,7 +178,7 @@ def test_second_run_resumes_and_keeps_a_key_whose_ttl_was_extended_meanwhile(
     importer = follow(source.url)
     importer.wait_for("caught up")
     theirs.set("session", 1, px=3000), other.incr("n")
-    eventually(lambda: ours.info("keyspace").get("db2"), "the writes")
+    eventually(lambda: ours.info("keyspace").get("db2") and b"?" not in ours.get(MARKER), "the writes and their end")
     importer.close()
     other.incr("n"), theirs.expire("session", 900)
     wait_until_passed(ours, ours.pexpiretime("session"))
@@ -244,3 +244,109 @@ def test_switch_is_refused(fault: str, source: RedisServer, ours: redis.Redis, f
         theirs.incr("visits"), importer.process.send_signal(signal.SIGTERM)
         eventually(lambda: theirs.incr("visits") and importer.process.poll() == 1, "the refusal")
         assert "not safe to switch" in importer.output
+
+
+def check_accepted(node: KvProcess, ours: redis.Redis) -> None:
+    """Check that the store has only the source's key, and that keys expire."""
+    ours.set("lock", 1, px=1)
+    eventually(lambda: ours.keys() == [b"a"], "the expiry of the lock")
+    assert node.get("/diagnostics") == []
+
+
+def test_copy_is_accepted_if_the_source_stops_when_it_is_safe_to_switch(
+    source: RedisServer, node: KvProcess, ours: redis.Redis, follow: Follow
+) -> None:
+    source.client().set("a", 1)
+    importer = follow(source.url)
+    importer.wait_for("safe to switch")
+    [diagnostic] = node.get("/diagnostics")
+    assert "No key expires" in diagnostic["problem"]
+    source.stop()
+    importer.finish()
+    assert "accepted as it is" in importer.output and "complete" not in importer.output
+    check_accepted(node, ours)
+
+
+@pytest.mark.full
+def test_source_that_stops_during_writes_is_accepted_only_on_request(
+    source: RedisServer, node: KvProcess, ours: redis.Redis, follow: Follow
+) -> None:
+    importer = follow(source.url)
+    importer.wait_for("safe to switch")
+    importer.process.send_signal(signal.SIGSTOP)
+    source.client().set("a", 1)
+    source.client().ping()  # Redis has sent the write to its replicas by now.
+    source.stop()
+    importer.process.send_signal(signal.SIGCONT)
+    importer.wait_for("reconnecting to the source")
+    assert importer.stop() == 1 and "add --accept" in importer.output
+    importer = follow(source.url)
+    assert importer.process.wait(60) != 0 and "add --accept" in importer.output
+    assert "kv import --accept" in node.get("/diagnostics")[0]["advice"]
+    importer = follow(source.url, "--accept")
+    assert importer.process.wait(60) == 0 and "may lack the source's last writes" in importer.output
+    check_accepted(node, ours)
+
+
+def test_accepting_a_partly_loaded_snapshot_says_that_keys_are_missing(
+    node: KvProcess, ours: redis.Redis, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with closing(StoreClient(("127.0.0.1", node.port))) as store:
+        Writer(store, "source", pause_ms=10**6).write(join_requests([pack("SET", "a", 1)]))
+    assert main(["kv", "import", "--accept", "--port", str(node.port)]) == 0
+    assert "any key may be missing" in capsys.readouterr().err
+    check_accepted(node, ours)
+
+
+def lose_reply(monkeypatch: pytest.MonkeyPatch, word: bytes, error: type[BaseException]) -> None:
+    """Raise `error` instead of returning the replies to the first transaction that contains `word`."""
+    send = Connection.send
+
+    def fail_once(connection: Connection, requests: bytes) -> None:
+        send(connection, requests)
+        if word in requests and b"EXEC" in requests:
+            monkeypatch.undo()
+            while not isinstance(connection.read_reply(), list):
+                pass
+            raise error
+
+    monkeypatch.setattr(Connection, "send", fail_once)
+
+
+def test_rejected_key_is_reported_although_the_first_reply_was_lost(
+    node: KvProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lose_reply(monkeypatch, b"RESTORE", ConnectionResetError)
+    with closing(StoreClient(("127.0.0.1", node.port))) as store, pytest.raises(TransferError, match="key 'a'"):
+        Writer(store, "source").write(join_requests([pack("RESTORE", "a", 0, "corrupt", "REPLACE")]))
+
+
+@pytest.mark.parametrize("error", [ConnectionResetError, KeyboardInterrupt], ids=["lost link", "stopped importer"])
+def test_write_that_failed_unnoticed_is_not_missing_in_the_end(
+    error: type[BaseException],
+    source: RedisServer,
+    node: KvProcess,
+    ours: redis.Redis,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    theirs = source.client()
+    theirs.set("other", 1)
+    lose_reply(monkeypatch, b"INCR", error)
+
+    def run(store: StoreClient) -> None:
+        def react(line: str) -> None:
+            if line in (CAUGHT_UP, SAFE) and not theirs.exists("visits"):
+                ours.set("visits", "text"), theirs.incr("visits")
+            elif line == SAFE:
+                follower.stop()
+
+        follower = Follower(RedisSource(("127.0.0.1", source.port)), store, "source", tmp_path, Progress, react)
+        assert follower.run()
+
+    with closing(StoreClient(("127.0.0.1", node.port))) as store:
+        if error is KeyboardInterrupt:
+            with pytest.raises(KeyboardInterrupt):
+                run(store)
+        run(store)
+    assert ours.get("visits") == b"1"

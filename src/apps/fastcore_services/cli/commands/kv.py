@@ -30,7 +30,7 @@ EXAMPLES = """\
   fastcore kv convert --data /srv/kv       make a stopped standalone node the first node of a cluster
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
   fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
-  fastcore kv import dump.rdb              import the data of a Redis, from a file or a redis:// URL
+  fastcore kv import dump.rdb              import an RDB file, or a running Redis or store by its redis:// URL
   fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
   fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password` in the file
 

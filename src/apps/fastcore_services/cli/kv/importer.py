@@ -1,4 +1,4 @@
-"""`fastcore kv import`: copies the data of an RDB file or a running Redis into a running store."""
+"""`fastcore kv import`: copies the data of an RDB file, a running Redis or another store into a running store."""
 
 import argparse
 import hashlib
@@ -7,7 +7,8 @@ import re
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
@@ -26,22 +27,32 @@ if TYPE_CHECKING:
 
 EXAMPLES = """\
   fastcore kv import redis://10.0.0.9:6379 --follow            copy a running Redis, and its writes until the switch
+  fastcore kv import redis://10.0.0.1:6380 --follow            the same from fastcore, for example to move to shards
   fastcore kv import redis://10.0.0.9:6379                     copy a snapshot of a Redis, or of a whole Redis Cluster
   fastcore kv import dump.rdb                                  import a file into the local node, or its whole cluster
   fastcore kv import rediss://admin@redis.example.com --source-password-file redis.secret
   fastcore kv import dump.rdb --db 0 --db 20:1                 only database 0, and database 20 as database 1
+  fastcore kv import --accept                                  keep an unfinished copy whose source is gone
 
 Types, TTLs, databases, consumer groups and function libraries are imported. Nothing is written if the source is corrupt
 or if the store has keys with the same names. If an import is interrupted, run it again.
 
 With --follow, wait for "caught up", stop the writers, wait for "safe to switch", and press Ctrl-C. Without it, writes
 after the snapshot are NOT imported, so stop the writers first."""
+NOTHING_IMPORTED = "nothing was imported"
+ACCEPT_ADVICE = "If the source is gone, add --accept to the command to keep the keys as they are"
+ACCEPTED = "the copy is accepted as it is, and its keys expire; start the application with the store's address"
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     """Register the `import` subcommand."""
-    parser = command(subparsers, "import", "Import the data of a Redis into a running store.", EXAMPLES)
-    parser.add_argument("source", metavar="SOURCE", help="an RDB file, or redis[s]://[[USER][:PASSWORD]@]HOST[:PORT]")
+    parser = command(subparsers, "import", "Import the data of a Redis or of another store.", EXAMPLES)
+    parser.add_argument(
+        "source", metavar="SOURCE", nargs="?", help="an RDB file, or redis[s]://[[USER][:PASSWORD]@]HOST[:PORT]"
+    )
+    parser.add_argument(
+        "--accept", action="store_true", help="end an unfinished import without SOURCE, and keep the keys as they are"
+    )
     existing = parser.add_mutually_exclusive_group()
     for flag, policy, verb in (("--replace", "replace", "overwrite"), ("--skip-existing", "skip", "keep")):
         existing.add_argument(
@@ -56,8 +67,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         help="import only database N, as database M; may be repeated (all databases)",
     )
     add_connection_flags(parser)
-    live = parser.add_argument_group("options for a running Redis")
-    live.add_argument("--follow", action="store_true", help="keep applying the source's writes, as its replica")
+    live = parser.add_argument_group("options for a running source")
+    live.add_argument("--follow", action="store_true", help="keep copying the source's writes until the switch")
     live.add_argument("--source-password-file", metavar="FILE", help="file with the password of the source")
     live.add_argument("--source-ca", metavar="FILE", help="PEM file of trusted CAs for rediss:// (the system's CAs)")
     live.add_argument("--source-cert", metavar="FILE", help="PEM file with a client certificate and its key")
@@ -80,6 +91,10 @@ def run(arguments: argparse.Namespace) -> int:
     from fastcore_services.kv.transfer.rdb import RdbImport
     from fastcore_services.kv.transfer.writer import Writer
 
+    if arguments.accept:
+        return _accept(arguments)
+    if not arguments.source:
+        raise CommandError("SOURCE is required: an RDB file, or the URL of a running server", USAGE)
     databases = dict(arguments.db)
     if len(databases) < len(arguments.db):
         raise CommandError("--db must not name a source database twice", USAGE)
@@ -93,21 +108,22 @@ def run(arguments: argparse.Namespace) -> int:
     identity = repr((location, databases, arguments.follow))
     source_id = hashlib.sha256(identity.encode()).hexdigest()[:32]
     with ExitStack() as stack:
-        with _translate_errors("nothing was imported"):
+        with _translate_errors(NOTHING_IMPORTED):
             files = {} if source else {arguments.source: _open_file(arguments, stack)}
             store = stack.enter_context(connect(arguments))
-            if not store.is_fastcore():
-                raise CommandError("the target is not a fastcore node; --host and --port must name the new store")
+            _check_target(store)
             if source:
                 directory = _make_work_directory(arguments)
-                with _translate_source_errors(source):
+                with _translate_source_errors(source, _advise_without_source(store)):
+                    source = source.identify()
                     servers = source.find_servers()
                     _check_url_database(arguments, source)
+                    _check_source(arguments, source, servers, store)
                 if arguments.follow:
-                    if len(servers) > 1 or store.is_sharded:
-                        raise CommandError("--follow supports neither a Redis Cluster nor a sharded store", USAGE)
                     return _follow(source, store, source_id, directory)
-                writes_before = source.count_writes(servers)
+                # Each node of a replicated cluster counts only the writes of its own clients.
+                counting_servers = [*servers, *source.replicas]
+                writes_before = source.count_writes(counting_servers)
                 with _translate_source_errors(source):
                     for host, port in servers:
                         file = stack.enter_context(tempfile.TemporaryFile(dir=directory))
@@ -119,29 +135,93 @@ def run(arguments: argparse.Namespace) -> int:
             writer.finish()
     print(f"imported {transfer.summarize()}")
     if source:
-        _print_later_writes(writes_before, source.count_writes(servers))
+        _print_later_writes(writes_before, source.count_writes(counting_servers))
     return OK
+
+
+def _check_source(
+    arguments: argparse.Namespace, source: "RedisSource", servers: "list[Address]", store: "StoreClient"
+) -> None:
+    """Raise CommandError if `source` cannot be imported into `store`, and warn about what will not work there."""
+    from fastcore_services.kv.transfer import sharding
+    from fastcore_services.kv.transfer.source import read_replication_id
+    from fastcore_services.kv.transfer.writer import TransferError
+
+    with source.connect(source.address) as server:
+        is_cluster = server.read_info("cluster").get("cluster_enabled") == "1"
+        is_comparable = source.is_fastcore and not is_cluster  # A node with shards reports only its own number.
+        replication_id = read_replication_id(server) if is_comparable else None
+    if replication_id and replication_id == store.run(0, read_replication_id):
+        raise CommandError("the source and the target are the same; --host and --port must name the new store", USAGE)
+    # A Redis Cluster with one primary has a single replication stream, like any other Redis.
+    if arguments.follow and is_cluster and (source.is_fastcore or len(servers) > 1):
+        raise CommandError("--follow cannot read a sharded source; stop its writers, and import without it", USAGE)
+    if not store.is_sharded:
+        return
+    for obstacle in sharding.list_obstacles(source):
+        _warn(obstacle)
+    if not arguments.db:
+        try:
+            sharding.check_databases(sharding.count_all_keys(source, servers))
+        except TransferError as error:
+            raise CommandError(f"{error}\n{NOTHING_IMPORTED}") from None
 
 
 def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directory: Path) -> int:
     """Import a snapshot of `source` and then its later writes, until SIGINT or SIGTERM. Return the exit status."""
     from fastcore_services.kv.transfer.follow import PAUSE_MS, Follower
-    from fastcore_services.kv.transfer.writer import Writer
 
-    writer = Writer(store, source_id, PAUSE_MS)
-    follower = Follower(source, writer, directory, Progress, lambda line: print(line, flush=True))
-    consequence = (
-        f"the import is incomplete; run the same command within {PAUSE_MS // 60_000} minutes to resume it. "
-        "Until then no key expires in the store, unless you send PAUSEEXPIRY 0"
-    )
+    follower = Follower(source, store, source_id, directory, Progress, lambda line: print(line, flush=True))
+
+    def describe_consequence() -> str:
+        if not follower.has_written:
+            return NOTHING_IMPORTED
+        advice = f"the import is incomplete; run the same command again to resume it. {ACCEPT_ADVICE}"
+        if follower.pauses_expiry:
+            advice += f". Do either within {PAUSE_MS // 60_000} minutes; until then, no key expires in the store"
+        return advice
+
     with ExitStack() as stack:
         for number in (signal.SIGINT, signal.SIGTERM):
             old_handler = signal.signal(number, lambda *_: follower.stop())
             stack.callback(signal.signal, number, old_handler)
-        with _translate_errors(consequence):
-            follower.run()
-    print("the import is complete; start the application with the store's address")
+        with _translate_errors(describe_consequence):
+            is_confirmed = follower.run()
+    if is_confirmed:
+        print("the import is complete; start the application with the store's address")
+        return OK
+    last_contact = time.strftime("%H:%M:%S", time.localtime(follower.caught_up_at))
+    _warn(f"the source does not respond, so the store lacks any writes that it has received after {last_contact}")
+    print(ACCEPTED)
     return OK
+
+
+def _accept(arguments: argparse.Namespace) -> int:
+    """End an unfinished import without contacting its source. Return the exit status."""
+    from fastcore_services.kv.transfer.follow import accept
+
+    with _translate_errors("run the same command again"), connect(arguments) as store:
+        _check_target(store)
+        warning = accept(store)
+    if warning:
+        _warn(warning)
+        print(ACCEPTED)
+    else:
+        print("the store has no unfinished import, and its keys expire")
+    return OK
+
+
+def _check_target(store: "StoreClient") -> None:
+    if not store.is_fastcore():
+        raise CommandError("the target is not a fastcore node; --host and --port must name the new store")
+
+
+def _advise_without_source(store: "StoreClient") -> str:
+    """Return a further line for the error that the source is unreachable, if the store has an unfinished import."""
+    from fastcore_services.kv.transfer.writer import read_marker
+
+    is_unfinished = read_marker(store) is not None
+    return f"\nthe store has an unfinished import. {ACCEPT_ADVICE}" if is_unfinished else ""
 
 
 def _open_file(arguments: argparse.Namespace, stack: ExitStack) -> IO[bytes]:
@@ -244,7 +324,8 @@ def _print_later_writes(before: int | None, after: int | None) -> None:
 
 
 @contextmanager
-def _translate_source_errors(source: "RedisSource") -> Iterator[None]:
+def _translate_source_errors(source: "RedisSource", advice: str = "") -> Iterator[None]:
+    """Convert errors to a CommandError. `advice` is appended if the source cannot be reached."""
     from fastcore.resp import RespError
 
     host, port = source.address
@@ -254,23 +335,24 @@ def _translate_source_errors(source: "RedisSource") -> Iterator[None]:
     except RespError as error:
         raise CommandError(f"{problem}: {error}") from None
     except OSError as error:
-        raise CommandError(f"{problem}: {error.strerror or error}", UNAVAILABLE) from None
+        raise CommandError(f"{problem}: {error.strerror or error}{advice}", UNAVAILABLE) from None
 
 
 @contextmanager
-def _translate_errors(consequence: str) -> Iterator[None]:
-    """Convert errors to a CommandError whose last line is `consequence`."""
+def _translate_errors(consequence: str | Callable[[], str]) -> Iterator[None]:
+    """Convert errors to a CommandError whose last line is `consequence`, or what that returns after the error."""
     from fastcore.resp import RespError
     from fastcore_services.kv.transfer.writer import TransferError
 
+    describe = consequence if callable(consequence) else lambda: consequence
     try:
         yield
     except TransferError as error:
-        raise CommandError(f"{error}\n{consequence}") from None
+        raise CommandError(f"{error}\n{describe()}") from None
     except RespError as error:
-        raise CommandError(f"the store rejected a command: {error}\n{consequence}") from None
+        raise CommandError(f"the store rejected a command: {error}\n{describe()}") from None
     except OSError as error:
-        raise CommandError(f"I/O error: {error.strerror or error}\n{consequence}") from None
+        raise CommandError(f"I/O error: {error.strerror or error}\n{describe()}") from None
     except KeyboardInterrupt:
-        print(consequence, file=sys.stderr)
+        print(describe(), file=sys.stderr)
         raise SystemExit(130) from None  # A shell reports Ctrl-C as 128 + SIGINT.

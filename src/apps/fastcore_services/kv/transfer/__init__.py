@@ -1,1 +1,1 @@
-"""Moves the data of a running store through its RESP port: backup, restore, and import from Redis."""
+"""Moves the data of a running store through its RESP port: backup, restore, and import from another server."""

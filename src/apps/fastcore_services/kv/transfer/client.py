@@ -5,6 +5,7 @@ import itertools
 import select
 import socket
 import ssl
+import struct
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -124,8 +125,14 @@ class Connection:
     def close(self) -> None:
         self._socket.close()
 
+    def discard_unsent(self) -> None:
+        """Make `close` drop the requests that the node has not received, which could otherwise arrive much later."""
+        linger_for_no_time = struct.pack("ii", 1, 0)
+        with contextlib.suppress(OSError):
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger_for_no_time)
 
-def _list_replicated_nodes(connection: Connection) -> list[Address]:
+
+def list_replicated_nodes(connection: Connection) -> list[Address]:
     """Return the announced addresses of all replicas in replicated mode, or nothing if there is only one node."""
     try:
         [master] = map(_decode_fields, connection.execute("SENTINEL", "MASTERS"))
@@ -201,7 +208,7 @@ class StoreClient:
         """Learn from the node at `address` which other nodes exist, and which of them leads each range of slots."""
         self.is_sharded = connection.read_info("cluster").get("cluster_enabled") == "1"
         if not self.is_sharded:
-            self._known.extend(node for node in _list_replicated_nodes(connection) if node not in self._known)
+            self._known.extend(node for node in list_replicated_nodes(connection) if node not in self._known)
             self.leaders = [(0, SLOTS - 1, address)]
             return
         slots = connection.execute("CLUSTER", "SLOTS")
@@ -299,6 +306,8 @@ class StoreClient:
         try:
             yield
         except (ConnectionError, ReplyError) as error:
+            if connection := self._connections.get(address):
+                connection.discard_unsent()
             self.disconnect(address)
             if isinstance(error, ReplyError) and not str(error).startswith(RETRYABLE_ERRORS):
                 raise

@@ -29,7 +29,7 @@ SILENCE_SECONDS = 60.0
 SNAPSHOT_RETRY_SECONDS = 5.0
 """Each attempt makes the source fork."""
 DOWNLOADING = "waiting for the source's snapshot"
-TEMPORARY_ERRORS = ("NOMASTERLINK", "MASTERDOWN", "BUSY", "ERR max number", "ERR BGSAVE")
+TEMPORARY_ERRORS = ("NOMASTERLINK", "MASTERDOWN", "BUSY", "TRYAGAIN", "ERR max number", "ERR BGSAVE")
 
 
 class Feed:

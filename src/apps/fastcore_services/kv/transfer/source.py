@@ -7,12 +7,15 @@ the replies to SCAN and DUMP.
 import re
 import ssl
 import time
-from contextlib import closing, suppress
-from dataclasses import dataclass
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
 from typing import IO
 
 from fastcore.resp import ReplyError, pack
-from fastcore_services.kv.transfer.client import SLOTS, Address, Connection
+from fastcore_services.kv.transfer.client import PROBE_SECONDS, SLOTS, Address, Connection, list_replicated_nodes
+from fastcore_services.kv.transfer.existing import Key
 from fastcore_services.kv.transfer.manifest import Progress
 from fastcore_services.kv.transfer.writer import TransferError
 
@@ -27,12 +30,36 @@ RDB_END = b"\xff" + bytes(8)  # A checksum of 0 is not verified.
 
 @dataclass(frozen=True)
 class RedisSource:
-    """A Redis server, or any node of a Redis Cluster. The methods raise OSError and RespError."""
+    """A Redis server, or any node of a Redis Cluster or of fastcore. The methods raise OSError and RespError."""
 
     address: Address
     username: str = ""
     password: str = ""
     tls: ssl.SSLContext | None = None
+    is_fastcore: bool = False
+    replicas: tuple[Address, ...] = ()
+    """The other nodes, if the source is a replicated cluster of fastcore."""
+
+    @property
+    def nodes(self) -> tuple[Address, ...]:
+        """The addresses at which the same keys can be read."""
+        return (self.address, *self.replicas)
+
+    def identify(self) -> "RedisSource":
+        """Return this source with `is_fastcore` and `replicas`, as the server reports them."""
+        with self.connect(self.address) as server:
+            info = server.read_info("server")
+            if info.get("server_name") != "fastcore":
+                return self
+            replication_id = read_replication_id(server)
+            replicas = []
+            for address in list_replicated_nodes(server):
+                # From this machine, an announced address may lead nowhere, or even to another store.
+                with suppress(OSError, ReplyError), self.connect(address, PROBE_SECONDS) as other:
+                    is_other_node = other.read_info("server").get("run_id") != info["run_id"]
+                    if is_other_node and read_replication_id(other) == replication_id:
+                        replicas.append(address)
+        return replace(self, is_fastcore=True, replicas=tuple(replicas))
 
     def find_servers(self) -> list[Address]:
         """Return the servers that together hold all keys."""
@@ -59,7 +86,7 @@ class RedisSource:
     def list_databases(self) -> list[int]:
         """Return the numbers of the databases that have keys."""
         with self.connect(self.address) as server:
-            return _list_databases(server)
+            return list(count_keys(server))
 
     def download_snapshot(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write a point-in-time snapshot to `file`. Raises ReplyError, before writing, if the server refuses."""
@@ -72,21 +99,7 @@ class RedisSource:
     def download_keys(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write the keys to `file` one by one. It may then contain a key more than once."""
         with self.connect(address) as server:
-            estimate = estimate_size(server)
-            info = server.read_info()
-            is_redis_7 = int(info["redis_version"].partition(".")[0]) >= 7
-            file.write(RDB_HEADER)
-            if is_redis_7:  # Functions exist since Redis 7. Without its footer, their dump consists of RDB records.
-                file.write(server.execute("FUNCTION", "DUMP")[:-PAYLOAD_FOOTER_BYTES])
-            for db in _list_databases(server):
-                server.execute("SELECT", db)
-                file.write(RDB_DATABASE + _encode_length(db))
-                cursor = None
-                while cursor != b"0":
-                    cursor, names = server.execute("SCAN", cursor or 0, "COUNT", SCAN_COUNT)
-                    _write_keys(server, names, is_redis_7, file)
-                    progress(file.tell(), max(estimate, file.tell()))
-            file.write(RDB_END)
+            write_all_keys(server, file, progress)
 
     def count_writes(self, servers: list[Address]) -> int | None:
         """Return how many write commands the servers have executed so far, or None if that is unavailable."""
@@ -94,31 +107,59 @@ class RedisSource:
         try:
             for address in servers:
                 with self.connect(address) as server:
-                    stats = server.read_info("commandstats")
+                    calls = count_calls(server)
                     for name, _, flags, *_ in server.execute("COMMAND"):
-                        if b"write" not in flags:
-                            continue
-                        if line := stats.get(f"cmdstat_{name.decode()}"):  # For example, "calls=3,usec=12".
-                            calls, _, _ = line.partition(",")
-                            total += int(calls.removeprefix("calls="))
+                        if b"write" in flags:
+                            total += calls.get(name.decode(), 0)
         except (OSError, ReplyError):
             return None
         return total
 
-    def read_offset(self, replication_id: str) -> int | None:
-        """Return the length of a replication stream so far, or None unless the server is up to date with that one."""
-        with suppress(OSError, ReplyError), self.connect(self.address) as server:
-            info = server.read_info("replication")
-            if info["master_replid"] == replication_id and info.get("master_link_status", "up") == "up":
-                return int(info["master_repl_offset"])
-        return None
+    def responds(self) -> bool:
+        """Return whether any node accepts a connection and replies, if only with an error."""
+        for address in self.nodes:
+            with suppress(OSError), closing(Connection(address, "", self.tls, PROBE_SECONDS)) as server:
+                server.send(pack("PING"))
+                server.receive(1)
+                return True
+        return False
 
-    def connect(self, address: Address) -> "closing[Connection]":
-        return closing(Connection(address, self.password, self.tls, username=self.username))
+    def open_connection(self, address: Address, timeout: float | None = None) -> Connection:
+        return Connection(address, self.password, self.tls, timeout, self.username)
+
+    def connect(self, address: Address, timeout: float | None = None) -> "closing[Connection]":
+        return closing(self.open_connection(address, timeout))
 
 
-def _list_databases(server: Connection) -> list[int]:
-    return [int(name[2:]) for name in server.read_info("keyspace") if re.fullmatch(r"db\d+", name)]
+def count_keys(server: Connection) -> dict[int, int]:
+    """Return the number of keys in each database that has any."""
+    counts = {}
+    for name, line in server.read_info("keyspace").items():  # For example, "db0" and "keys=3,expires=1".
+        if match := re.fullmatch(r"db(\d+) keys=(\d+).*", f"{name} {line}"):
+            counts[int(match[1])] = int(match[2])
+    return counts
+
+
+def count_calls(server: Connection) -> dict[str, int]:
+    """Return how often the server has executed each command, by its name in lower case."""
+    counts = {}
+    for name, line in server.read_info("commandstats").items():  # For example, "cmdstat_get" and "calls=3,usec=12".
+        calls, _, _ = line.partition(",")
+        counts[name.removeprefix("cmdstat_")] = int(calls.removeprefix("calls="))
+    return counts
+
+
+def read_offset(server: Connection, replication_id: str) -> int | None:
+    """Return the length of a replication stream so far, or None unless the server is up to date with that one."""
+    info = server.read_info("replication")
+    if info["master_replid"] == replication_id and info.get("master_link_status", "up") == "up":
+        return int(info["master_repl_offset"])
+    return None
+
+
+def read_replication_id(server: Connection) -> str:
+    """Return a random ID that only the nodes of one replicated cluster share."""
+    return server.read_info("replication")["master_replid"]
 
 
 def estimate_size(server: Connection) -> int:
@@ -173,18 +214,81 @@ def _encode_length(n: int) -> bytes:
     return b"\x80" + n.to_bytes(4)
 
 
-def _write_keys(server: Connection, names: list[bytes], is_recent: bool, file: IO[bytes]) -> None:
-    """Append the keys `names` to `file` in RDB format. `is_recent` is whether the server supports PEXPIRETIME."""
+def _is_redis_7(server: Connection) -> bool:
+    """Return whether the server has functions and PEXPIRETIME."""
+    major_version, _, _ = server.read_info("server")["redis_version"].partition(".")
+    return int(major_version) >= 7
+
+
+def dump_functions(server: Connection) -> bytes:
+    """Return the reply to FUNCTION DUMP, or nothing if the server is too old to have functions."""
+    return bytes(server.execute("FUNCTION", "DUMP")) if _is_redis_7(server) else b""
+
+
+def write_all_keys(server: Connection, file: IO[bytes], progress: Progress) -> None:
+    """Write an RDB file with the functions and all keys, which are read one by one. It may have a key twice."""
+    estimate = estimate_size(server)
+    is_recent = _is_redis_7(server)
+    file.write(RDB_HEADER)
+    file.write(dump_functions(server)[:-PAYLOAD_FOOTER_BYTES])  # Without its footer, the dump consists of RDB records.
+    for db in count_keys(server):
+        with _selecting(server, db, file):
+            cursor = None
+            while cursor != b"0":
+                cursor, names = server.execute("SCAN", cursor or 0, "COUNT", SCAN_COUNT)
+                _append_keys(server, names, is_recent, file)
+                progress(file.tell(), max(estimate, file.tell()))
+    file.write(RDB_END)
+
+
+def write_keys(server: Connection, keys: Iterable[Key], file: IO[bytes], on_page: Callable[[], object]) -> list[Key]:
+    """Write an RDB file with `keys`, and return those that do not exist. `on_page` may use the connection."""
+    is_recent = _is_redis_7(server)
+    names_by_db = defaultdict[int, list[bytes]](list)
+    for db, name in keys:
+        names_by_db[db].append(name)
+    missing = []
+    file.write(RDB_HEADER)
+    for db, names in names_by_db.items():
+        with _selecting(server, db, file):
+            for start in range(0, len(names), SCAN_COUNT):
+                page = names[start : start + SCAN_COUNT]
+                missing += [(db, name) for name in _append_keys(server, page, is_recent, file)]
+                on_page()
+    file.write(RDB_END)
+    return missing
+
+
+@contextmanager
+def _selecting(server: Connection, db: int, file: IO[bytes]) -> Iterator[None]:
+    """Select `db` in the file and, for the `with` block, on the connection, which is otherwise in database 0."""
+    file.write(RDB_DATABASE + _encode_length(db))
+    if db == 0:  # A needless SELECT would appear in the statistics that a later import reports.
+        yield
+        return
+    server.execute("SELECT", db)
+    yield
+    server.execute("SELECT", 0)
+
+
+def _append_keys(server: Connection, names: list[bytes], is_recent: bool, file: IO[bytes]) -> list[bytes]:
+    """Append the keys `names` to `file` in RDB format, and return those that do not exist.
+
+    `is_recent` is whether the server supports PEXPIRETIME.
+    """
     expiry_command = "PEXPIRETIME" if is_recent else "PTTL"
     server.send(b"".join(pack("DUMP", name) + pack(expiry_command, name) for name in names))
     now_ms = 0 if is_recent else int(time.time() * 1000)  # PEXPIRETIME is absolute, but PTTL is relative to now.
+    missing = []
     for name in names:
         payload = server.read_result()
         expiry = server.read_result()
-        if payload is None or expiry == -2:  # The key has been deleted since SCAN listed it.
+        if payload is None or expiry == -2:
+            missing.append(name)
             continue
         if expiry >= 0:
             file.write(RDB_EXPIRES + (now_ms + expiry).to_bytes(8, "little"))
         # DUMP returns a type byte, the value and a footer. In an RDB file, the name goes between the first two.
         file.write(payload[:1] + _encode_length(len(name)) + name)
         file.write(memoryview(payload)[1:-PAYLOAD_FOOTER_BYTES])
+    return missing

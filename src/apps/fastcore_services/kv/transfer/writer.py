@@ -3,6 +3,8 @@
 The key MARKER exists while a transfer is incomplete. Its value names the source, the last write, and the position in
 the source's replication stream, if any.
 
+A command can fail although its transaction commits, so a lost reply never counts as a success.
+
 A stalled node could run the requests of an abandoned connection much later. Such connections are fenced off:
 
 * Without shards, they may be on any node behind a load balancer. Each write is a transaction that watches and rewrites
@@ -17,7 +19,7 @@ import re
 import secrets
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from fastcore._internal.kvtransfer import MARKER, Batch, Batcher, LargeValue
@@ -52,6 +54,19 @@ def join_requests(requests: Sequence[bytes], db: int = 0) -> Batch:
     return Batch(db, len(requests), b"".join(requests))
 
 
+def read_marker(store: StoreClient) -> bytes | None:
+    """Return the value of MARKER, or None if the store has no unfinished transfer."""
+    marker: bytes | None = store.execute(MARKER_SLOT, "GET", MARKER)
+    return marker
+
+
+def parse_marker(marker: bytes) -> tuple[str, str]:
+    """Return the source's ID and the position in a value of MARKER, which has the form "SOURCE_ID NONCE POSITION"."""
+    source_id, _, rest = marker.decode(errors="replace").partition(" ")
+    _, _, position = rest.partition(" ")
+    return source_id, position
+
+
 class Writer:
     """One run of a transfer, which owns the store from its first `commit`. The methods raise OSError or ReplyError.
 
@@ -79,11 +94,10 @@ class Writer:
         # To resume a transfer, take over its marker with an empty commit. That fails if the interrupted run's last
         # transaction commits just now, so read the marker and try a second time.
         for _ in range(2):
-            self._marker: bytes | None = store.execute(MARKER_SLOT, "GET", MARKER)
-            # The marker has the form "SOURCE_ID NONCE POSITION".
-            found_id, *rest = (self._marker or b"").decode(errors="replace").split(" ", 2)
+            self._marker = read_marker(store)
+            found_id, position = parse_marker(self._marker or b"")
             self.is_resumed = found_id == source_id
-            self.position = "".join(rest[1:]) if self.is_resumed else ""
+            self.position = position if self.is_resumed else ""
             with contextlib.suppress(TransferError):
                 if self.is_resumed:
                     self.commit()
@@ -109,7 +123,7 @@ class Writer:
         return Batcher(self.batch_bytes, self._value_bytes, databases, replace)
 
     def write(self, batch: Batch | LargeValue) -> None:
-        """Write keys. Each appears completely or not at all."""
+        """Run idempotent requests, or write a large value. Each key appears completely or not at all."""
         if isinstance(batch, LargeValue):
             self._write_in_parts(*batch)
         elif self.store.is_sharded:
@@ -120,7 +134,33 @@ class Writer:
             requests = [(crc16_slot(words[1]), pack(*words)) for words in commands]
             self._check_replies(batch, self.store.pipeline(requests))
         else:
-            self.commit(batch)
+            while not self.commit(batch):
+                pass
+
+    def delete(self, db: int, names: Iterable[bytes]) -> None:
+        """Delete keys of the database `db`."""
+        requests = []
+        size = 0
+        for name in names:
+            requests.append(pack("DEL", name))
+            size += len(requests[-1])
+            if size >= self.batch_bytes:
+                self.write(join_requests(requests, db))
+                requests = []
+                size = 0
+        if requests:
+            self.write(join_requests(requests, db))
+
+    def flush(self) -> None:
+        """Delete all keys but the marker, and all function libraries."""
+        if not self.store.is_sharded:
+            self.write(join_requests([pack("FLUSHALL"), pack("FUNCTION", "FLUSH")]))
+            return
+        self.store.execute_on_leaders("FUNCTION", "FLUSH")
+        self.store.execute_on_leaders("FLUSHALL")
+        self.store.execute(MARKER_SLOT, "DEL", MARKER)  # FLUSHALL may have missed its shard.
+        self._marker = None
+        self.commit()
 
     def _write_in_parts(self, db: int, key: bytes, expires_ms: int, payload: bytes) -> None:
         """Upload a value that is too large for one request to a temporary list in its slot, and restore it from it."""
@@ -137,10 +177,15 @@ class Writer:
             self.write(join_requests([push, trim, pack("PEXPIRE", parts_key, PARTS_TTL_MS)], db))
         flags = ["ABSTTL", "REPLACE"] if self._replace else ["ABSTTL"]
         restore = pack("RESTOREFROM", key, expires_ms, parts_key, *flags)
-        self.write(join_requests([restore, pack("DEL", parts_key)], db))
+        self.write(join_requests([restore], db))
+        # The parts remain if the key exists and is kept. They must outlive any failed attempt to restore it.
+        self.write(join_requests([pack("DEL", parts_key)], db))
 
-    def commit(self, batch: Batch | None = None, position: str | None = None) -> None:
-        """Run `batch` exactly once, in a transaction that also stores `position` unless that is None."""
+    def commit(self, batch: Batch | None = None, position: str | None = None) -> bool:
+        """Run `batch` exactly once, in a transaction that also stores `position` unless that is None.
+
+        Return False if the transaction has committed but its reply was lost, so that a request may have failed.
+        """
         if time.monotonic() > self._checked_at + EVICTION_CHECK_SECONDS:
             self.store.run_on_leaders(self._check_evictions)
         self.position = self.position if position is None else position
@@ -149,17 +194,10 @@ class Writer:
         tail = [pack("SET", MARKER, marker)]
         if self._pause_ms:  # Renew the pause of key expiry. The marker expires when the pause ends.
             tail = [pack("SET", MARKER, marker, "PX", self._pause_ms), pack("PAUSEEXPIRY", self._pause_ms)]
-        try:
-            self._transact(batch or join_requests([]), tail, marker)
-        except TransferError:
-            # The stream cannot continue without the rejected write. Clear the position, so that the next run starts
-            # from a new snapshot.
-            if batch and self.position:
-                self.commit(position="")
-            raise
+        return self._transact(batch or join_requests([]), tail, marker)
 
     def finish(self, requests: Sequence[bytes] = ()) -> None:
-        """Run `requests`, which have no keys, and mark the transfer as complete.
+        """Run `requests`, which are idempotent and have no keys, and mark the transfer as complete.
 
         Both happen atomically, because the requests may change the credentials that a second run needs.
         """
@@ -167,19 +205,20 @@ class Writer:
         tail = [pack("DEL", MARKER)]
         if self._pause_ms:
             tail.append(pack("PAUSEEXPIRY", 0))  # A pause of 0 resumes key expiry.
-        self._transact(join_requests(requests), tail, marker=None)
+        while not self._transact(join_requests(requests), tail, marker=None):
+            pass
 
-    def _transact(self, batch: Batch, tail: list[bytes], marker: bytes | None) -> None:
-        """Run `batch`, and then `tail`, which must give the marker the value `marker`."""
+    def _transact(self, batch: Batch, tail: list[bytes], marker: bytes | None) -> bool:
+        """Run `batch`, and then `tail`, which must give the marker the value `marker`. Return as `commit` does."""
         is_sent = False
 
-        def attempt(connection: Connection) -> list[Any]:
+        def attempt(connection: Connection) -> list[Any] | None:
             nonlocal is_sent
             connection.send(pack("WATCH", MARKER) + pack("GET", MARKER))
             connection.read_result()
             found = connection.read_result()
             if is_sent and found == marker:  # Only the reply to the previous attempt was lost.
-                return []
+                return None
             self._check_owner(found)
             is_sent = True
             head = pack("MULTI") + pack("SELECT", batch.db)
@@ -196,7 +235,10 @@ class Writer:
         replies = self.store.run(MARKER_SLOT, attempt)
         self._marker = marker
         self.committed_at = time.monotonic()
+        if replies is None:
+            return batch.size == 0
         self._check_replies(batch, replies)
+        return True
 
     def _check_replies(self, batch: Batch, replies: list[Any]) -> None:
         """Raise the first error. If it belongs to a request of `batch`, name that request's key."""
@@ -215,8 +257,8 @@ class Writer:
             if not self._replace and message.startswith("BUSYKEY"):  # The key exists, and is kept.
                 self.skipped += 1
                 continue
-            # A shard may receive RESTOREFROM twice. The second finds that the list of parts is already deleted.
-            if self.store.is_sharded and message == "ERR no such key":
+            # RESTOREFROM may be sent twice. If it has succeeded, it has deleted the list of parts.
+            if words[0] == b"RESTOREFROM" and message == "ERR no such key":
                 continue
             name = words[0].decode(errors="replace").upper()
             key_position = 2 if name in ("BITOP", "XGROUP") else 1  # These two have a subcommand before the key.
