@@ -163,6 +163,7 @@ nav:
       - How-to guides:
           - kv/replicated.md
           - kv/cluster.md
+          - kv/grow.md
           - kv/access-control.md
           - kv/consistency.md
           - kv/leaderless.md

@@ -41,7 +41,10 @@ INIT = f"""\
   fastcore kv init --mode sharded                   for more data than one node can hold
 
 It writes settings and secrets, bootstraps a cluster of one node in the data directory, and prints how to start the
-node and how others join it. To start with the keys of a standalone node, use `fastcore kv convert` instead."""
+node and how others join it. To start with the keys of a standalone node, use `fastcore kv convert` instead.
+
+Sharded mode needs Redis Cluster clients, and has only database 0 and no ACL SETUSER. Celery and RQ do not work with it.
+If in doubt, start replicated: `fastcore kv import --follow` moves to shards later, and pauses writers for seconds."""
 JOIN = f"""\
   fastcore kv join 127.0.0.1:6382 --secrets {DEFAULT_DIR} --dir {DEFAULT_DIR}-2      on the same machine
   fastcore kv join 10.0.0.1:6382 --dir /srv/kv                             with the secrets in /srv/kv

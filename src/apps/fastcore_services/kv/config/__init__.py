@@ -182,8 +182,10 @@ class Kv(ProcessSettings):
     """Peer addresses of nodes in a running cluster. This node joins that cluster and receives a share of its keys."""
     mode: Literal["replicated", "sharded"] = "replicated"
     """With `peers` or `join`: how the cluster stores keys. `replicated`: every node has all keys, and ordinary Redis
-    clients can use any node. `sharded`: the keys are divided among the nodes, which requires Redis Cluster clients. It
-    must be the same on all nodes, and cannot be changed later."""
+    clients can use any node. `sharded`: the keys are divided among the nodes, which requires Redis Cluster clients, and
+    [rules out](cluster.md#what-sharded-mode-lacks) numbered databases, `ACL SETUSER`, Celery and RQ. It must be the
+    same on all nodes. To move to shards later, [copy the keys](grow.md) to a new cluster with
+    `fastcore kv import --follow`."""
     groups: Annotated[int, Field(ge=1, lt=GROUPS_MAX), Whole] = 64
     """With `peers`, in sharded mode: the number of Raft groups (shards) into which the keys are divided. It cannot be
     changed later."""
