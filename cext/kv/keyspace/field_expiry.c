@@ -55,6 +55,8 @@ bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
     if (last_deadline_ms <= k->skipped_ms)
         k->observed &= ~(uint32_t)(FC_NOTIFY_HASH | FC_NOTIFY_GENERIC);
     ks_notify(k, FC_NOTIFY_HASH, "hexpired", entry_key(e));
+    /* That has reported the change. The deletion of an emptied hash would report it again, as that of a command. */
+    k->observed &= ~(uint32_t)FC_NOTIFY_CHANGES;
     /* The version stays, because replicas get here at different log indexes. */
     edit_end(&change, /*is_changed=*/false);
     k->observed = observed;

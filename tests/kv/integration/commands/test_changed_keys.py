@@ -26,6 +26,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
 def writer(node: KvProcess) -> Iterator[Connection]:
     with connect(node.port) as connection:
         connection.execute("FLUSHALL")
+        connection.execute("PAUSEEXPIRY", 0)
         yield connection
 
 
@@ -65,7 +66,6 @@ def test_every_command_lists_the_keys_that_it_changes(node: KvProcess, writer: C
             changed = {key for key in {*before, *after} if before.get(key) != after.get(key)}
             assert changed <= {(db, key) for db, key, _ in reader.execute("BACKUP", "CHANGES")}, requests
             before = after
-    writer.execute("PAUSEEXPIRY", 0)
 
 
 def test_expiry_and_eviction_are_listed_as_not_caused_by_a_command(writer: Connection, reader: Connection) -> None:
@@ -77,6 +77,9 @@ def test_expiry_and_eviction_are_listed_as_not_caused_by_a_command(writer: Conne
 
     writer.execute("SET", "expired", 1, "PX", 1)
     eventually(lambda: has_listed(b"expired"), "the expiry")
+    writer.execute("HSETEX", "fields", "PX", 1, "FIELDS", 1, "f", 1)
+    eventually(lambda: has_listed(b"fields"), "the expiry of the last field")
+    assert changes[-1] == [0, b"fields", 0]
     writer.execute("SET", "evicted", "x" * 500_000)
     writer.execute("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 100_000)
     eventually(lambda: has_listed(b"evicted"), "the eviction")
