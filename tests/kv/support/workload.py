@@ -17,6 +17,8 @@ from tests.support.seeds import SEED
 from tests.support.waiting import eventually
 
 KEY_GROUPS = 20
+FIELD_EXPIRY_MAX = 2**46 - 1
+"""Valkey allows later times, which the store lowers to this one in the year 4199."""
 WHOLE_DATABASE = {b"flushall", b"flushdb", b"swapdb"}
 READS: dict[bytes, tuple[Any, ...]] = {
     b"string": ("GET",),
@@ -40,7 +42,8 @@ class Workload:
     It never flushes or swaps a database, after which a copy would start again and hide the changes that it had missed.
     """
 
-    def __init__(self, specs: list[Spec], databases: bool = False) -> None:
+    def __init__(self, specs: list[Spec], databases: bool = False, for_redis: bool = False) -> None:
+        self._for_redis = for_redis  # Some of the generated commands would crash or hang a Redis.
         self.cases = CaseGenerator(SEED, specs, specs, databases)
         self._random = random.Random(SEED)
         self.steps = 0
@@ -48,7 +51,9 @@ class Workload:
     def generate(self, spec: Spec | None = None) -> list[list[bytes]]:
         """Return the requests of one case. Its command is `spec`, or a random one."""
         prefix = b"%d:" % self._random.randrange(KEY_GROUPS)
-        requests = [words_of(request) for case in self.cases.generate(spec) for request in case.requests]
+        requests: list[list[bytes]] = []
+        for case in self.cases.generate(spec):
+            requests += map(words_of, case.redis_requests if self._for_redis else case.requests)
         if any(word.lower() in WHOLE_DATABASE for request in requests for word in request):
             return []
         return [[word.replace(b"{a}", prefix) for word in request] for request in requests]
@@ -94,7 +99,7 @@ def _read_hash(server: Connection, key: bytes) -> Any:
         expiry_times = server.execute("HPEXPIRETIME", key, "FIELDS", len(names), *names)
     except ReplyError:  # Redis 7.0 has no such command.
         expiry_times = [-1] * len(names)
-    return fields, expiry_times
+    return fields, [min(at, FIELD_EXPIRY_MAX) for at in expiry_times]
 
 
 def _read_stream(server: Connection, key: bytes, is_exact: bool) -> Any:

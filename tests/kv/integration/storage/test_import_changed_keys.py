@@ -93,7 +93,7 @@ def test_shards_equal_the_source_after_random_writes(
         port = node.port
         if kind != "fastcore":
             port = stack.enter_context(closing(RedisServer(tmp_path, NO_DELAY, command=kind))).port
-        workload = create_workload(node)
+        workload = Workload(read_specs(node.port), for_redis=kind != "fastcore")
         with workload.running(port):
             workload.wait_for_steps(300)
             importer = follow(port, shards[0])
