@@ -19,8 +19,10 @@ TIMEOUT = 30.0
 PROBE_SECONDS = 5.0
 """Timeout for a node that may be down, when other nodes could be asked instead."""
 RETRY_DELAY = 0.05
-RETRYABLE_ERRORS = ("MOVED", "TRYAGAIN", "CLUSTERDOWN", "UNKNOWN")
-"""Error prefixes after which an idempotent command may be retried, possibly on another node."""
+RETRYABLE_ERRORS = ("MOVED", "TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "ERR A group has")
+"""Error prefixes after which an idempotent command may be retried, possibly on another node. The last one refuses a
+command on the whole keyspace after a change of leaders, which `run_on_leaders` then repeats on all of them.
+"""
 
 INCOMPLETE = object()
 """What the RESP reader returns in place of a reply that has not arrived completely."""

@@ -269,7 +269,8 @@ class Writer:
 
     def _check_evictions(self, node: Connection) -> None:
         """Raise TransferError if the node has evicted keys since the first call for it, or is about to."""
-        node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
+        if not self.store.is_sharded:
+            node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
         info = node.read_info()
         self._checked_at = time.monotonic()
         evicted = int(info.get("evicted_keys", 0))

@@ -124,7 +124,7 @@ class Cluster(Struct, frozen=True, omit_defaults=True):
         ours, theirs = ("replicated", "sharded") if self.replicated else ("sharded", "replicated")
         return (
             f"the cluster is in {ours} mode, but this node is in {theirs} mode; set `mode: {ours}`. To change the "
-            "mode of a cluster, use `fastcore kv backup` and `fastcore kv restore`"
+            "mode of a cluster, copy its keys to a new one with `fastcore kv import --follow`, or with a backup"
         )
 
     def usable(self) -> list[Node]:
