@@ -79,6 +79,7 @@ SESSIONS = [
     ("DEL p q;PFADD p " + " ".join(map(str, range(40))), "PFADD q 1;PFMERGE q p;PFDEBUG TODENSE p;PFCOUNT p q"),
     ("SET a 1;GET a", "SLOWLOG GET;LATENCY HISTOGRAM;LATENCY HISTOGRAM get;LATENCY LATEST;INFO latencystats"),
     ("ZADD z 1e-7 a 1.25 b 1e300 c 0.1 d", "HELLO 3;ZRANGE z 0 -1 WITHSCORES;INCRBYFLOAT f 0.1;BACKUP"),
+    ("SET a 1", "BACKUP CHANGES;SET b 1 PX 1;XGROUP CREATE s c $ MKSTREAM;DEL a;BACKUP CHANGES;FLUSHDB;BACKUP CHANGES"),
 ]
 """Commands of two clients. In this table, spaces separate words, `;` separates commands, and `~` stands for a space."""
 HOST = "127.0.0.77"
@@ -271,5 +272,5 @@ class Kv(Target):
         yield steps("p", bytes([1, 2, 14, 5, 1, 2, 1, 1, 1, 0, 0, 0, 1, 0, 1, 1, 0])), b""
         for kind in range(2, 6):  # These frames transfer a snapshot.
             yield steps("p", bytes([kind, 2, 1, 1, 1, 0])), b""
-        for kind in range(1, 14):  # These frames carry the messages of the KV layer.
-            yield steps("p", bytes([6, kind, *[1] * 16])), b""
+        for kind in range(1, 17):  # These frames carry the messages of the KV layer, each in a single part.
+            yield steps("p", bytes([6, 0, kind, *[1] * 16])), b""

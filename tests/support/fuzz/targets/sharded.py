@@ -17,6 +17,8 @@ class Sharded(Kv):
         yield steps("s", "MSET\ta\t1\tb\t2\rGET\ta\rSCAN\t0\rCLUSTER\tSHARDS\rCLUSTER\tNODES"), b"myself"
         for words in ("SLOTS", "INFO", "MYID", "KEYSLOT\ta", "COUNTKEYSINSLOT\t1", "GETKEYSINSLOT\t15495\t9"):
             yield steps("s", f"SET\ta\t1\rCLUSTER\t{words}\rPING"), b"PONG"
+        listing = "return {redis.call('keys', ARGV[1]), redis.call('scan', 0, 'match', ARGV[1])}"
+        yield steps("s", f"EVAL\t{listing}\t1\t{{a}}\t{{a}}*\rDBSIZE\rKEYS\t*\rSCAN\t1\rSCAN\t3073\rPING"), b"PONG"
         yield steps("s", "SET\tregister:a\t1\rSET\tsiblings:a\t1\rSIBLINGS\tsiblings:a\rDEL\tregister:a"), b":1"
         yield steps("s", "INCRBY\tcounter:a\t2\rSADD\tset:a\tone\ttwo\rSREM\tset:a\tone\rSMEMBERS\tset:a"), b"two"
         for node, other in ("rq", "qr"):  # An election may fail these commands, so only the last reply is certain.
