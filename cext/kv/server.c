@@ -65,9 +65,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     /* Limit pending writes to a quarter of a log segment, so that they fit in the disk space that the log reserves. */
     if (s->batches.waiting_bytes_max > settings->segment_bytes / 4)
         s->batches.waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
-    s->memory_capacity = kvs_memory_capacity(settings->cgroup_bytes);
-    if (s->settings.output_bytes > s->memory_capacity / 2) /* A reply is held twice while it is queued. */
-        s->settings.output_bytes = s->memory_capacity / 2;
+    kvs_memory_init(s);
     s->connections.output_limits[CLASS_PUBSUB] =
         (output_limit){.hard = 32 << 20, .soft = 8 << 20, .soft_s = 60}; /* The defaults of Redis. */
     s->housekeeping.fn = kvs_on_housekeeping;
@@ -132,7 +130,8 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     disable_fastbins();
     s->loop = loop;
     fc_loop_touch(loop);
-    fc_bufpool_raise_limit(loop->bufs, s->memory_capacity / 2); /* The pool holds the unsent replies of all clients. */
+    /* The pool holds the unsent replies of all clients. */
+    fc_bufpool_raise_limit(loop->bufs, s->memory.capacity.value / 2);
     int error = s->topology->start(s);
     if (error)
         return error;

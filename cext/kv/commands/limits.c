@@ -35,7 +35,7 @@ bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
 {
     if (bytes > 0 && ks_exceeds_limit(k, bytes, call->memory.hard))
-        return ks_reply_error(out, "OOM command not allowed because its result would not fit in the server's memory");
+        return ks_reply_error(out, k->hard_limit_error);
     /* Free some already deleted values, in proportion to `bytes`. Values that wait to be freed do not count towards the
      * memory limit, so they could otherwise pile up. */
     for (uint64_t rounds = bytes / 1024; rounds > 0; rounds--)

@@ -3,7 +3,9 @@
  * Checking limits.memory when a command arrives is not enough, because a whole pipeline can pass the check before any
  * of its commands has allocated memory. The leader therefore records its limits in the log entry, and every replica
  * enforces them as it applies each command. */
+#include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
@@ -38,27 +40,74 @@ static uint64_t resource_limit(int resource, uint64_t used)
     return limit.rlim_cur - smaller(used, limit.rlim_cur / 2);
 }
 
-/* Returns the bytes that keys may use: three quarters of the tightest limit among the machine's memory, the cgroup's
- * limit (0 if there is none) and the process's resource limits. */
-uint64_t kvs_memory_capacity(uint64_t cgroup_bytes)
+static fc_kv_limit tighter(fc_kv_limit a, fc_kv_limit b) { return b.value < a.value ? b : a; }
+
+/* Returns three quarters of the tightest limit among the machine's memory, the cgroup's limit (0 if there is none) and
+ * the process's resource limits. */
+static fc_kv_limit find_capacity(uint64_t cgroup_bytes)
 {
     uint64_t page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
     uint64_t mapped_bytes = mapped_pages() * page_bytes;
-    uint64_t bytes = (uint64_t)sysconf(_SC_PHYS_PAGES) * page_bytes;
+    fc_kv_limit limit = {(uint64_t)sysconf(_SC_PHYS_PAGES) * page_bytes, "the machine's memory"};
     if (cgroup_bytes)
-        bytes = smaller(bytes, cgroup_bytes);
-    bytes = smaller(bytes, resource_limit(RLIMIT_AS, mapped_bytes));
-    bytes = smaller(bytes, resource_limit(RLIMIT_DATA, mapped_bytes));
-    return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
+        limit = tighter(limit, (fc_kv_limit){cgroup_bytes, "the memory limit of the container or cgroup"});
+    limit = tighter(limit, (fc_kv_limit){resource_limit(RLIMIT_AS, mapped_bytes), "RLIMIT_AS (ulimit -v)"});
+    limit = tighter(limit, (fc_kv_limit){resource_limit(RLIMIT_DATA, mapped_bytes), "RLIMIT_DATA (ulimit -d)"});
+    limit.value = limit.value / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and the allocator. */
+    return limit;
+}
+
+/* Writes an error that consists of `failure`, the limit of `bytes` with its origin, and the remedy. */
+static void write_error(server *s, memory_error kind, const char *failure, uint64_t bytes)
+{
+    snprintf(s->memory.errors[kind], sizeof s->memory.errors[kind],
+             "OOM %s %" PRIu64 " MB, the limit derived from %s. Raise that, or delete keys.", failure, bytes >> 20,
+             s->memory.capacity.origin);
+}
+
+void kvs_memory_init(server *s)
+{
+    s->memory.capacity = find_capacity(s->settings.cgroup_bytes);
+    uint64_t bytes = s->memory.capacity.value;
+    write_error(s, OOM_COMMAND, "command not allowed because it would not fit in the server's memory of", bytes);
+    write_error(s, OOM_SCRIPT_WRITES,
+                "The script's writes do not fit in the server's memory, so it had no effect. Keys may use", bytes);
+    write_error(s, OOM_SCRIPT_VALUES,
+                "The script's Lua values do not fit in the server's memory, so it had no effect. They and the keys "
+                "may use",
+                bytes);
+    kvs_memory_update_limit(s);
+
+    fc_kv_limit configured_output = {s->settings.output_bytes, "limits.output"};
+    fc_kv_limit output_capacity = {bytes / 2, s->memory.capacity.origin}; /* A reply is held twice while queued. */
+    fc_kv_limit output = tighter(configured_output, output_capacity);
+    s->settings.output_bytes = output.value;
+    s->memory.output_origin = output.origin;
+}
+
+void kvs_memory_update_limit(server *s)
+{
+    fc_kv_limit derived = s->memory.capacity;
+    /* Eviction starts before the machine's memory runs out, at which point writes would fail. */
+    if (s->settings.eviction.policy != FC_NOEVICTION)
+        derived.value = derived.value / 8 * 7;
+    uint64_t configured = s->settings.memory_bytes;
+    if (configured && configured <= derived.value) {
+        s->memory.limit = (fc_kv_limit){configured, "limits.memory (maxmemory)"};
+        strcpy(s->memory.errors[OOM_FULL], FC_KEYSPACE_FULL);
+    } else {
+        s->memory.limit = derived;
+        write_error(s, OOM_FULL, "command not allowed when used memory >", derived.value);
+    }
 }
 
 /* Returns the memory use at which commands fail. With an eviction policy, that is the limit only once it is exceeded
  * and nothing can be evicted, because pending writes may yet add keys that can. */
 static uint64_t rejection_limit(const server *s, uint64_t used)
 {
-    uint64_t limit = s->settings.memory_bytes;
+    uint64_t limit = s->memory.limit.value;
     bool evicts = s->settings.eviction.policy != FC_NOEVICTION && (used <= limit || kvs_can_evict(s));
-    return limit && !evicts ? smaller(limit, s->memory_capacity) : s->memory_capacity;
+    return evicts ? s->memory.capacity.value : limit;
 }
 
 /* Returns the memory limits for the shard's next log entry. The soft limit lets the shard grow by the memory that is
@@ -88,7 +137,7 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
     if (soft_room < 0) /* A small excess must not be rounded away. */
         soft--;
 
-    uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, used);
+    uint64_t unused = s->memory.capacity.value - smaller(s->memory.capacity.value, used);
     uint64_t halvings = smaller(1 + busy_shards, SHARE_SHIFT_MAX);
     uint64_t hard_room = unused >> halvings;
     return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1, .hard = 1 + own.logical_bytes + hard_room};
@@ -97,12 +146,13 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
 {
     uint64_t needed = (UNIT_COPIES + s->topology->queued_copies) * bytes + ARGUMENT_OVERHEAD * arguments;
-    return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory_capacity;
+    return needed < SMALL_UNIT_BYTES ||
+           kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory.capacity.value;
 }
 
 bool kvs_may_exhaust_memory(server *s, uint64_t commands)
 {
     uint64_t used = kvs_measure_memory(s);
     uint64_t growth_per_command = used > FC_STRING_MAX ? used : FC_STRING_MAX;
-    return used + 2 * commands * growth_per_command > s->memory_capacity;
+    return used + 2 * commands * growth_per_command > s->memory.capacity.value;
 }

@@ -3,8 +3,10 @@
 
 #include "server.h"
 
-/* Return the bytes that keys may use, given the machine's memory, the cgroup's limit (or 0) and the resource limits. */
-uint64_t kvs_memory_capacity(uint64_t cgroup_bytes);
+/* Derive server.memory from the machine's memory, the cgroup and the resource limits, and fit limits.output to it. */
+void kvs_memory_init(server *s);
+/* Recompute server.memory.limit, after limits.memory or the eviction policy has changed. */
+void kvs_memory_update_limit(server *s);
 /* Return the memory limits to record in the shard's next log entry, given what the other shards use. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh);
 /* Return the limits inside a transaction or script that has been admitted. As in Redis, it may exceed limits.memory. */
@@ -14,5 +16,3 @@ bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments);
 /* Return whether that many FC_COMMAND_AMPLIFIES commands could reach the hard limit, if each creates the largest string
  * or copies all data. */
 bool kvs_may_exhaust_memory(server *s, uint64_t commands);
-
-#define KV_NO_MEMORY "OOM command not allowed because it would not fit in the server's memory"

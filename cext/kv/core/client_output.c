@@ -1,5 +1,6 @@
 /* The output of client connections: the queue and its limits, pushes, and the order of replies. */
 #include <errno.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -134,8 +135,10 @@ void kvs_client_finish_reply(client *c, size_t from)
         out->n = from;
         /* Redis disconnects the client here. An error is safer, because after a disconnect many clients would send a
          * write such as LPOP again. */
-        PUT_ERROR(out, "ERR The command was executed, but its reply was discarded: a reply must not exceed the client "
-                       "output buffer limit (limits.output)");
+        kvs_reply_error(out,
+                        "ERR The command was executed, but its reply was discarded: a reply must not exceed the client "
+                        "output buffer limit of %" PRIu64 " bytes. Request less data, or raise %s.",
+                        c->s->settings.output_bytes, c->s->memory.output_origin);
     }
     if (FC_UNLIKELY(c->replies.mode != REPLY_ON))
         out->n = from;

@@ -55,11 +55,11 @@ check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_
         bytes += args[i].n;
     /* Only a large request is checked for the memory that its copies need on the way to the log. */
     if (FC_UNLIKELY(bytes > CLIENT_READ_BYTES) && !kvs_has_memory_for(s, bytes, argc))
-        return KV_NO_MEMORY;
+        return s->memory.errors[OOM_COMMAND];
     memory_verdict verdict = kvs_admit_growth(s, command, args, argc);
     if (FC_LIKELY(verdict == MEMORY_AVAILABLE))
         return NULL;
-    return verdict == MEMORY_WAIT ? AWAITS_EVICTION : FC_KEYSPACE_FULL;
+    return verdict == MEMORY_WAIT ? AWAITS_EVICTION : s->memory.errors[OOM_FULL];
 }
 
 /* --- execution ---------------------------------------------------------------------------------------------------- */

@@ -7,6 +7,7 @@
  * memory use more than a sixteenth above the limit. After the limit is lowered, that margin applies to the current use,
  * so that clients continue while the excess is evicted in the background. */
 #include "eviction.h"
+#include "capacity.h"
 #include "expiry.h"
 #include "reclaim.h"
 #include "server.h"
@@ -24,11 +25,7 @@
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 static uint64_t larger(uint64_t a, uint64_t b) { return a > b ? a : b; }
 
-/* Even without a limit, eviction starts before the machine's memory runs out, at which point writes would fail. */
-static uint64_t limit_of(const server *s)
-{
-    return smaller(s->settings.memory_bytes ? s->settings.memory_bytes : UINT64_MAX, s->memory_capacity / 8 * 7);
-}
+static uint64_t limit_of(const server *s) { return s->memory.limit.value; }
 
 uint64_t kvs_eviction_margin(const server *s) { return larger(limit_of(s) / 16, MARGIN_MIN); }
 
@@ -62,6 +59,7 @@ void kvs_eviction_configure(server *s)
 
 void kvs_eviction_reset(server *s)
 {
+    kvs_memory_update_limit(s);
     s->eviction = (node_eviction){.floor = UINT64_MAX}; /* The measurement below lowers the floor to the current use. */
     FOR_SHARDS (s, sh)
         sh->eviction.exhausted = false;
@@ -148,10 +146,9 @@ static memory_verdict admit_with_eviction(server *s)
  * when it is applied, because of the memory limits in its log entry. */
 static memory_verdict admit_without_eviction(server *s)
 {
-    uint64_t limit = s->settings.memory_bytes;
-    if (!limit)
-        return MEMORY_AVAILABLE;
-    bool measures = s->shards_end == 1 || s->eviction.used > limit;
+    uint64_t limit = limit_of(s);
+    bool is_exact = s->settings.memory_bytes && s->shards_end == 1; /* As in Redis, maxmemory is checked each time. */
+    bool measures = is_exact || s->eviction.used > limit;
     return measures && kvs_measure_memory(s) > limit ? MEMORY_FULL : MEMORY_AVAILABLE;
 }
 

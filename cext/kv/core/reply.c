@@ -62,4 +62,5 @@ void kvs_count_error(server *s, const fc_command *command, size_t from, bool ref
     if (length >= sizeof s->counts.errors->code)
         length = sizeof s->counts.errors->code - 1;
     find_error_count(&s->counts, code, length)->count++;
+    s->stats.memory_refusals += length == strlen("OOM") && !memcmp(code, "OOM", length);
 }

@@ -114,6 +114,22 @@ typedef struct reclaimer {
     uint64_t blocks_left; /* Number of further blocks that may be taken. */
 } reclaimer;
 
+typedef enum memory_error {
+    OOM_FULL,    /* The keys have reached `limit`. */
+    OOM_COMMAND, /* A large command or its result would exceed `capacity`. */
+    OOM_SCRIPT_WRITES,
+    OOM_SCRIPT_VALUES,
+    MEMORY_ERRORS
+} memory_error;
+
+/* See capacity.c. */
+typedef struct node_memory {
+    fc_kv_limit capacity; /* Bytes that keys may use before the process risks running out of memory. */
+    fc_kv_limit limit;    /* Bytes above which keys are evicted or writes are refused. It never exceeds `capacity`. */
+    const char *output_origin;       /* What settings.output_bytes comes from. */
+    char errors[MEMORY_ERRORS][256]; /* The replies, which name the limit and its origin. */
+} node_memory;
+
 /* See eviction.c. */
 typedef struct node_eviction {
     uint64_t used;   /* Memory used by all shards at the last measurement. */
@@ -182,7 +198,7 @@ struct fc_kvserver {
     snapshot_schedule snapshots;
     uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
     node_clock clock;
-    uint64_t memory_capacity; /* Bytes that keys may use before the process risks running out of memory. */
+    node_memory memory;
     uint64_t rng;
 
     fc_timer housekeeping;

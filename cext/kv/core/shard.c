@@ -20,7 +20,8 @@ static bool choose_seed(const server *s, fc_keyspace_options *options)
 
 fc_keyspace *kvs_keyspace_new(server *s)
 {
-    fc_keyspace_options options = {0};
+    fc_keyspace_options options = {.soft_limit_error = s->memory.errors[OOM_FULL],
+                                   .hard_limit_error = s->memory.errors[OOM_COMMAND]};
     return choose_seed(s, &options) ? fc_keyspace_new(&options) : NULL;
 }
 

@@ -2,6 +2,7 @@
 #include "statistics.h"
 #include "clock.h"
 #include "eviction.h"
+#include "fc/net/accept.h"
 
 const char *fc_kvserver_node_id(const fc_kvserver *s) { return s->node; }
 
@@ -32,7 +33,9 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     }
     stats.ready = true; /* A cluster's topology overrides this in add_stats. */
     stats.users_unconfirmed = s->users_unconfirmed;
-    stats.memory_max = s->settings.memory_bytes;
+    stats.memory_max = s->memory.limit.value;
+    stats.output_max = s->settings.output_bytes;
+    stats.clients_max = s->settings.clients_max;
     stats.evicts = kvs_can_evict(s);
     stats.waiting = s->batches.waiting_bytes;
     fc_wal_report log;
@@ -45,6 +48,15 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
         s->topology->add_stats(s, &stats);
     RUN_HOOK(add_stats, s, &stats);
     return stats;
+}
+
+fc_kv_limits fc_kvserver_limits(const fc_kvserver *s)
+{
+    bool lacks_files = s->settings.clients_max >= fc_fd_clients_max(/* proxied */ false);
+    const char *clients_origin = lacks_files ? "the limit on open files (ulimit -Hn)" : "limits.clients (maxclients)";
+    return (fc_kv_limits){.memory = s->memory.limit,
+                          .output = {s->settings.output_bytes, s->memory.output_origin},
+                          .clients = {s->settings.clients_max, clients_origin}};
 }
 
 void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)

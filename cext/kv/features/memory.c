@@ -78,9 +78,10 @@ static void put_allocator_stats(fc_resp_out *out)
 static const char *diagnose(server *s)
 {
     memory_usage usage = kvs_memory_usage(s);
-    if (s->settings.memory_bytes && usage.used > s->settings.memory_bytes / 10 * 9 && !kvs_can_evict(s))
-        return "Keys take more than 90% of maxmemory, and none can be evicted, so writes are rejected at 100%. Raise "
-               "maxmemory, delete keys, or choose another maxmemory-policy.";
+    if (usage.used > s->memory.limit.value / 10 * 9 && !kvs_can_evict(s))
+        return "Keys take more than 90% of maxmemory or of the available memory, and none can be evicted, so writes "
+               "are "
+               "rejected at 100%. Raise the limit, delete keys, or choose another maxmemory-policy.";
     const double resident_ratio_max = 1.5;
     const uint64_t excess_bytes_max = 128u << 20;
     if (usage.ratio > resident_ratio_max && usage.resident - usage.used > excess_bytes_max)

@@ -391,11 +391,12 @@ static void report_commands(client *c, shard *sh, const batch *commands)
     }
 }
 
-/* Checks limits.memory again, because other clients may have reached it since the commands were queued. */
+/* Checks the memory limit again, because other clients may have reached it since the commands were queued. */
 static bool is_over_memory_limit(server *s, const batch *commands)
 {
-    if (!s->settings.memory_bytes || !commands->grows)
+    if (!commands->grows)
         return false;
+    kvs_measure_memory(s); /* Once it has begun, a transaction may exceed the limit, so this check must be exact. */
     for (uint32_t i = 0; i < commands->count; i++) {
         const item *it = &commands->items[i];
         if (!it->logged || !(it->command->flags & FC_COMMAND_GROWS))
@@ -440,9 +441,9 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     } else if (commands->entry.len && shard_is_read_only(sh)) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
     } else if (commands->grows && !kvs_has_memory_for(s, commands->entry.len, commands->arguments)) {
-        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " KV_NO_MEMORY);
+        kvs_reply_error(&s->out, "EXECABORT Transaction discarded because of: %s", s->memory.errors[OOM_COMMAND]);
     } else if (is_over_memory_limit(s, commands)) {
-        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " FC_KEYSPACE_FULL);
+        kvs_reply_error(&s->out, "EXECABORT Transaction discarded because of: %s", s->memory.errors[OOM_FULL]);
     } else {
         if (observes_nested_commands(s))
             report_commands(c, sh, commands);

@@ -87,6 +87,7 @@ struct fc_keyspace {
     uint64_t paused_until_ms; /* `now_ms` does not advance before this time (PAUSEEXPIRY). */
     uint64_t index;           /* Log index of the last write. */
     bool count_lookups;       /* A read command is running, so lookups count as hits or misses. */
+    const char *soft_limit_error, *hard_limit_error; /* See fc_keyspace_options. */
     fc_keyspace_stats stats;
     const fc_keyspace_ops *ops;
     void *owner;

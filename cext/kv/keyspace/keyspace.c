@@ -5,6 +5,8 @@
 
 #define READS_BYTES_MAX (512u << 10) /* Maximum size of a result of fc_keyspace_take_reads. */
 
+#define RESULT_TOO_LARGE "OOM command not allowed because its result would not fit in the server's memory"
+
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
@@ -12,6 +14,8 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     fc_keyspace *k = ks_malloc(sizeof *k);
     memset(k, 0, sizeof *k);
     k->key = (fc_hash_key){options->seed[0], options->seed[1]};
+    k->soft_limit_error = options->soft_limit_error ? options->soft_limit_error : FC_KEYSPACE_FULL;
+    k->hard_limit_error = options->hard_limit_error ? options->hard_limit_error : RESULT_TOO_LARGE;
     fc_grow_init(&k->ready, SIZE_MAX);
     fc_grow_init(&k->parts, SIZE_MAX);
     fc_grow_init(&k->trial.log, SIZE_MAX);
@@ -115,7 +119,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
             ks_lazy_free_step(k, /*items=*/16); /* Each write frees a little of the deleted data. */
         if (is_out_of_memory(k, c, args, argc, call))
-            return ks_reply_error(out, FC_KEYSPACE_FULL);
+            return ks_reply_error(out, k->soft_limit_error);
     } else if (has_fields_expiring_by(k, call->now_ms)) {
         /* A read must not see expired hash fields, but only a write may remove them for good. */
         return read_ahead(k, c, args, argc, call, out);

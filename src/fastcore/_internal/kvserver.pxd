@@ -193,7 +193,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t published, snapshots_created, snapshot_bytes
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
-        uint64_t memory_max
+        uint64_t memory_max, output_max, clients_max, memory_refusals
         bint evicts
         uint64_t log_bytes, syncs, sync_ns, http_requests, slow, clock_jumps, expiry_pause_ms
         uint64_t log_pending_bytes "waiting", peer_pending_bytes "peers_waiting"
@@ -204,6 +204,12 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t leader_changes, snapshots_received
         bint full, ready, requires_login, users_unconfirmed
         fc_leaderless_stats leaderless
+
+    ctypedef struct fc_kv_limit:
+        const char *origin
+
+    ctypedef struct fc_kv_limits:
+        fc_kv_limit memory, output, clients
 
     ctypedef struct fc_kv_diagnostic:
         char *text
@@ -246,6 +252,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     int fc_kvserver_stop(fc_kvserver *s)
     void fc_kvserver_free(fc_kvserver *s)
     fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
+    fc_kv_limits fc_kvserver_limits(const fc_kvserver *s)
     void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
     const uint64_t *fc_kvserver_request_times(const fc_kvserver *s)
     const char *fc_kvserver_node_id(const fc_kvserver *s)

@@ -682,6 +682,15 @@ cdef class Node:
         leaderless = stats.pop("leaderless")
         return stats | keyspace | {f"leaderless_{name}": value for name, value in leaderless.items()}
 
+    def limit_origins(self):
+        """Return, for each limit in `stats`, the setting or the limit of the system that it comes from."""
+        cdef fc_kv_limits limits = fc_kvserver_limits(self.use())
+        return {
+            "memory_max": limits.memory.origin.decode(),
+            "output_max": limits.output.origin.decode(),
+            "clients_max": limits.clients.origin.decode(),
+        }
+
     def durations(self):
         """Return histograms of all log fsyncs and of all requests, as mappings from approximate seconds to a count."""
         cdef fc_wal_report report

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from fastcore_services.cli.kv.status import assess_health, format_status
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, Shortage
-from fastcore_services.kv.control.diagnostics import diagnose_cluster, diagnose_node
+from fastcore_services.kv.control.diagnostics import Diagnostic, diagnose_cluster, diagnose_node
 
 HEALTHY_STATS = {
     "error": 0,
@@ -12,7 +12,10 @@ HEALTHY_STATS = {
     "full": 0,
     "snapshot_error": 0,
     "bytes": 100,
-    "memory_max": 0,
+    "memory_max": 1000,
+    "output_max": 1000,
+    "clients": 1,
+    "clients_max": 100,
     "evicts": 0,
     "clock_error_ms": 0,
     "clock_jump_ms": 0,
@@ -37,10 +40,15 @@ def problems(view: ClusterView) -> list[str]:
     return [diagnostic.problem for diagnostic in diagnose_cluster(view)]
 
 
+def node_problems(changes: dict[str, int]) -> list[Diagnostic]:
+    origins = {"memory_max": "limits.memory", "output_max": "limits.output", "clients_max": "limits.clients"}
+    return list(diagnose_node(HEALTHY_STATS | changes, origins))
+
+
 def test_healthy_cluster_reports_no_problems() -> None:
     view = cluster(node(1), node(2), node(3))
     assert not problems(view) and assess_health(view) == "healthy"
-    assert not list(diagnose_node(HEALTHY_STATS)) and not list(diagnose_node(HEALTHY_STATS | {"memory_max": 200}))
+    assert not node_problems({"memory_max": 200})
 
 
 def test_down_and_failed_nodes_are_reported_with_the_most_severe_problem_first() -> None:
@@ -85,16 +93,13 @@ def test_loss_that_could_not_be_absorbed_is_only_a_warning() -> None:
 
 
 def test_disk_errors_and_high_memory_use_are_reported() -> None:
-    assert not list(diagnose_node(HEALTHY_STATS | {"memory_max": 100, "evicts": 1}))
-    assert [
-        diagnostic.severe
-        for diagnostic in diagnose_node(HEALTHY_STATS | {"error": -5, "full": 1, "snapshot_error": -5})
-    ] == [
+    assert not node_problems({"memory_max": 100, "evicts": 1})
+    assert [diagnostic.severe for diagnostic in node_problems({"error": -5, "full": 1, "snapshot_error": -5})] == [
         True,
         False,
     ]
-    assert [diagnostic.severe for diagnostic in diagnose_node(HEALTHY_STATS | {"leaderless_error": -5})] == [True]
-    assert [diagnostic.problem for diagnostic in diagnose_node(HEALTHY_STATS | {"full": 1, "memory_max": 105})] == [
+    assert [diagnostic.severe for diagnostic in node_problems({"leaderless_error": -5})] == [True]
+    assert [diagnostic.problem for diagnostic in node_problems({"full": 1, "memory_max": 105})] == [
         "The disk is full: this node will soon reject all writes except deletions.",
-        "Keys take 95% of limits.memory. At 100 % writes are refused.",
+        "Keys take 95% of their limit of 105 bytes, from limits.memory. At 100 % writes are refused.",
     ]

@@ -45,6 +45,8 @@ typedef struct fc_keyspace fc_keyspace;
 
 typedef struct fc_keyspace_options {
     uint64_t seed[2]; /* Secret hash seed. SCAN cursors are portable between replicas that share it. */
+    /* The replies to commands that violate fc_memory_limits, or NULL for the defaults. The keyspace borrows them. */
+    const char *soft_limit_error, *hard_limit_error;
 } fc_keyspace_options;
 
 /* Limits on the logical size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM
@@ -181,7 +183,7 @@ void fc_keyspace_free(fc_keyspace *k);
  * command must block. */
 int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                     fc_resp_out *out);
-/* The error for a command that adds data while the memory limit is exceeded. */
+/* Redis's error for a command that adds data while the memory limit is exceeded. */
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
 /* Prefetches the entries of `keys` into the CPU cache. Pass about 16 keys of a pipeline so that their cache misses
  * overlap. */

@@ -153,13 +153,26 @@ typedef struct fc_kv_settings {
     void *owner;
 } fc_kv_settings;
 
+typedef struct fc_kv_limit {
+    uint64_t value;
+    const char *origin; /* A static text that names what an operator must raise: a setting, or a limit of the system. */
+} fc_kv_limit;
+
+/* The limits in effect. Each is the lower of its setting and what the system allows. */
+typedef struct fc_kv_limits {
+    fc_kv_limit memory;  /* Bytes of keys and values above which keys are evicted or writes are refused. */
+    fc_kv_limit output;  /* Bytes of one client's unsent replies. */
+    fc_kv_limit clients; /* Connections. */
+} fc_kv_limits;
+
 typedef struct fc_kv_stats {
     uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out;
     uint64_t published, snapshots_created, snapshot_bytes, last_snapshot_ms; /* last_snapshot_ms is a Unix time. */
     uint32_t clients, blocked, subscribers;
     fc_keyspace_stats keyspace;
-    uint64_t memory_max; /* The current value of fc_kv_settings.memory_bytes. */
-    bool evicts;         /* The eviction policy applies to some of the keys. */
+    uint64_t memory_max, output_max, clients_max; /* The values of fc_kv_limits. */
+    uint64_t memory_refusals;                     /* Commands that have received an OOM error. */
+    bool evicts;                                  /* The eviction policy applies to some of the keys. */
     uint64_t log_bytes, syncs, sync_ns;
     uint64_t waiting;       /* Bytes of write requests that are waiting to be logged and applied. */
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */
@@ -344,6 +357,7 @@ void fc_kv_snapshot_close(fc_kv_snapshot *c);
 
 /* Returns the server's current counters and gauges. */
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s);
+fc_kv_limits fc_kvserver_limits(const fc_kvserver *s);
 /* Fills `out` with the statistics of the write-ahead log, or with zeros if there is no log. */
 void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out);
 /* Returns a histogram of the microseconds from reading a request to replying, in the layout FC_WAL_SYNC_US. */

@@ -41,7 +41,6 @@
 
 static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_EFFECT;
 static const char TOO_MANY_EFFECTS[] = "ERR The script's writes and messages must not exceed limits.request." NO_EFFECT;
-static const char TOO_MUCH_DATA[] = "OOM The script's writes do not fit in the server's memory." NO_EFFECT;
 static const char TOO_SLOW_FOR_FOLLOWER[] =
     "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
 static const char SHUTTING_DOWN[] = "ERR The server is shutting down." NO_EFFECT;
@@ -97,7 +96,7 @@ static bool admit_write(scripts *engine, const fc_command *command, size_t bytes
     if ((command->flags & FC_COMMAND_GROWS) && lacks_disk_space(engine))
         engine->stop = KV_DISK_FULL;
     else if (memory_used > engine->room)
-        engine->stop = TOO_MUCH_DATA;
+        engine->stop = engine->s->memory.errors[OOM_SCRIPT_WRITES];
     return effects_fit(engine, bytes);
 }
 
@@ -133,7 +132,7 @@ void kvs_script_execute(scripts *engine, const fc_command *command, const fc_sli
     if (is_oom_error(out)) {
         /* If the script has already written, an error would leave it half done, so abort it as a whole. */
         if (engine->applied != engine->applied_before)
-            engine->stop = TOO_MUCH_DATA;
+            engine->stop = engine->s->memory.errors[OOM_SCRIPT_WRITES];
     } else if (fc_keyspace_trial_stats(k).changes != before.changes) {
         /* Once a script has written, its remaining writes are admitted too, so that it does not stop halfway. */
         engine->memory = admitted_limits(engine->batch_memory);
@@ -183,7 +182,7 @@ void kvs_script_broadcast(scripts *engine, const fc_slice *args, uint32_t argc)
 
 int64_t kvs_script_room(server *s)
 {
-    int64_t room = (int64_t)(s->memory_capacity - kvs_measure_memory(s));
+    int64_t room = (int64_t)(s->memory.capacity.value - kvs_measure_memory(s));
     return room > ROOM_MIN ? room : ROOM_MIN;
 }
 
@@ -313,7 +312,7 @@ static void copy_write(scripts *engine, const item *it)
     copy_command(engine, it);
     bool was_refused = engine->output->items[engine->output->count - 1].kind == ITEM_RESULT;
     if (was_refused || fc_keyspace_trial_stats(engine->s->scripting->keyspace).bytes > engine->room)
-        engine->stop = KV_NO_MEMORY;
+        engine->stop = engine->s->memory.errors[OOM_COMMAND];
 }
 
 /* Runs a MULTI/EXEC block of a batch with scripts. The keyspace is in exactly the state to which the log entry will be

@@ -54,7 +54,7 @@ static int store(lua_State *L)
     engine->reply.n = 0;
     kvs_script_execute(engine, fc_command_find(args[0]), args, 1 + (uint32_t)argc, &engine->reply);
     if (!engine->stop && is_oom_error(&engine->reply))
-        engine->stop = FC_KEYSPACE_FULL;
+        engine->stop = engine->s->memory.errors[OOM_FULL];
     kvs_script_check(L);
     return 0;
 }
@@ -222,7 +222,7 @@ static int run_subcommand(lua_State *L)
     scripts *engine = kvs_script_context(L);
     bool adds_library = arg_is(call->args[1], "load") || arg_is(call->args[1], "restore");
     if (adds_library && kvs_script_is_over_memory(engine)) {
-        PUT_ERROR(&engine->s->out, FC_KEYSPACE_FULL);
+        kvs_reply_error(&engine->s->out, "%s", engine->s->memory.errors[OOM_FULL]);
         return 0;
     }
     lua_getfield(L, LUA_REGISTRYINDEX, "run_subcommand");

@@ -17,7 +17,6 @@
 #define PANICKED (-1) /* A status beside those of lua_cpcall. */
 
 static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
-static const char HEAP_FULL[] = "OOM The script's Lua values do not fit in the server's memory." NO_EFFECT;
 
 /* --- interruption ------------------------------------------------------------------------------------------------- */
 
@@ -75,7 +74,7 @@ static void *allocate(void *ctx, void *p, size_t old_size, size_t new_size)
     if (resized)
         engine->used += new_size - old_size;
     else if (engine->on_fiber && !engine->stop) /* Abort the script even if it catches the error. */
-        engine->stop = HEAP_FULL;
+        engine->stop = engine->s->memory.errors[OOM_SCRIPT_VALUES];
     return resized;
 }
 
@@ -274,8 +273,7 @@ const char *kvs_script_parse_keys(script_call *call)
 
 bool kvs_script_is_over_memory(const scripts *engine)
 {
-    uint64_t limit = engine->s->settings.memory_bytes;
-    return limit && kvs_measure_memory(engine->s) > limit && !kvs_can_evict(engine->s);
+    return kvs_measure_memory(engine->s) > engine->s->memory.limit.value && !kvs_can_evict(engine->s);
 }
 
 /* Returns the error with which a script's declared flags forbid the call, or NULL. */
@@ -290,7 +288,7 @@ static const char *check_flags(const scripts *engine, const script_call *call)
     if (!(call->command->flags & FC_COMMAND_WRITES))
         return "ERR Can not execute a script with write flag using *_ro command.";
     if (!(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(engine))
-        return FC_KEYSPACE_FULL;
+        return engine->s->memory.errors[OOM_FULL];
     return NULL;
 }
 

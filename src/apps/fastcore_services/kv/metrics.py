@@ -24,6 +24,7 @@ CHARTED = Columns(
 COUNTERS = {
     "commands": ("commands", "Commands received from clients"),
     "errors": ("refused_commands", "Commands that were refused before they ran"),
+    "memory_refusals": ("memory_refusals", "Commands that received an OOM error"),
     "slow": ("slow_commands", "Commands that took longer than slowlog.threshold"),
     "connections": ("connections", "Client connections accepted"),
     "refused": ("refused_connections", "Connections rejected because of limits.clients or the limit on open files"),
@@ -73,7 +74,9 @@ GAUGES = {
     "keys": ("keys", "Keys stored on this node"),
     "expires": ("expiring_keys", "Keys with a TTL"),
     "bytes": ("key_bytes", "Memory used by keys and values"),
-    "memory_max": ("key_bytes_max", "The current memory limit (maxmemory); 0 means no limit"),
+    "memory_max": ("key_bytes_max", "Memory that keys may use: limits.memory, or less if the system allows less"),
+    "output_max": ("output_bytes_max", "Unsent replies of one client: limits.output, or less if memory is short"),
+    "clients_max": ("clients_max", "Connections allowed: limits.clients, or fewer by the limit on open files"),
     "evicts": ("eviction_possible", "1 if the eviction policy applies to some key, so that writes are not rejected"),
     "log_bytes": ("log_bytes", "Size of the log since the last snapshot, which is replayed on startup"),
     "snapshot_bytes": ("snapshot_bytes", "Size of the last snapshot"),

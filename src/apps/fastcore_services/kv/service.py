@@ -38,6 +38,7 @@ from fastcore_services.kv.config.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.control.local_client import LocalCommandError, execute
 from fastcore_services.kv.events import flush_events, forward_events
+from fastcore_services.kv.limits import log_limits, log_refusals
 from fastcore_services.kv.loading import reject_clients
 from fastcore_services.kv.metrics import CHARTED, NodeMetrics
 from fastcore_services.kv.repair.directory import check_no_pending_repair, check_snapshot_versions, repair_command
@@ -123,6 +124,7 @@ class KvService:
         self._statsd = StatsdExporter("kv", self.settings.statsd, worker, self.node_metrics.publish)
         self.node.watch_shutdown(self._shut_down)
         self.node.start(reactor)
+        log_limits(self.node)
         for sock in peers:
             self.node.listen_peers(sock)
         if self.cluster is not None:
@@ -132,6 +134,7 @@ class KvService:
         self.history.start()
         self._greenlets = [
             background.spawn(log_storage_errors, self.node, self.settings.data),
+            background.spawn(log_refusals, self.node),
             background.spawn(log_disk_space, self.settings.data, self._is_disk_full),
             background.spawn(forward_events),
         ]

@@ -105,7 +105,7 @@ def test_interrupted_restore_can_be_run_again(make: Make, tmp_path: Path, capsys
     target.file.write_text(target.file.read_text() + f"leaderless: [{setting}]\n")
     target.start()
     assert kv("restore", backup, "--port", target.port) == 1, "the memory limit interrupts it"
-    wait_for_advice(target, "of limits.memory", "Raise the limit")
+    wait_for_advice(target, "from limits.memory", "Raise the limit")
     target.stop()
     target.file.write_text(target.file.read_text().replace(", memory: 1MB", ", memory: 100MB"))
     target.start()

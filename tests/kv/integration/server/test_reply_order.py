@@ -47,7 +47,7 @@ def test_oversized_transaction_reply_does_not_affect_a_client_that_it_unblocks(k
         with pipeline(kv, "MULTI", "GET large", f"CLIENT UNBLOCK {blocked_id}", "EXEC", "QUIT") as replies:
             assert blocked.readline() == b"*-1\r\n"
             *_, executed, last = replies.readlines()
-            assert executed.endswith(b"(limits.output)\r\n")
+            assert executed.endswith(b"limits.output.\r\n")
             assert last == b"+OK\r\n"
 
 

@@ -84,7 +84,7 @@ class Limits(Section):
     """
     memory: Size = 0
     """Maximum memory for keys and values. Above it, keys are evicted, or commands that may use more memory are
-    rejected (see `eviction`). 0 means no limit. Redis's `maxmemory`.
+    rejected (see `eviction`). Redis's `maxmemory`. 0 means three quarters of the memory that the system allows.
     """
 
     @property

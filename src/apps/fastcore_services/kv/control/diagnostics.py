@@ -16,11 +16,14 @@ from fastcore_services.kv.cluster.view import (
     describe_shortage,
     find_degraded_groups,
 )
+from fastcore_services.kv.limits import describe_limits
 from fastcore_services.kv.storage_errors import has_failed
 
 LISTED_MAX = 5
 """Maximum number of nodes or prefixes that are listed individually."""
 FAULT_TOLERANT_NODES = 3
+NEARLY_FULL = 0.9
+"""The share of a limit above which its use is reported."""
 
 
 class Diagnostic(Struct, frozen=True):
@@ -34,8 +37,8 @@ class Diagnostic(Struct, frozen=True):
     """The cluster tolerates fewer failures than it should, so no other node should be stopped."""
 
 
-def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
-    """Yield the problems of a node, given `Node.stats()`."""
+def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Iterator[Diagnostic]:
+    """Yield the problems of a node, given `Node.stats()` and `Node.limit_origins()`."""
     if has_failed(stats):
         yield Diagnostic(
             "The disk failed, so this node rejects writes.",
@@ -53,11 +56,17 @@ def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
             "See the server log for the cause; usually the disk has no space for a second snapshot.",
         )
-    memory_max = stats["memory_max"]
-    if memory_max and stats["bytes"] > 0.9 * memory_max and not stats["evicts"]:
+    limits = describe_limits(stats, origins)
+    memory_used = stats["bytes"] / stats["memory_max"]
+    if memory_used > NEARLY_FULL and not stats["evicts"]:
         yield Diagnostic(
-            f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
+            f"Keys take {memory_used:.0%} of their limit of {limits['memory_max']}. At 100 % writes are refused.",
             "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node.",
+        )
+    if stats["clients"] > NEARLY_FULL * stats["clients_max"]:
+        yield Diagnostic(
+            f"{stats['clients']} connections are open, with a limit of {limits['clients_max']}.",
+            "Raise the limit, or look for an application that leaks connections. Further ones are refused.",
         )
     if pause_ms := stats["expiry_pause_ms"]:
         yield Diagnostic(

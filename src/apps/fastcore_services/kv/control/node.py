@@ -88,7 +88,7 @@ class NodeViews:
         if service.cluster is not None:
             found += diagnostics.diagnose_cluster(service.cluster.view())
         if service.node is not None:
-            found += diagnostics.diagnose_node(service.node.stats())
+            found += diagnostics.diagnose_node(service.node.stats(), service.node.limit_origins())
         send_json(resp, found)
 
     def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:

@@ -64,7 +64,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: keys take {{ $value | humanizePercentage }} of limits.memory"
+          summary: "{{ $labels.instance }}: keys take {{ $value | humanizePercentage }} of the memory that they may use"
           runbook_url: docs/deployment/runbooks/kv.md#kvmemoryhigh
 
       - alert: KvNotInCluster
