@@ -12,6 +12,7 @@
 #include "kv/core/capacity.h"
 #include "kv/core/commit.h"
 #include "kv/core/data_dir.h"
+#include "kv/core/disk_space.h"
 #include "kv/core/eviction.h"
 #include "kv/core/housekeeping.h"
 #include "kv/core/propose.h"
@@ -61,10 +62,11 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     s->disk = disk;
     s->settings = *settings;
     s->topology = choose_topology(settings);
+    kvs_disk_space_init(s);
     s->batches.waiting_bytes_max = WAITING_BYTES_MAX;
     /* Limit pending writes to a quarter of a log segment, so that they fit in the disk space that the log reserves. */
-    if (s->batches.waiting_bytes_max > settings->segment_bytes / 4)
-        s->batches.waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
+    if (s->batches.waiting_bytes_max > s->settings.segment_bytes / 4)
+        s->batches.waiting_bytes_max = (uint32_t)(s->settings.segment_bytes / 4);
     kvs_memory_init(s);
     s->connections.output_limits[CLASS_PUBSUB] =
         (output_limit){.hard = 32 << 20, .soft = 8 << 20, .soft_s = 60}; /* The defaults of Redis. */
@@ -142,6 +144,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
         if (!error)
             error = (*f)->start(s);
     kvs_eviction_reset(s);
+    kvs_disk_space_measure(s);
     if (error)
         return error;
     fc_loop_timer(loop, &s->housekeeping, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);

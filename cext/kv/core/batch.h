@@ -223,7 +223,9 @@ static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->unlo
 /* Decodes the arguments of an item into server.args. */
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc);
 
-#define KV_DISK_FULL "MISCONF The disk is full: only reads and commands that free space are accepted"
+#define KV_DISK_FULL                                                                                              \
+    "MISCONF The disk is full: only reads and commands that free space are accepted. The free space must hold a " \
+    "snapshot of the keys, so delete keys or enlarge the disk."
 #define KV_READ_ONLY \
     "MISCONF Writes are disabled because the write-ahead log cannot be written. See the server log for the cause"
 #define KV_NOT_LOGGED "ERR The leader could not log the write, so it was not executed. Retry the command"

@@ -1,6 +1,7 @@
 /* The periodic work of the server. */
 #include "housekeeping.h"
 #include "clock.h"
+#include "disk_space.h"
 #include "eviction.h"
 #include "expiry.h"
 #include "propose.h"
@@ -35,12 +36,15 @@ void kvs_on_housekeeping(fc_timer *timer, void *ctx)
     kvs_clock_tick(s);
     RUN_HOOK(tick, s);
     kvs_update_active_features(s);
+    bool was_full = s->disk_space.is_full;
+    kvs_disk_space_measure(s);
     FOR_SHARDS (s, sh) {
         if (kvs_shard_must_log_time(sh) && !shard_is_busy(sh))
             log_time(sh);
         fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
-        /* During shutdown, forwarded scripts wait for the next leader. If none takes over, this retry lets them run. */
-        if (s->draining_ms && shard_is_busy(sh))
+        /* During shutdown, forwarded scripts wait for the next leader. If none takes over, this retry lets them run.
+         * On a full disk, it resumes the writes that have waited for a snapshot. */
+        if ((s->draining_ms || was_full) && shard_is_busy(sh))
             fc_loop_later(loop, &sh->propose);
     }
     kvs_eviction_configure(s);

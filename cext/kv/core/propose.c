@@ -3,6 +3,7 @@
 
 #include "clock.h"
 #include "commit.h"
+#include "disk_space.h"
 #include "eviction.h"
 #include "propose.h"
 #include "read_queue.h"
@@ -51,8 +52,11 @@ void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
 int kvs_shard_submit(shard *sh, batch *b)
 {
     kv_log *log = sh->log;
-    if (b->entry.len)
-        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
+    if (b->entry.len) {
+        int error = kvs_disk_space_admit(sh, b);
+        uint32_t flags = batch_propose_flags(b) | (sh->is_metadata ? PROPOSE_URGENT : 0);
+        return error ? error : log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, flags, &b->position);
+    }
     /* Batches in the read queue wait for no log entry. Any other read must see the writes that were queued before
      * it. */
     b->position = b->state == BATCH_READS ? 0 : sh->last_proposed;

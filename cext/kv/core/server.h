@@ -87,6 +87,17 @@ typedef struct snapshot_schedule {
     bool skip_last;    /* Set by SHUTDOWN NOSAVE. */
 } snapshot_schedule;
 
+/* See disk_space.c. All sizes are bytes, as of the last measurement. */
+typedef struct disk_space {
+    uint64_t base_margin; /* The margin of a node without keys. If it is 0, no space is reserved. */
+    uint64_t margin;
+    uint64_t free;       /* Free space, including what a running snapshot has taken. */
+    uint64_t reserved;   /* The next snapshots of all shards, and the margin. */
+    uint64_t unmeasured; /* Log entries that this node has proposed since the measurement. */
+    bool is_short;       /* Snapshots start early. Always set if `is_full` is. */
+    bool is_full;        /* Writes that add data are refused. */
+} disk_space;
+
 /* The rates that INFO reports, and the counters at the previous sample. */
 typedef struct traffic_rates {
     uint64_t commands_before, commands_per_second;
@@ -196,6 +207,7 @@ struct fc_kvserver {
     node_eviction eviction;
     reclaimer reclaimer;
     snapshot_schedule snapshots;
+    disk_space disk_space;
     uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
     node_clock clock;
     node_memory memory;

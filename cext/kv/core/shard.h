@@ -97,6 +97,9 @@ struct shard {
     bool snapshot_requested;  /* It stays set until a snapshot starts, and is set again if that fails. */
     snapshot_header snapshot; /* Header of the latest complete snapshot. The log has all entries after it. */
     uint64_t applied_bytes_at_snapshot;
+    uint64_t logical_bytes_at_snapshot;    /* Logical size of the keys in it. */
+    uint64_t snapshot_ms;                  /* Monotonic time at which this process wrote it, or 0. */
+    uint64_t logical_bytes_at_measurement; /* See kvs_disk_space_measure. */
 };
 
 /* Returns shard `number`, creating an empty one if necessary. Returns NULL if memory is exhausted. */

@@ -29,6 +29,8 @@ void kvs_snapshot_restore_position(shard *sh, const snapshot_header *head);
 void kvs_snapshot_start(shard *sh);
 /* Starts the next snapshot that is due or requested, if none is being written. Called periodically. */
 void kvs_snapshot_start_next(server *s);
+/* Returns the bytes that the running background snapshot has written, or 0 if there is none. */
+uint64_t kvs_snapshot_written_bytes(const server *s);
 /* Cancels the shard's background snapshot, and returns whether there was one. */
 bool kvs_snapshot_cancel(shard *sh);
 /* Writes a complete snapshot on the calling thread. Returns 0 or -errno. */

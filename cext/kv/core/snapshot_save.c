@@ -33,6 +33,8 @@ struct snapshot_writer {
     shard *sh;
     snapshot_header header;
     uint64_t applied_bytes; /* Total size of the log entries that had been applied when the snapshot started. */
+    uint64_t logical_bytes; /* Logical size of the keys at that time. */
+    uint64_t written_bytes; /* The event loop's copy of header.bytes, which the writer thread changes. */
     uint64_t started_ms;
     fc_file *file;
     fc_grow block; /* The current block, including its header. */
@@ -209,6 +211,7 @@ static snapshot_writer *new_writer(shard *sh)
     w->started_ms = fc_monotonic_ns() / FC_NS_PER_MS;
     w->header = header;
     w->applied_bytes = sh->applied_bytes;
+    w->logical_bytes = fc_keyspace_logical_bytes(sh->keyspace);
     fc_grow_init(&w->block, SNAPSHOT_BLOCK_MAX);
     sem_init(&w->ready, 0, 0);
     return w;
@@ -225,9 +228,11 @@ static int finish_writer(snapshot_writer *w)
     if (!error) {
         sh->snapshot = w->header;
         sh->applied_bytes_at_snapshot = w->applied_bytes;
+        sh->logical_bytes_at_snapshot = w->logical_bytes;
         s->stats.snapshots_created++;
         s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS;
         s->snapshots.last_ms = fc_monotonic_ns() / FC_NS_PER_MS;
+        sh->snapshot_ms = s->snapshots.last_ms;
         s->topology->compact_log(sh);
     } else {
         fc_disk_remove(s->disk, TEMP_NAME);
@@ -258,6 +263,7 @@ static void on_written(fc_loop *loop, fc_job *job)
         free_writer(w);
         return;
     }
+    w->written_bytes = w->header.bytes;
     bool done = w->error || w->last;
     if (!done) {
         serialize_block(w);
@@ -269,8 +275,16 @@ static void on_written(fc_loop *loop, fc_job *job)
         sem_post(&w->ready);
     }
     pthread_join(w->thread, NULL);
-    w->sh->s->snapshots.writer = NULL;
+    server *s = w->sh->s;
+    s->snapshots.writer = NULL;
     finish_writer(w);
+    if (s->disk_space.is_short) /* A shared log is freed only after the snapshots of all shards. */
+        kvs_snapshot_start_next(s);
+}
+
+uint64_t kvs_snapshot_written_bytes(const server *s)
+{
+    return s->snapshots.writer ? s->snapshots.writer->written_bytes : 0;
 }
 
 void kvs_snapshot_start(shard *sh)
@@ -334,6 +348,7 @@ void kvs_snapshot_restore_position(shard *sh, const snapshot_header *header)
 {
     sh->snapshot = *header;
     sh->applied_bytes_at_snapshot = sh->applied_bytes;
+    sh->logical_bytes_at_snapshot = fc_keyspace_logical_bytes(sh->keyspace);
     sh->applied = header->applied;
     sh->committed = header->position;
     kvs_shard_set_time(sh, header->clock_ms);

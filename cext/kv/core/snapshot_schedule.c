@@ -1,6 +1,7 @@
 /* Decides when each shard writes a snapshot. */
 #include <errno.h>
 
+#include "disk_space.h"
 #include "server.h"
 #include "snapshot.h"
 
@@ -13,6 +14,8 @@
 static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
+    if (kvs_disk_space_needs_snapshot(sh))
+        return true;
     /* Logged Pub/Sub messages grow the log even if no key has changed since the last snapshot. */
     bool logs_messages = s->topology->logs_broadcasts && !sh->is_metadata;
     if (sh->applied == sh->snapshot.applied && !logs_messages)

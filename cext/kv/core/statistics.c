@@ -36,6 +36,8 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     stats.memory_max = s->memory.limit.value;
     stats.output_max = s->settings.output_bytes;
     stats.clients_max = s->settings.clients_max;
+    stats.disk_free = s->disk_space.free;
+    stats.disk_reserved = s->disk_space.reserved;
     stats.evicts = kvs_can_evict(s);
     stats.waiting = s->batches.waiting_bytes;
     fc_wal_report log;
@@ -43,7 +45,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     stats.syncs = log.syncs;
     stats.sync_ns = log.sync_ns_total;
     /* The log may have space again, but the disk is reported as full for as long as writes are still rejected. */
-    stats.full = log.full || (s->stats.full && is_disk_full(s));
+    stats.full = log.full || s->disk_space.is_full || (s->stats.full && is_disk_full(s));
     if (s->topology->add_stats)
         s->topology->add_stats(s, &stats);
     RUN_HOOK(add_stats, s, &stats);

@@ -59,6 +59,11 @@ uint64_t fc_keyspace_bytes(const fc_keyspace *k)
     return bytes;
 }
 
+uint64_t fc_keyspace_logical_bytes(const fc_keyspace *k)
+{
+    return k->trial.on ? k->trial.stats.logical_bytes : total_bytes(k);
+}
+
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
 {
     if (k->trial.on) /* A trial will be rolled back, so report the values from before it. */

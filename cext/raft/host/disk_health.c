@@ -76,8 +76,8 @@ static bool lacks_space_among(const group *g, uint32_t role)
             continue;
         const peer *p = raft_id_map_find(&g->h->peers, members->all[i].id);
         voters++;
-        full += p && p->full;
-        usable += members->all[i].id == g->h->o.id || (p && p->connected && !p->full);
+        full += p && p->disk != FC_RAFT_DISK_HAS_ROOM;
+        usable += members->all[i].id == g->h->o.id || (p && p->connected && p->disk == FC_RAFT_DISK_HAS_ROOM);
     }
     return full && 2 * usable <= voters;
 }
@@ -85,6 +85,17 @@ static bool lacks_space_among(const group *g, uint32_t role)
 bool raft_health_quorum_lacks_space(const group *g)
 {
     return lacks_space_among(g, FC_RAFT_VOTER) || lacks_space_among(g, FC_RAFT_OLD_VOTER);
+}
+
+bool raft_health_member_is_compacting(const group *g)
+{
+    const fc_raft_members *members = fc_raft_members_of(g->r);
+    for (uint32_t i = 0; i < members->len; i++) {
+        const peer *p = raft_id_map_find(&g->h->peers, members->all[i].id);
+        if (p && p->disk == FC_RAFT_DISK_COMPACTING)
+            return true;
+    }
+    return false;
 }
 
 bool raft_health_is_out_of_space(const group *g)

@@ -99,10 +99,10 @@ static bool on_messages(peer *p, fc_slice content)
 
 static bool on_disk_status(peer *p, fc_slice content)
 {
-    uint64_t full;
-    if (!raft_frame_read_varints(&content, &full, 1) || content.n)
+    uint64_t state;
+    if (!raft_frame_read_varints(&content, &state, 1) || content.n)
         return false;
-    p->full = full != 0;
+    p->disk = state <= FC_RAFT_DISK_COMPACTING ? (fc_raft_disk_state)state : FC_RAFT_DISK_FULL;
     return true;
 }
 

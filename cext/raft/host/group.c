@@ -373,8 +373,12 @@ int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t flags, uin
     /* An entry that the WAL cannot take would hold up all later records until disk space is freed. */
     bool fits = fc_wal_has_space(h->journal.wal, n + 2 * SAVE_HEAD);
     h->full |= !fits && n <= h->o.log.record_bytes_max;
-    if (!fits || (!(flags & FC_RAFT_URGENT) && (h->full || raft_health_quorum_lacks_space(g))))
+    bool urgent_only = h->full || raft_health_quorum_lacks_space(g);
+    if (!fits || (urgent_only && !(flags & FC_RAFT_URGENT)))
         return -ENOSPC;
+    /* A group that has room does not wait for a full minority, so that one small disk cannot slow all writes. */
+    if (urgent_only && raft_health_member_is_compacting(g))
+        return FC_RAFT_EFULL;
     int64_t rc = fc_raft_propose(g->r, p, n, flags & FC_RAFT_UNSYNCED);
     if (rc < 0)
         return (int)rc;

@@ -240,7 +240,7 @@ enum {
     FRAME_SNAPSHOT_DONE,  /* Ends a snapshot transfer: group, index, success flag. */
     FRAME_SNAPSHOT_CHUNK, /* Snapshot data: group, index, offset, last-chunk flag, bytes. */
     FRAME_APPLICATION,    /* A message from fc_raft_host_send, or a part of one: FC_PART_* flags, bytes. */
-    FRAME_DISK_STATUS,    /* One varint: whether the sender's disk is full. */
+    FRAME_DISK_STATUS,    /* One varint: the sender's fc_raft_disk_state. */
 };
 #define FRAME_HEAD 9u
 #define FRAME_MAX (64u << 20)
@@ -324,9 +324,9 @@ struct peer {
     link_t *link; /* The connection, this node's attempt to connect, or NULL. A link frees itself after it closes. */
     /* `link` has completed its handshake. Otherwise `out` is empty: messages are dropped, and Raft repeats them. */
     bool connected;
-    bool dropped;        /* The peer is freed at the end of the loop iteration, unless it is added or connects again. */
-    bool full;           /* The peer has reported on this connection that its disk is full. */
-    bool announced_full; /* The value of host.full that was last sent on this connection. */
+    bool dropped; /* The peer is freed at the end of the loop iteration, unless it is added or connects again. */
+    fc_raft_disk_state disk;           /* What the peer has reported on this connection. */
+    fc_raft_disk_state announced_disk; /* What was last sent on this connection. */
     uint64_t since_ms;
     uint32_t backoff_ms;
     fc_timer retry;
@@ -384,6 +384,8 @@ void raft_health_note_proposal(host *h, size_t bytes);
 void raft_health_failed(host *h, int error);
 /* Return whether full disks leave the group without a quorum of connected voters that have free space. */
 bool raft_health_quorum_lacks_space(const group *g);
+/* Return whether another member has reported FC_RAFT_DISK_COMPACTING. */
+bool raft_health_member_is_compacting(const group *g);
 /* Return whether the group has entries that this node cannot store, because even its reserved space is used up. */
 bool raft_health_is_out_of_space(const group *g);
 
@@ -428,7 +430,8 @@ struct fc_raft_host {
     uint32_t unauthenticated; /* The number of `links` that have no peer. */
     fc_grow scratch;          /* Buffer for encoding one Raft message. */
     uint64_t rng;
-    bool full; /* The disk is full. */
+    bool full;                     /* The disk is full. */
+    fc_raft_disk_state owner_disk; /* As the owner has set it. Any state but the first implies `full`. */
     uint64_t failed_at_ms, bulk_until_ms;
     bool stopped;
     fc_raft_host_stats stats;

@@ -19,6 +19,7 @@
 
 #define RECORD_BYTES (1u << 20) /* Size at which a write of Raft entries is split into several WAL records. */
 #define TRUNCATE_INTERVAL_MS 1000u
+#define FULL_TRUNCATE_INTERVAL_MS 50u /* While the owner waits for the space. */
 /* Number of segments by which the WAL may exceed LOG_FACTOR times the size of its live entries. Beyond that, Raft
  * groups must take a snapshot or rewrite their entries, so that old segments can be deleted. */
 #define LOG_SEGMENTS 2u
@@ -377,10 +378,22 @@ void raft_journal_truncate(host *h)
     journal *j = &h->journal;
     if (now_of(h) < j->truncate_at_ms || h->stats.error)
         return;
-    j->truncate_at_ms = now_of(h) + TRUNCATE_INTERVAL_MS;
+    bool is_full_for_owner = h->owner_disk != FC_RAFT_DISK_HAS_ROOM;
+    j->truncate_at_ms = now_of(h) + (is_full_for_owner ? FULL_TRUNCATE_INTERVAL_MS : TRUNCATE_INTERVAL_MS);
     truncate_wal(h);
-    if (h->full && !j->backlog.len)
+    if (h->full && !is_full_for_owner && !j->backlog.len)
         probe_free_space(h);
+}
+
+void fc_raft_host_set_disk_state(host *h, fc_raft_disk_state state)
+{
+    if (state == h->owner_disk)
+        return;
+    h->owner_disk = state;
+    /* Only probe_free_space clears `full`, because the WAL may lack space too. */
+    h->full |= state != FC_RAFT_DISK_HAS_ROOM;
+    h->journal.truncate_at_ms = 0;
+    raft_host_schedule(h);
 }
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */

@@ -83,7 +83,8 @@ void raft_peer_disconnected(peer *p)
     host *h = p->h;
     if (!p->connected)
         return;
-    p->connected = p->full = p->announced_full = false;
+    p->connected = false;
+    p->disk = p->announced_disk = FC_RAFT_DISK_HAS_ROOM;
     p->since_ms = now_of(h);
     h->stats.connected--;
     fc_grow_reset(&p->out, OUT_KEPT);
@@ -199,9 +200,12 @@ void fc_raft_host_send(host *h, uint64_t to, fc_slice text)
  * reserved space, so the leader can stop accepting writes before that space is used up. */
 static void announce_disk_status(peer *p)
 {
-    if (p->connected && p->announced_full != p->h->full &&
-        raft_peer_write(p, FRAME_DISK_STATUS, (uint64_t[]){p->h->full}, 1, (fc_slice){"", 0}))
-        p->announced_full = p->h->full;
+    fc_raft_disk_state state = p->h->owner_disk;
+    if (p->h->full && state == FC_RAFT_DISK_HAS_ROOM)
+        state = FC_RAFT_DISK_FULL;
+    if (p->connected && p->announced_disk != state &&
+        raft_peer_write(p, FRAME_DISK_STATUS, (uint64_t[]){state}, 1, (fc_slice){"", 0}))
+        p->announced_disk = state;
 }
 
 void raft_peer_flush(peer *p)

@@ -11,7 +11,7 @@ from fastcore._internal.cbase cimport fc_slice
 
 cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_keyspace_stats:
-        uint64_t keys, expires, bytes, hits, misses, expired, evicted
+        uint64_t keys, expires, bytes, logical_bytes, hits, misses, expired, evicted
     ctypedef enum fc_eviction_policy:
         FC_NOEVICTION
     ctypedef struct fc_eviction_options:
@@ -160,7 +160,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t output_bytes, memory_bytes, cgroup_bytes
         fc_eviction_options eviction
         uint32_t auth_ms, idle_ms
-        uint64_t segment_bytes, snapshot_log_bytes
+        uint64_t segment_bytes, snapshot_log_bytes, disk_bytes
         uint32_t snapshot_interval_ms, slowlog_threshold_us, slowlog_max_len
         bint scripting_disabled
         uint32_t script_busy_ms
@@ -193,7 +193,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t published, snapshots_created, snapshot_bytes
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
-        uint64_t memory_max, output_max, clients_max, memory_refusals
+        uint64_t memory_max, output_max, clients_max, memory_refusals, disk_free, disk_reserved
         bint evicts
         uint64_t log_bytes, syncs, sync_ns, http_requests, slow, clock_jumps, expiry_pause_ms
         uint64_t log_pending_bytes "waiting", peer_pending_bytes "peers_waiting"

@@ -55,6 +55,7 @@ class Node:
         idle: float = 0,
         auth_timeout: float = 10,
         segment_bytes: int = ...,
+        disk_bytes: int = 0,
         snapshot_log_bytes: int = ...,
         snapshot_interval: float = 300,
         slowlog_threshold: float = 0.01,

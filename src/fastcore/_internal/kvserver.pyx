@@ -210,6 +210,7 @@ cdef class Node:
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
         segment_bytes: Size to which log segments grow. Log entries are split into parts of 1/32 of this size.
+        disk_bytes: Disk space that the directory has and can get, of which part is kept free for a snapshot. 0: none is.
         snapshot_log_bytes: Log growth that triggers a snapshot.
         snapshot_interval: Seconds between snapshots with write="memory".
         slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.
@@ -248,7 +249,8 @@ cdef class Node:
 
     def __init__(self, path, *, str write="flushed", uint32_t clients_max=10_000, uint32_t request_bytes=1 << 30,
                  uint64_t output_bytes=2 << 30, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
-                 uint64_t segment_bytes=64 << 20, uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
+                 uint64_t segment_bytes=64 << 20, uint64_t disk_bytes=0,
+                 uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
                  double slowlog_threshold=0.01, uint32_t slowlog_max_len=128,
                  str host="", uint16_t port=6380, password=None, str master_name="mymaster", acl_file=None,
                  str notify_events="",
@@ -290,6 +292,7 @@ cdef class Node:
         settings.auth_ms = <uint32_t>(auth_timeout * 1000)
         settings.idle_ms = <uint32_t>(idle * 1000)
         settings.segment_bytes = segment_bytes
+        settings.disk_bytes = disk_bytes
         settings.snapshot_log_bytes = snapshot_log_bytes
         settings.snapshot_interval_ms = <uint32_t>(snapshot_interval * 1000)
         settings.slowlog_threshold_us = <uint32_t>(slowlog_threshold * 1000000)

@@ -10,6 +10,8 @@ HEALTHY_STATS = {
     "error": 0,
     "leaderless_error": 0,
     "full": 0,
+    "disk_free": 0,
+    "disk_reserved": 0,
     "snapshot_error": 0,
     "bytes": 100,
     "memory_max": 1000,
@@ -99,7 +101,10 @@ def test_disk_errors_and_high_memory_use_are_reported() -> None:
         False,
     ]
     assert [diagnostic.severe for diagnostic in node_problems({"leaderless_error": -5})] == [True]
-    assert [diagnostic.problem for diagnostic in node_problems({"full": 1, "memory_max": 105})] == [
-        "The disk is full: this node will soon reject all writes except deletions.",
+    assert [
+        diagnostic.problem for diagnostic in node_problems({"full": 1, "disk_reserved": 5 << 20, "memory_max": 105})
+    ] == [
+        "The disk is full, so this node rejects writes that add data: 0 bytes are free, and the next snapshot needs "
+        "up to 5 MB.",
         "Keys take 95% of their limit of 105 bytes, from limits.memory. At 100 % writes are refused.",
     ]

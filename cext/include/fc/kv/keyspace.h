@@ -268,6 +268,8 @@ typedef struct fc_keyspace_stats {
 } fc_keyspace_stats;
 /* Returns key counts, memory use and lookup counters. Expired keys count until they are freed. */
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
+/* Returns only fc_keyspace_stats.logical_bytes, in constant time. */
+uint64_t fc_keyspace_logical_bytes(const fc_keyspace *k);
 uint64_t fc_keyspace_bytes(const fc_keyspace *k); /* Returns only fc_keyspace_stats.bytes. */
 /* Returns the keys, expires and bytes of one database. The other fields are 0. */
 fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db);

@@ -98,7 +98,10 @@ typedef struct fc_kv_settings {
     uint64_t output_bytes;  /* Maximum output buffer per client. A client that exceeds it is disconnected. */
     /* Memory limit for keys and values, above which keys are evicted or writes are rejected. 0: no limit. */
     uint64_t memory_bytes;
-    uint64_t cgroup_bytes;        /* The memory limit of the process's cgroup. 0: no limit. */
+    uint64_t cgroup_bytes; /* The memory limit of the process's cgroup. 0: no limit. */
+    /* The disk space that the data directory has and can get. The node keeps part of it free for a snapshot, and lowers
+     * segment_bytes to fit. 0: it does neither. */
+    uint64_t disk_bytes;
     uint32_t cpus;                /* The number of CPUs that the process may use. 0: all. */
     fc_eviction_options eviction; /* The server chooses reports_reads and exempt_prefix. */
     uint32_t auth_ms;             /* Time within which a client must authenticate. 0: no limit. */
@@ -173,6 +176,8 @@ typedef struct fc_kv_stats {
     uint64_t memory_max, output_max, clients_max; /* The values of fc_kv_limits. */
     uint64_t memory_refusals;                     /* Commands that have received an OOM error. */
     bool evicts;                                  /* The eviction policy applies to some of the keys. */
+    /* Free bytes on the disk, and how many of them are kept for the next snapshot. Both are 0 if none are kept. */
+    uint64_t disk_free, disk_reserved;
     uint64_t log_bytes, syncs, sync_ns;
     uint64_t waiting;       /* Bytes of write requests that are waiting to be logged and applied. */
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */

@@ -185,6 +185,18 @@ typedef struct fc_raft_host_stats {
 fc_raft_host_stats fc_raft_host_stats_of(const fc_raft_host *h);
 void fc_raft_host_log_report(const fc_raft_host *h, fc_wal_report *out);
 
+/* The values are sent to peers, and a peer of release 0.1.0 takes any but the first for FC_RAFT_DISK_FULL. */
+typedef enum fc_raft_disk_state {
+    FC_RAFT_DISK_HAS_ROOM,
+    FC_RAFT_DISK_FULL,
+    /* The disk is full, and snapshots are about to free part of it. Until then, the leaders of groups that accept only
+     * FC_RAFT_URGENT proposals return FC_RAFT_EFULL for those. */
+    FC_RAFT_DISK_COMPACTING,
+} fc_raft_disk_state;
+
+/* Make the disk count as full although the WAL still has space, because the owner needs that space. */
+void fc_raft_host_set_disk_state(fc_raft_host *h, fc_raft_disk_state state);
+
 typedef struct fc_raft_peer_status {
     uint64_t id;
     fc_addr addr;

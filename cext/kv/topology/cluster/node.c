@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "fc/net/accept.h"
+#include "kv/core/disk_space.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/node_files.h"
 #include "leaders.h"
@@ -44,6 +45,7 @@ void kvs_cluster_tick(server *s)
 {
     FOR_SHARDS (s, sh)
         kvs_replica_tick(sh);
+    fc_raft_host_set_disk_state(raft_host(s), kvs_disk_space_state(s)); /* The other leaders must know it too. */
     kvs_peers_tick(s);
     kvs_peers_send_reads(s);
     if (kvs_cluster_is_leaving(s))

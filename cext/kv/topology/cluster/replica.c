@@ -23,6 +23,8 @@
 
 #define HEARTBEATS_PER_ELECTION 8u
 #define HEARTBEAT_MS_MAX 100u
+#define RETAINED_BYTES (1u << 20) /* The default of fc_raft_host_options.retained_bytes, which 0 selects. */
+#define RETAINED_SHARE 64u
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
@@ -308,6 +310,10 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .incoming = settings->incoming,
                                     .on_message = kvs_peers_receive,
                                     .owner = s};
+    /* The entries that the groups retain keep their segments on disk, so together they must fit well into the margin.
+     */
+    if (s->disk_space.base_margin / RETAINED_SHARE < RETAINED_BYTES)
+        options.retained_bytes = s->disk_space.base_margin / RETAINED_SHARE;
     /* The last byte of each secret stays NUL. */
     memcpy(options.secret, settings->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, settings->alternate_secret, sizeof options.alternate_secret - 1);

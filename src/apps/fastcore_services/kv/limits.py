@@ -1,8 +1,11 @@
 """Describes a node's limits with their origins, and logs when they refuse clients."""
 
+import contextlib
 import logging
+import shutil
 import time
 from collections.abc import Mapping
+from pathlib import Path
 
 from fastcore._internal.kvserver import Node
 from fastcore_services.common.runtime import background
@@ -18,6 +21,15 @@ REFUSALS = {
     "too_slow": ("output_max", "slow readers are disconnected; the limit is %s, or client-output-buffer-limit"),
 }
 """The limit and the log message for each counter of refusals in `Node.stats`."""
+
+
+def measure_disk(directory: Path) -> int:
+    """Return the bytes that a data directory could fill: those of its files, and the free space of its disk."""
+    total = shutil.disk_usage(directory).free
+    for file in directory.iterdir():
+        with contextlib.suppress(FileNotFoundError):  # The previous worker may still be running.
+            total += file.stat().st_size
+    return total
 
 
 def format_bytes(size: int) -> str:
@@ -37,8 +49,15 @@ def describe_limits(stats: Mapping[str, int], origins: Mapping[str, str]) -> dic
 
 def log_limits(node: Node) -> None:
     """Log the limits that are in effect."""
-    limits = describe_limits(node.stats(), node.limit_origins())
+    stats = node.stats()
+    limits = describe_limits(stats, node.limit_origins())
     log.info("keys may use %(memory_max)s; one client's replies %(output_max)s; at most %(clients_max)s", limits)
+    if stats["disk_reserved"]:
+        log.info(
+            "writes must leave %s of the disk free for a snapshot, and more as the keys grow; %s are free",
+            format_bytes(stats["disk_reserved"]),
+            format_bytes(stats["disk_free"]),
+        )
 
 
 def log_refusals(node: Node) -> None:

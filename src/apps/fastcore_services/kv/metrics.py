@@ -81,7 +81,9 @@ GAUGES = {
     "log_bytes": ("log_bytes", "Size of the log since the last snapshot, which is replayed on startup"),
     "snapshot_bytes": ("snapshot_bytes", "Size of the last snapshot"),
     "log_pending_bytes": ("log_pending_bytes", "Bytes of requests waiting to be written to the log"),
-    "full": ("disk_full", "1 if the disk has no space for the log; writes other than deletions will be rejected"),
+    "full": ("disk_full", "1 if the disk has no space for more data; writes other than deletions will be rejected"),
+    "disk_free": ("disk_free_bytes", "Free space on the disk of the data directory"),
+    "disk_reserved": ("disk_reserved_bytes", "Free space that writes must leave for the next snapshot"),
     "groups": ("groups", "Data groups of which this node has a replica"),
     "led_groups": ("led_groups", "Data groups that this node leads"),
     "groups_without_leader": (

@@ -38,7 +38,7 @@ from fastcore_services.kv.config.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.control.local_client import LocalCommandError, execute
 from fastcore_services.kv.events import flush_events, forward_events
-from fastcore_services.kv.limits import log_limits, log_refusals
+from fastcore_services.kv.limits import log_limits, log_refusals, measure_disk
 from fastcore_services.kv.loading import reject_clients
 from fastcore_services.kv.metrics import CHARTED, NodeMetrics
 from fastcore_services.kv.repair.directory import check_no_pending_repair, check_snapshot_versions, repair_command
@@ -312,6 +312,7 @@ def open_node(
         idle=settings.timeouts.idle / 1000,
         auth_timeout=settings.timeouts.auth / 1000,
         segment_bytes=limits.segment_bytes,
+        disk_bytes=measure_disk(Path(settings.data)),
         snapshot_log_bytes=settings.snapshot.log_size,
         snapshot_interval=settings.snapshot.interval / 1000,
         slowlog_threshold=settings.slowlog.threshold / 1000,

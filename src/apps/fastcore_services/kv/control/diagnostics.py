@@ -16,12 +16,13 @@ from fastcore_services.kv.cluster.view import (
     describe_shortage,
     find_degraded_groups,
 )
-from fastcore_services.kv.limits import describe_limits
+from fastcore_services.kv.limits import describe_limits, format_bytes
 from fastcore_services.kv.storage_errors import has_failed
 
 LISTED_MAX = 5
 """Maximum number of nodes or prefixes that are listed individually."""
 FAULT_TOLERANT_NODES = 3
+DISK_ADVICE = "Delete keys, free other disk space or enlarge the volume. No restart is needed."
 NEARLY_FULL = 0.9
 """The share of a limit above which its use is reported."""
 
@@ -47,10 +48,12 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
         )
     elif stats["full"]:
         yield Diagnostic(
-            "The disk is full: this node will soon reject all writes except deletions.",
-            "Free disk space; writes then resume without a restart. Deleting keys helps only if a snapshot fits.",
+            f"The disk is full, so this node rejects writes that add data: {_describe_disk(stats)}.",
+            DISK_ADVICE,
             severe=True,
         )
+    elif stats["disk_reserved"] > NEARLY_FULL * _disk_left_after_snapshot(stats):
+        yield Diagnostic(f"The disk is nearly full: {_describe_disk(stats)}.", DISK_ADVICE)
     if stats["snapshot_error"]:
         yield Diagnostic(
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
@@ -89,6 +92,18 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
             f"so keys from before the jump may expire {effect}.",
             "Check the system clock. Keys written since the jump expire on time; reset other TTLs with EXPIRE.",
         )
+
+
+def _describe_disk(stats: Mapping[str, int]) -> str:
+    free = format_bytes(stats["disk_free"])
+    return f"{free} are free, and the next snapshot needs up to {format_bytes(stats['disk_reserved'])}"
+
+
+def _disk_left_after_snapshot(stats: Mapping[str, int]) -> int:
+    """Return the free bytes that a snapshot of the current keys would leave, once it has replaced the older files."""
+    if not stats["disk_reserved"]:  # The node has no log, so it does not measure its disk.
+        return 0
+    return stats["disk_free"] + stats["log_bytes"] + stats["snapshot_bytes"] - stats["logical_bytes"]
 
 
 def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:

@@ -41,7 +41,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no disk space for its write-ahead log"
+          summary: "{{ $labels.instance }} has no disk space for more data"
           runbook_url: docs/deployment/runbooks/kv.md#kvdiskfull
 
       - alert: KvClockJumped
