@@ -125,6 +125,7 @@ typedef struct batch {
     /* The following fields are used only in a shard that forwards (kv/topology/replicated/forward.h). */
     uint64_t sequence;    /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
     uint64_t script_seed; /* With forwarded scripts: the random seed by which the follower recognises their entry. */
+    uint64_t subscription_ns; /* When the first subscription that has a barrier here was read, or 0. */
     uint64_t origin, session; /* On the leader: the follower that sent the batch; otherwise 0. */
     client *stand_ins;        /* On the leader: a list of clients that represent those of the follower's scripts. */
 } batch;

@@ -104,12 +104,13 @@ typedef struct reply_queue {
 
 /* What later requests must know of a client's pending commands. */
 typedef struct pipeline_state {
-    uint32_t last_shard;  /* Number of the shard that received the client's last batched command. */
-    bool only_reads;      /* They are in read queues (read_queue.h), which later writes could overtake. */
-    bool logs_messages;   /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
-    bool relays_messages; /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
-    bool caught_up;       /* The ITEM_BARRIER of the next request has completed. */
-    uint64_t read_ns;     /* Monotonic time at which the latest requests were read. */
+    uint32_t last_shard;    /* Number of the shard that received the client's last batched command. */
+    bool only_reads;        /* They are in read queues (read_queue.h), which later writes could overtake. */
+    bool logs_messages;     /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
+    bool relays_messages;   /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
+    bool caught_up;         /* The ITEM_BARRIER of the next request has completed. */
+    uint64_t read_ns;       /* Monotonic time at which the latest requests were read. */
+    uint64_t subscribed_ns; /* Loop time at which a subscription last ran after its barrier. */
 } pipeline_state;
 
 /* See transaction_role. */

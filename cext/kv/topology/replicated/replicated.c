@@ -3,6 +3,7 @@
 #include <openssl/hmac.h>
 #include <string.h>
 
+#include "catch_up.h"
 #include "forward.h"
 #include "kv/core/broadcast.h"
 #include "kv/core/dispatch.h"
@@ -14,8 +15,6 @@
 #include "relay.h"
 #include "replicated.h"
 #include "shared_registry.h"
-
-#define HELLO_AUTH_ARGC 5u /* HELLO protover AUTH username password */
 
 /* Returns whether another node must log the shard's writes. The group of the cluster metadata does not forward. */
 static bool is_forwarding(const shard *sh) { return sh->forwards && !sh->is_leader; }
@@ -39,10 +38,22 @@ static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_k
 
 static shard *find_shard(const server *s, uint32_t slot) { return data_shard(s); }
 
+/* Returns whether subscriptions may be waiting, because they do so in the read queue. */
+static bool has_queued_reads(const server *s) { return data_shard(s) && data_shard(s)->reads.first; }
+
+/* Returns whether a command on keys may cause Pub/Sub messages now. Inside MULTI, only EXEC does. */
+static bool may_publish(const client *c, const fc_command *command, const fc_slice *args)
+{
+    bool notifies = c->s->writes_may_publish && (command->flags & FC_COMMAND_WRITES);
+    return !c->multi.commands && (notifies || needs_interpreter(command, args));
+}
+
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     if (FC_UNLIKELY(cluster_of(c->s)->wrong_cluster))
         return kvs_reject(c, command, WRONG_CLUSTER, args, argc);
+    if (FC_UNLIKELY(has_queued_reads(c->s)) && may_publish(c, command, args) && kvs_must_follow_subscriptions(c))
+        return false;
     return kvs_run_in_slot(c, data_shard(c->s), NO_SLOT, command, args, argc);
 }
 
@@ -59,36 +70,18 @@ static bool broadcast(client *c, const fc_command *command, const fc_slice *args
     return kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
 }
 
-/* Returns whether a CMD_READS_STATE command must wait, after queueing a barrier that resumes it. A node without a
- * leader uses its own state. */
-static bool must_catch_up(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    shard *sh = data_shard(c->s);
-    /* A client must be able to authenticate in order to kill a script, and HELLO reads no state without AUTH. */
-    bool is_plain_hello = argc < HELLO_AUTH_ARGC && !strcmp(command->name, "hello");
-    if (c->s->scripting || c->s->remote_script || is_plain_hello)
-        return false;
-    if (c->pipeline.caught_up)
-        return false;
-    bool can_ask_leader = exec_mode_of(c, sh, /* writes */ false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG && !sh->is_leader;
-    if (!can_ask_leader)
-        return false;
-    size_t from = c->s->out.n;
-    if (kvs_enqueue_command(c, sh, command, ITEM_BARRIER, args, argc, FC_KV_QUORUM))
-        kvs_client_hold(c, c->pending ? HELD_ORDER : HELD_RETRY);
-    c->s->out.n = from; /* This discards any OOM error for the barrier, because the request is tried again. */
-    return true;
-}
-
 /* Runs a server command, through the log if every node must execute it, and after catching up with the leader if it
  * reads replicated state. Returns false if it must wait. */
 static bool run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
+    bool publishes = is_loggable_publish(c->s, &handler->c) || c->multi.commands; /* The latter may be EXEC. */
+    if (publishes && has_queued_reads(c->s) && kvs_must_follow_subscriptions(c))
+        return false;
     /* HELP needs no log entry. Nor do commands such as SCRIPT KILL, which must work while a script holds up the log. */
     if ((handler->flags & CMD_BROADCAST) && !kvs_is_help(handler, args, argc) &&
         kvs_script_blocks(&handler->c, args, argc))
         return broadcast(c, &handler->c, args, argc);
-    if ((handler->flags & CMD_READS_STATE) && !c->pending && must_catch_up(c, &handler->c, args, argc))
+    if ((handler->flags & CMD_READS_STATE) && !c->pending && kvs_must_catch_up(c, &handler->c, args, argc))
         return false;
     return kvs_run_server_command(c, handler, args, argc);
 }

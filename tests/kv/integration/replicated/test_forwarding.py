@@ -317,3 +317,40 @@ def test_function_can_be_called_on_every_node_as_soon_as_it_is_loaded(nodes: Nod
         assert [other.fcall("add", 1, f"k{step}") for other in reversed(nodes)] == [step, 2 * step, 3 * step]
     assert nodes[1].function_flush()
     assert [node.function_list() for node in nodes] == [[]] * 3
+
+
+@pytest.mark.parametrize(
+    ("subscriptions", "publication"),
+    [
+        ([("SUBSCRIBE", "news")], [("PUBLISH", "news", "text")]),
+        ([("PSUBSCRIBE", "new?")], [("PUBLISH", "news", "text")]),
+        ([("SSUBSCRIBE", "news")], [("SPUBLISH", "news", "text")]),
+        ([("SUBSCRIBE", "first"), ("PSUBSCRIBE", "second"), ("SUBSCRIBE", "news")], [("PUBLISH", "news", "text")]),
+        ([("SUBSCRIBE", "news")], [("SET", "a", 1), ("PUBLISH", "news", "text")]),
+        ([("SUBSCRIBE", "news")], [("MULTI",), ("PUBLISH", "news", "text"), ("EXEC",)]),
+        ([("SUBSCRIBE", "news")], [("EVAL", "redis.call('publish', 'news', 'text')", 0)]),
+        ([("SUBSCRIBE", "__keyevent@0__:set")], [("SET", "text", 1)]),
+    ],
+    ids=["channel", "pattern", "shard channel", "several", "pipeline", "transaction", "script", "notification"],
+)
+def test_message_does_not_overtake_an_unconfirmed_subscription_on_a_follower(
+    nodes: Nodes, connect: Connect, subscriptions: list[tuple[Any, ...]], publication: list[tuple[Any, ...]]
+) -> None:
+    follower = nodes[1]
+    follower.config_set("notify-keyspace-events", "E$" if "keyevent" in subscriptions[0][1] else "")
+    publisher = connect(follower)
+    publisher.connect()
+    try:
+        for _ in range(50):
+            subscriber = connect(follower)
+            for command in subscriptions:
+                subscriber.send_command(*command)
+            publisher.send_packed_command(publisher.pack_commands(publication))
+            for _ in publication:
+                publisher.read_response()
+            subscriber.send_command("PING")
+            received = [subscriber.read_response() for _ in range(len(subscriptions) + 1)]
+            assert received[-1][-1] == "text", "the reply to PING follows the message"
+            subscriber.disconnect()
+    finally:
+        follower.config_set("notify-keyspace-events", "")
