@@ -31,7 +31,8 @@ typedef struct feature {
     /* The subcommands of keyspace commands that take no key, such as MEMORY STATS. These rows declare all subcommands,
      * and COMMAND INFO reports them in place of the keyspace's rows. */
     const server_command *keyless_commands;
-    const fc_command *intercepted_commands; /* Only topology.intercept runs them. They are listed for access control. */
+    const fc_command
+        *intercepted_commands; /* Only topology.intercept runs them. They are listed for ACLs and COMMAND. */
 
     /* --- state: see server_state, client_state and shard_state --- */
     size_t server_bytes;

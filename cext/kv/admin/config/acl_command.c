@@ -259,8 +259,9 @@ static void put_users(server *s, bool with_rules)
 }
 
 /* ACL CAT [category]: replies with the names of all categories, or with the commands of one. */
-static void put_categories(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+static void put_categories(server *s, const fc_slice *args, uint32_t argc)
 {
+    fc_resp_out *out = &s->out;
     uint32_t count = 0;
     if (argc == 2) {
         while (kvs_category_names[count])
@@ -269,7 +270,7 @@ static void put_categories(fc_resp_out *out, const fc_slice *args, uint32_t argc
         for (uint32_t i = 0; i < count; i++)
             kvs_reply_text(out, kvs_category_names[i]);
     } else if (kvs_category_find(args[2])) {
-        kvs_put_command_names(out, kvs_category_find(args[2]), (fc_slice){"*", 1});
+        kvs_put_command_names(s, kvs_category_find(args[2]), (fc_slice){"*", 1});
     } else {
         kvs_reply_error(out, "ERR Unknown category '%.*s'", shown(args[2]), args[2].p);
     }
@@ -372,7 +373,7 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
         else
             fc_resp_put_null(out);
     } else if (arg_is(subcommand, "cat") && argc <= 3) {
-        put_categories(out, args, argc);
+        put_categories(c->s, args, argc);
     } else if (arg_is(subcommand, "dryrun")) {
         dry_run(s, args[2], args + 3, argc - 3);
     } else if (arg_is(subcommand, "genpass") && argc <= 3) {

@@ -11,35 +11,36 @@
 static fc_slice name_of(const fc_command *spec) { return (fc_slice){spec->name, strlen(spec->name)}; }
 
 /* Returns the specification if this server implements the command, or NULL. Leaderless keys have commands of their own,
- * which are not reported. */
-static const fc_command *if_listed(const fc_command *spec)
+ * which exist only on a node that has such keys. */
+static const fc_command *if_listed(const server *s, const fc_command *spec)
 {
-    if (!spec)
-        return NULL;
+    if (!spec || s->settings.spaces_count)
+        return spec;
     fc_slice parent_name = {spec->name, strcspn(spec->name, "|")};
     return kvs_command_find(parent_name) ? spec : NULL;
 }
 
 /* Fills `to` with the specifications of all commands, without subcommands, and returns their number. */
-static uint32_t list_specs(const fc_command *to[SPECS_MAX])
+static uint32_t list_specs(const server *s, const fc_command *to[SPECS_MAX])
 {
     uint32_t count = 0;
     for (uint32_t id = 0; kvs_spec_at(id); id++) {
         const fc_command *spec = kvs_spec_at(id);
-        if (!is_subcommand(spec) && if_listed(spec))
+        if (!is_subcommand(spec) && if_listed(s, spec))
             to[count++] = spec;
     }
     return count;
 }
 
-void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern)
+void kvs_put_command_names(server *s, uint32_t categories, fc_slice pattern)
 {
+    fc_resp_out *out = &s->out;
     const fc_command *chosen[SPECS_MAX];
     uint32_t count = 0;
     for (uint32_t id = 0; kvs_spec_at(id); id++) {
         const fc_command *spec = kvs_spec_at(id);
         if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), /*ignore_case=*/true) &&
-            if_listed(spec))
+            if_listed(s, spec))
             chosen[count++] = spec;
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
@@ -287,13 +288,14 @@ static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool
 }
 
 /* Implements `COMMAND LIST [FILTERBY PATTERN pattern | ACLCAT category | MODULE name]`. */
-static void list(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+static void list(server *s, const fc_slice *args, uint32_t argc)
 {
+    fc_resp_out *out = &s->out;
     bool filters = argc == 5 && arg_is(args[2], "filterby");
     if (argc == 2 || (filters && arg_is(args[3], "pattern")))
-        kvs_put_command_names(out, /*categories=*/UINT32_MAX, filters ? args[4] : (fc_slice){"*", 1});
+        kvs_put_command_names(s, /*categories=*/UINT32_MAX, filters ? args[4] : (fc_slice){"*", 1});
     else if (filters && arg_is(args[3], "aclcat"))
-        kvs_put_command_names(out, kvs_category_find(args[4]), (fc_slice){"*", 1});
+        kvs_put_command_names(s, kvs_category_find(args[4]), (fc_slice){"*", 1});
     else if (filters && arg_is(args[3], "module")) /* No command belongs to a module. */
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
     else
@@ -305,18 +307,18 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_out *out = &c->s->out;
     const fc_command *all[SPECS_MAX];
     if (argc == 1 || (argc == 2 && arg_is(args[1], "info"))) {
-        uint32_t count = list_specs(all);
+        uint32_t count = list_specs(c->s, all);
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
         for (uint32_t i = 0; i < count; i++)
             put_info(out, all[i]);
     } else if (arg_is(args[1], "info")) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
         for (uint32_t i = 2; i < argc && !out->failed; i++)
-            put_info(out, if_listed(kvs_spec_find(args[i])));
+            put_info(out, if_listed(c->s, kvs_spec_find(args[i])));
     } else if (arg_is(args[1], "count")) {
-        fc_resp_put_integer(out, list_specs(all));
+        fc_resp_put_integer(out, list_specs(c->s, all));
     } else if (arg_is(args[1], "list")) {
-        list(out, args, argc);
+        list(c->s, args, argc);
     } else if (arg_is(args[1], "docs") && argc == 2) {
         kvs_put_command_docs(out);
     } else if (arg_is(args[1], "docs")) {

@@ -248,8 +248,8 @@ static void add_stats(server *s, fc_kv_stats *stats)
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
 static const fc_command commands[] = {
-    {"delseen", -2, .flags = WRITE | FAST, GROUP_STRING, .keys = {KEY(1, DELETES)}},
-    {"siblings", -2, .flags = READONLY | FAST, GROUP_STRING, .keys = {KEY(1, READS)}},
+    {"delseen", 3, .flags = WRITE | FAST, GROUP_STRING, .keys = {KEY(1, DELETES)}},
+    {"siblings", 2, .flags = READONLY | FAST, GROUP_STRING, .keys = {KEY(1, READS)}},
     {0},
 };
 
