@@ -6,7 +6,8 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-#define APPLY_MAX 4096u /* Entries applied per loop iteration, so that one group cannot starve the others. */
+#define COMPACT_ELECTIONS 10u /* Election timeouts for which compaction waits for a slow follower. */
+#define APPLY_MAX 4096u       /* Entries applied per loop iteration, so that one group cannot starve the others. */
 #define APPLY_BYTES (1u << 20)
 #define ENTRY_EXTRA 16u /* Bytes added to each log entry's payload size to account for its metadata. */
 
@@ -161,6 +162,22 @@ static void send_messages(group *g)
     }
 }
 
+/* Return whether a follower that is making progress still needs entries up to `index`. Sending it those is cheaper than
+ * a snapshot, which also interrupts its clients. */
+static bool is_follower_catching_up(const group *g, uint64_t index)
+{
+    const fc_raft_members *members = fc_raft_members_of(g->r);
+    for (uint32_t i = 0; i < members->len; i++) {
+        const peer *link = raft_id_map_find(&g->h->peers, members->all[i].id);
+        fc_raft_peer follower;
+        if (!link || !link->connected || !fc_raft_peer_of(g->r, link->id, &follower))
+            continue;
+        if (follower.match_index < index && !follower.needs_snapshot && follower.since_contact_ms < g->h->o.election_ms)
+            return true;
+    }
+    return false;
+}
+
 /* Compact the log up to the latest snapshot, but keep up to retained_bytes of the entries in memory, so that
  * slightly lagging followers can catch up. On a full disk, keep nothing. */
 static void compact(group *g)
@@ -179,6 +196,9 @@ static void compact(group *g)
         if (!(e.part & FC_PART_CONTINUES))
             upto = i - 1;
     }
+    bool may_wait = !log.full && !g->h->full && now_of(g->h) < g->compact_by_ms;
+    if (may_wait && is_follower_catching_up(g, upto))
+        return;
     g->compact_index = 0; /* Compact only once per snapshot. */
     fc_raft_compact(g->r, upto);
     if (upto > s.snapshot_index)
@@ -483,6 +503,8 @@ void fc_raft_group_snapshot_saved(group *g, const fc_raft_snapshot_meta *snapsho
     /* Ignore a snapshot beyond the commit index: it includes entries that a quorum lost in a power loss. */
     if (snapshot->index > fc_raft_status_of(g->r).commit_index)
         return;
+    if (!g->compact_index) /* Further snapshots must not postpone the compaction forever. */
+        g->compact_by_ms = now_of(g->h) + COMPACT_ELECTIONS * (uint64_t)g->h->o.election_ms;
     g->compact_index = snapshot->index;
     raft_group_schedule(g);
 }

@@ -180,6 +180,7 @@ struct fc_raft_group {
      * own them, and each leaves the list before its single call of `done`. reads_end points to the final NULL link. */
     fc_raft_pending_read *reads, **reads_end;
     uint64_t compact_index;  /* Index of a new snapshot to compact the log to, or 0. */
+    uint64_t compact_by_ms;  /* Time until which that compaction may wait for slow followers. */
     bool paused;             /* Applying is suspended by fc_raft_group_pause. */
     bool snapshot_requested; /* A snapshot has been requested and is not saved yet. */
 

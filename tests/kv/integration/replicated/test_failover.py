@@ -2,6 +2,7 @@
 
 import contextlib
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -46,6 +47,11 @@ class Network:
     def deafen(self, node: KvProcess) -> None:
         """Hold back all traffic to `node`. It can still send."""
         self._reachable[next(i for i, other in self.cluster.nodes.items() if other is node)].clear()
+
+    def slow_down(self, node: KvProcess) -> contextlib.AbstractContextManager[Any]:
+        """Limit the traffic to `node` to a few megabytes per second, while the context lasts."""
+        reachable = self._reachable[next(i for i, other in self.cluster.nodes.items() if other is node)]
+        return mock.patch.object(reachable, "wait", lambda: time.sleep(0.01) or True)
 
     def break_connections(self) -> None:
         for relay in self._relays:
@@ -264,6 +270,17 @@ def test_follower_that_needs_a_snapshot_closes_only_the_clients_that_missed_some
         with pytest.raises(redis.ConnectionError):
             connection.read_response()
     assert network.send(node, "GET", "k").read_response() == "1"
+
+
+def test_slow_follower_keeps_its_clients_if_the_leader_writes_a_snapshot_meanwhile(network: Network) -> None:
+    leader = network.cluster.leader()
+    (node, _) = network.cluster.followers()
+    with leader.client() as client, network.slow_down(node):
+        client.set("large", "x" * (30 << 20))
+        writer = network.send(node, "INCR", "k")
+        eventually(lambda: client.get("k") == "1", "the forwarded write")
+        client.save()
+    assert writer.read_response() == 1
 
 
 def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network) -> None:
