@@ -20,9 +20,12 @@
 #include "snapshot.h"
 
 #define MARGIN_SEGMENTS 8u
-#define MARGIN_SHARE 8u /* The margin is at most this fraction of the disk, plus this fraction of the snapshot. */
+#define MARGIN_SHARE 8u  /* The margin is at most this fraction of the disk, plus this fraction of the snapshot. */
+#define KEPT_SEGMENTS 2u /* After a snapshot, the log keeps its current segment, and another one for reuse. */
 #define SEGMENT_BYTES_MIN (1u << 20)
 #define RELEASE_MS 500u /* The time that the log needs to delete its old segments after a snapshot. */
+
+static uint64_t excess(uint64_t a, uint64_t b) { return a > b ? a - b : 0; }
 
 void kvs_disk_space_init(server *s)
 {
@@ -36,10 +39,19 @@ void kvs_disk_space_init(server *s)
     s->disk_space.base_margin = margin < margin_max ? margin : margin_max;
 }
 
-/* Returns an upper bound on the size of the shard's next snapshot, apart from its header. */
-static uint64_t snapshot_bound(const shard *sh) { return fc_keyspace_logical_bytes(sh->keyspace); }
+static uint64_t logical_bytes(const shard *sh) { return fc_keyspace_logical_bytes(sh->keyspace); }
 
 static uint64_t log_bytes(const shard *sh) { return sh->applied_bytes - sh->applied_bytes_at_snapshot; }
+
+static uint64_t growth(const shard *sh) { return excess(logical_bytes(sh), sh->logical_bytes_at_snapshot); }
+
+/* Returns the space to reserve for the shard's next snapshot: the size of the last one, and what may have been added.
+ * New data is in the log, unless a command such as COPY has created it, which shows in the logical size. That size
+ * alone would not do, because a snapshot can be several times smaller or larger. */
+static uint64_t next_snapshot_bytes(const shard *sh)
+{
+    return sh->snapshot.bytes + (growth(sh) > log_bytes(sh) ? growth(sh) : log_bytes(sh));
+}
 
 /* Returns the bytes that writes may still take before those that add data are refused. It is negative after that. */
 static int64_t room(const disk_space *d) { return (int64_t)d->free - (int64_t)d->reserved; }
@@ -54,16 +66,20 @@ void kvs_disk_space_measure(server *s)
         return;
     uint64_t snapshots = 0;
     uint64_t logs = 0;
+    uint64_t added = 0;
     FOR_SHARDS (s, sh) {
-        sh->logical_bytes_at_measurement = snapshot_bound(sh);
-        snapshots += snapshot_bound(sh);
+        sh->logical_bytes_at_measurement = logical_bytes(sh);
+        snapshots += next_snapshot_bytes(sh);
         logs += log_bytes(sh);
+        added += growth(sh);
     }
     /* A running snapshot is using the space that was reserved for it. */
     d->free = (uint64_t)free_bytes + kvs_snapshot_written_bytes(s);
     /* A larger snapshot takes longer, so more deletions arrive meanwhile. */
     d->margin = d->base_margin + snapshots / MARGIN_SHARE;
-    d->reserved = snapshots + d->margin;
+    /* The invariant must still hold after the next snapshot, which may add more than the log that it frees. */
+    uint64_t freed = excess(logs, KEPT_SEGMENTS * s->settings.segment_bytes);
+    d->reserved = snapshots + excess(added, freed) + d->margin;
     d->unmeasured = 0;
     d->is_full = room(d) < 0;
     d->is_short = room(d) < (int64_t)logs;
@@ -73,14 +89,16 @@ void kvs_disk_space_measure(server *s)
  * leave a quarter of the margin unfreed. */
 static uint64_t worthwhile_bytes(const server *s) { return s->disk_space.margin / 4 / s->shards_end; }
 
+/* Returns whether the log may still hold the space that the shard's last snapshot has freed, and the next one needs. */
+static bool is_releasing(const shard *sh) { return fc_loop_now_ms(sh->s->loop) < sh->snapshot_ms + RELEASE_MS; }
+
 bool kvs_disk_space_needs_snapshot(const shard *sh)
 {
-    if (!sh->s->disk_space.is_short)
+    if (!sh->s->disk_space.is_short || is_releasing(sh))
         return false;
-    /* Keys that expire shrink the next snapshot without growing the log. */
-    uint64_t bound = snapshot_bound(sh);
-    uint64_t shrinkage = sh->logical_bytes_at_snapshot > bound ? sh->logical_bytes_at_snapshot - bound : 0;
-    return log_bytes(sh) + shrinkage > worthwhile_bytes(sh->s);
+    /* A snapshot frees the log and the deleted keys, and corrects the estimate for the added ones. */
+    uint64_t shrinkage = excess(sh->logical_bytes_at_snapshot, logical_bytes(sh));
+    return log_bytes(sh) + shrinkage > worthwhile_bytes(sh->s) || growth(sh) > worthwhile_bytes(sh->s);
 }
 
 /* Returns whether the shard's writes must wait (rule 3). The wait ends with a snapshot that is then due. If snapshots
@@ -90,7 +108,7 @@ static bool awaits_snapshot(const shard *sh)
     const server *s = sh->s;
     if (room(&s->disk_space) >= -(int64_t)(s->disk_space.margin / 2) || s->stats.snapshot_error)
         return false;
-    return log_bytes(sh) > worthwhile_bytes(s) || fc_loop_now_ms(s->loop) < sh->snapshot_ms + RELEASE_MS;
+    return log_bytes(sh) > worthwhile_bytes(s) || is_releasing(sh);
 }
 
 fc_raft_disk_state kvs_disk_space_state(const server *s)
@@ -110,7 +128,7 @@ int kvs_disk_space_admit(shard *sh, const batch *b)
         return 0;
     /* A fast writer must not get far between two periodic measurements. A short command can add a lot of data. */
     uint64_t step = d->base_margin / 64;
-    if (d->unmeasured > step || snapshot_bound(sh) > sh->logical_bytes_at_measurement + step)
+    if (d->unmeasured > step || logical_bytes(sh) > sh->logical_bytes_at_measurement + step)
         kvs_disk_space_measure(sh->s);
     /* New data takes space twice: in the log, and in the next snapshot. Small entries are left to the margin, so that
      * refusals coincide with is_full. */

@@ -16,7 +16,7 @@ const char *kvs_note_log_error(server *s, int error)
         return KV_NOT_LOGGED;
     case -ENOSPC:
         s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
-        s->stats.full = s->topology->is_own_disk_full(s);
+        s->stats.full = s->disk_space.is_full || s->topology->is_own_disk_full(s);
         return KV_DISK_FULL;
     default:
         s->stats.error = error;

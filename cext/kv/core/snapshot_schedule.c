@@ -5,16 +5,26 @@
 #include "server.h"
 #include "snapshot.h"
 
-/* On a full disk, the pause between snapshots is this long, plus the time to write the last one at this rate. */
+/* On a full disk, the pause between a shard's snapshots is this long, plus the time to write the last one at this rate.
+ */
 #define FULL_DISK_PAUSE_MS 1000u
 #define FULL_DISK_BYTES_PER_MS 10000u
+
+/* Only a snapshot frees space, and a log on a full disk cannot grow to the usual threshold, so any change counts. */
+static bool is_due_on_full_disk(const shard *sh)
+{
+    bool has_logged = sh->applied_bytes != sh->applied_bytes_at_snapshot;
+    bool has_shrunk = fc_keyspace_logical_bytes(sh->keyspace) < sh->logical_bytes_at_snapshot;
+    uint64_t pause_ms = FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS;
+    return sh->log && (has_logged || has_shrunk) && fc_loop_now_ms(sh->s->loop) >= sh->snapshot_ms + pause_ms;
+}
 
 /* Returns whether the shard should write a snapshot: periodically if it has no log, and otherwise once the log has
  * grown enough or the disk is full. */
 static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
-    if (kvs_disk_space_needs_snapshot(sh))
+    if (kvs_disk_space_needs_snapshot(sh) || (disk_full && is_due_on_full_disk(sh)))
         return true;
     /* Logged Pub/Sub messages grow the log even if no key has changed since the last snapshot. */
     bool logs_messages = s->topology->logs_broadcasts && !sh->is_metadata;
@@ -25,10 +35,6 @@ static bool is_snapshot_due(const shard *sh, bool disk_full)
         return now_ms >= s->snapshots.last_ms + s->settings.snapshot_interval_ms;
 
     uint64_t log_bytes = sh->applied_bytes - sh->applied_bytes_at_snapshot;
-    /* Only a snapshot lets the log release its space, and a log on a full disk cannot grow to the usual threshold. */
-    uint64_t pause_ms = FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS;
-    if (disk_full && log_bytes && now_ms >= s->snapshots.last_ms + pause_ms)
-        return true;
     /* The shards share the threshold. A snapshot that is larger than the log that it frees is not worth writing. */
     return log_bytes >= s->settings.snapshot_log_bytes / s->shards_end && log_bytes >= sh->snapshot.bytes;
 }
@@ -46,7 +52,7 @@ void kvs_snapshot_start_next(server *s)
             continue;
         if (sh->error == -EILSEQ) /* The keyspace may hold part of a malformed entry, which must not be saved. */
             continue;
-        if (!sh->snapshot_requested && !is_snapshot_due(sh, log.full))
+        if (!sh->snapshot_requested && !is_snapshot_due(sh, log.full || s->disk_space.is_full))
             continue;
         if (shard_is_committed(sh)) {
             sh->snapshot_requested = false;

@@ -11,7 +11,7 @@ from fastcore._internal.cbase cimport fc_slice
 
 cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_keyspace_stats:
-        uint64_t keys, expires, bytes, logical_bytes, hits, misses, expired, evicted
+        uint64_t keys, expires, bytes, hits, misses, expired, evicted
     ctypedef enum fc_eviction_policy:
         FC_NOEVICTION
     ctypedef struct fc_eviction_options:

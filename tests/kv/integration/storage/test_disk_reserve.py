@@ -120,7 +120,8 @@ def test_deleting_most_keys_frees_a_disk_that_the_node_has_filled(
 ) -> None:
     store = Store(stack, tmp_path, mode, megabytes * MB)
     keys = store.fill()
-    assert len(keys) * len(VALUE) > megabytes * MB / 4 and store.is_reported_full()
+    assert len(keys) * len(VALUE) > megabytes * MB / 4
+    assert any("the disk is full" in node.log_text() for node in store.nodes)
     kept = len(keys) // 10
     store.run(("DEL", key) for key in keys[kept:])
     store.wait_until_writable()
@@ -172,6 +173,23 @@ def test_short_commands_that_create_large_values_leave_room_for_the_snapshot(
     store.run(("DEL", key) for key in keys[::2])
     store.wait_until_writable()
     store.check_keys(keys[1::2])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "arguments",
+    [("SADD", *range(10**17, 10**17 + 200)), ("ZADD", *sorted([*range(200)] * 2))],
+    ids=["larger on disk", "smaller on disk"],
+)
+def test_reserve_follows_the_size_of_values_on_disk_and_not_in_memory(
+    stack: contextlib.ExitStack, tmp_path: Path, arguments: tuple[Any, ...]
+) -> None:
+    store = Store(stack, tmp_path, "standalone", 48 * MB)
+    keys = store.fill(lambda key: (arguments[0], key, *arguments[1:]))
+    assert sum(file.stat().st_size for file in store.disks[0].path.glob("*.copy")) > 12 * MB
+    store.run(("DEL", key) for key in keys[::10])
+    store.wait_until_writable()
+    store.check_keys(keys[1::10])
 
 
 @pytest.mark.full

@@ -237,9 +237,9 @@ def test_full_disk_is_reported_until_writes_are_accepted(tmp_path: Path, disk: S
 def test_reads_succeed_among_writes_that_a_full_disk_rejects(tmp_path: Path, disk: SmallDisk) -> None:
     node = KvProcess(tmp_path, SMALL, data=disk.path)
     try:
-        disk.fill()
         with node.client() as client:
             client.set("kept", 1)
+            disk.fill()
             for _ in range(10_000):  # redis-py would send a larger value separately from the next command.
                 pipeline = client.pipeline(transaction=False).set("new", VALUE[:4000]).get("kept")
                 written, read = pipeline.execute(raise_on_error=False)

@@ -198,7 +198,7 @@ def test_full_disk_and_recovery_are_logged(tmp_path: Path) -> None:
                     for number in range(2000):
                         client.set(str(number), "x" * 60_000)
                 eventually(lambda: "the disk is full" in "".join(node.log), "the error")
-                assert any("Free disk space" in diagnostic["advice"] for diagnostic in node.get("/diagnostics"))
+                assert any("free other disk space" in diagnostic["advice"] for diagnostic in node.get("/diagnostics"))
                 disk.free()
                 eventually(lambda: "the disk is no longer full" in "".join(node.log), "the recovery")
                 assert client.set("again", "x" * 60_000)
@@ -213,9 +213,9 @@ def test_node_with_a_full_disk_runs_scripts_that_only_delete(tmp_path: Path) -> 
         node = KvProcess(tmp_path, SMALL, data=disk.path)
         try:
             eventually((disk.path / "spare.tmp").exists, "the log's reserve")
-            disk.fill()
             with node.client() as client:
                 client.mset({"kept": 1, "alone": 1, "queued": 1})
+                disk.fill()
                 with pytest.raises(redis.ResponseError, match="disk is full"):
                     for number in range(2000):
                         client.set(str(number), "x" * 60_000)

@@ -52,7 +52,7 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
             DISK_ADVICE,
             severe=True,
         )
-    elif stats["disk_reserved"] > NEARLY_FULL * _disk_left_after_snapshot(stats):
+    elif _is_disk_nearly_full(stats):
         yield Diagnostic(f"The disk is nearly full: {_describe_disk(stats)}.", DISK_ADVICE)
     if stats["snapshot_error"]:
         yield Diagnostic(
@@ -99,11 +99,10 @@ def _describe_disk(stats: Mapping[str, int]) -> str:
     return f"{free} are free, and the next snapshot needs up to {format_bytes(stats['disk_reserved'])}"
 
 
-def _disk_left_after_snapshot(stats: Mapping[str, int]) -> int:
-    """Return the free bytes that a snapshot of the current keys would leave, once it has replaced the older files."""
-    if not stats["disk_reserved"]:  # The node has no log, so it does not measure its disk.
-        return 0
-    return stats["disk_free"] + stats["log_bytes"] + stats["snapshot_bytes"] - stats["logical_bytes"]
+def _is_disk_nearly_full(stats: Mapping[str, int]) -> bool:
+    """Return whether the disk is nearly full even without the log, which the next snapshot frees."""
+    reserved = stats["disk_reserved"] - stats["log_bytes"]
+    return reserved > NEARLY_FULL * (stats["disk_free"] + stats["log_bytes"])
 
 
 def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
