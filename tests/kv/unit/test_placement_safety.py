@@ -61,7 +61,7 @@ def test_failure_fills_the_other_nodes_only_as_far_as_is_safe_and_the_rebuild_re
     assert not world.cluster.held_by(4) and not find_unplaced(world.cluster, world.space)
 
 
-@pytest.mark.parametrize("limits", [Limits(memory=10 * SIZE), Limits(disk=17 * SIZE)], ids=["memory", "disk"])
+@pytest.mark.parametrize("limits", [Limits(memory=10 * SIZE), Limits(disk=21 * SIZE)], ids=["memory", "disk"])
 def test_small_new_node_gets_only_what_fits(limits):
     world = filled_world(3, fill=0.5)
     world.limits[4] = limits
@@ -131,7 +131,7 @@ events = st.lists(st.tuples(st.sampled_from(KINDS), st.integers(0, 999)), max_si
 
 def draw_limits(world: World, used: int) -> Limits:
     memory = used + world.random.randrange(1, 10 * SIZE)
-    disk = world.random.choice([0, 2 * used + world.random.randrange(10 * SIZE), *[100 * SIZE] * 6])
+    disk = world.random.choice([0, 3 * used + world.random.randrange(10 * SIZE), *[100 * SIZE] * 6])
     return Limits(memory, disk)
 
 

@@ -134,7 +134,8 @@ class Host:
 
     def stats(self) -> dict[str, int]:
         memory_max = self.world.memory_limits.get(self.id, 0)
-        return {"leaderless_keys": 0, "full": 0, "memory_max": memory_max, "applying": self.is_applying}
+        unused = dict.fromkeys(("leaderless_keys", "full", "disk_free", "disk_reserved"), 0)
+        return {**unused, "memory_max": memory_max, "applying": self.is_applying}
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         raise AssertionError("simulated entries can always be applied")

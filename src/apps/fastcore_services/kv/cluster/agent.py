@@ -79,7 +79,6 @@ class Agent:
         record: The contents of this node's `cluster.json`, which include its node ID.
         plan: The settings for creating a new cluster, or None if this node can only join an existing one.
         wall_clock: Returns the Unix time. It is used only to report clock skew between nodes.
-        read_disk_free: Returns the free bytes on this node's disk, or None if they are unknown.
     """
 
     def __init__(
@@ -90,7 +89,6 @@ class Agent:
         plan: BootstrapPlan | None,
         options: PlannerOptions = DEFAULT_OPTIONS,
         wall_clock: Callable[[], float] = time.time,
-        read_disk_free: Callable[[], int | None] = lambda: None,
     ):
         self.me = replace(me, id=record.node, directory_id=record.directory_id, alias=record.alias)
         self.record = record
@@ -103,7 +101,6 @@ class Agent:
         self._host = host
         self._plan = plan
         self._options = options
-        self._read_disk_free = read_disk_free
         self._replicas = ReplicaManager(host, self.me.id)
         self._writer = MetadataWriter(host)
         self.checksums = Checksums(host)
@@ -335,7 +332,7 @@ class Agent:
             unappliable=unagreed_skips,
             disk_full=bool(stats["full"]),
             memory_max=stats["memory_max"],
-            disk_free=self._read_disk_free(),
+            disk_free=stats["disk_free"] if stats["disk_reserved"] else None,  # Otherwise it is not measured.
             applying=bool(stats["applying"]),
             connected=tuple(node for node in self._list_peers() if self._host.is_connected(node)),
         )

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import shutil
 import signal
 import time
 from collections.abc import Sequence
@@ -99,13 +98,7 @@ def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
         stats = node.stats()
         return ResourceUsage(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9, bool(stats["bulk"]))
 
-    def read_disk_free() -> int:
-        try:
-            return shutil.disk_usage(settings.data).free
-        except OSError:  # A disk that cannot be queried should receive no data.
-            return 0
-
-    agent = Agent(node, describe_node(settings), load_identity(settings), plan, read_disk_free=read_disk_free)
+    agent = Agent(node, describe_node(settings), load_identity(settings), plan)
     agent.checksums.interval = settings.checksum_interval / 1000
     secrets = [secret for secret in (settings.peer_secret, settings.peer_secret_alternate) if secret]
     return ClusterRuntime(

@@ -13,8 +13,10 @@ MEMORY_FILL_SLACK = 0.05
 """How much further a node may fill before a move to it is abandoned. Without this gap, small changes of size would
 start and abandon the same move again and again.
 """
-DISK_COPIES = 2
-"""A replica needs disk space for its snapshot and for a log of the same size."""
+DISK_COPIES = 2.5
+"""A replica needs disk space for its snapshot, for the next one, and for the margin below which a node refuses writes
+(cext/kv/core/disk_space.c).
+"""
 
 
 class Limits(NamedTuple):
@@ -86,7 +88,7 @@ class Ledger:
             return True
         return node in self._space.limits and self._fits(number, node, fill, DISK_COPIES)
 
-    def _fits(self, number: int, node: int, fill: float, disk_copies: int) -> bool:
+    def _fits(self, number: int, node: int, fill: float, disk_copies: float) -> bool:
         limits = self._space.limits[node]
         if not limits.disk:
             return False
