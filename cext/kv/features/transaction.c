@@ -287,6 +287,14 @@ static bool would_overtake(client *c, const batch *b)
     return may_write || may_change_shard || reads_overdue_key(c, sh, b);
 }
 
+/* Returns whether the shard of the transaction's hash slot is about to get a leader. */
+static bool awaits_leader(client *c, const batch *b)
+{
+    if (c->multi.slot == NO_SLOT)
+        return false;
+    return exec_mode_of(c, shard_of(c), b->entry.len > 0, transaction_levels(c, b).read) == EXEC_WAIT;
+}
+
 /* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
 static bool exec_must_wait(client *c, const fc_slice *args)
 {
@@ -294,7 +302,7 @@ static bool exec_must_wait(client *c, const fc_slice *args)
     const batch *b = c->multi.commands;
     if (!b)
         return false;
-    if (would_overtake(c, b))
+    if (would_overtake(c, b) || awaits_leader(c, b))
         return true;
     bool has_writes = b->entry.len > 0;
     if (has_writes && s->batches.waiting_bytes > s->batches.waiting_bytes_max)
@@ -484,6 +492,13 @@ static bool watch_key(client *c, shard *sh, fc_slice key, uint64_t now_ms)
     return true;
 }
 
+/* WATCH waits for an election, like a command on its first key. */
+static bool watch_must_wait(client *c, const fc_slice *args)
+{
+    const shard *sh = shard_of_slot(c->s, slot_of_key(c->s, args[1]));
+    return !c->multi.commands && exec_mode_of(c, sh, /*writes=*/false, FC_KV_LINEARIZABLE) == EXEC_WAIT;
+}
+
 /* Implements WATCH: records the keys' current versions for EXEC to compare. All watched keys must be in one hash
  * slot. */
 static void watch(client *c, const fc_slice *args, uint32_t argc)
@@ -539,7 +554,7 @@ static const server_command transaction_commands[] = {
     {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
      .c.keys = {KEYS(1, -1, 1, INSPECTS)}, .flags = CMD_NOT_QUEUED | CMD_READS_STATE, .c.syntax = "key...",
-     .run = watch},
+     .run = watch, .must_wait = watch_must_wait},
     {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
      .flags = CMD_OVERTAKES, .run = unwatch},

@@ -72,8 +72,16 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
     kvs_shard_confirm_reads(sh, number);
 }
 
+/* Returns the error of kv_log_ops for a shard that this node does not lead. Requests wait while it cannot redirect them
+ * yet. That includes the moment between Raft's stepping down and on_leader_changed. */
+static int not_leader_error(const shard *sh)
+{
+    bool is_stepping_down = sh->is_leader && !sh->forwards;
+    return is_stepping_down || replica_of(sh)->awaits_successor ? -EAGAIN : -EREMOTE;
+}
+
 /* Asks Raft to confirm this node's leadership, and stores the round's number in *number. Returns 0, -ENOMEM, or
- * -EREMOTE if Raft refuses. */
+ * not_leader_error if Raft refuses. */
 static int start_read_round(shard *sh, uint64_t *number)
 {
     replica *r = replica_of(sh);
@@ -83,15 +91,12 @@ static int start_read_round(shard *sh, uint64_t *number)
     *request = (read_round){.reading.done = on_read_index, .sh = sh, .number = r->rounds + 1};
     if (fc_raft_group_read(r->group, &request->reading) < 0) {
         free(request);
-        return -EREMOTE;
+        return not_leader_error(sh);
     }
     r->rounds++;
     *number = r->rounds;
     return 0;
 }
-
-/* Returns the error of kv_log_ops for a shard that this node does not lead. */
-static int not_leader_error(const shard *sh) { return replica_of(sh)->awaits_successor ? -EAGAIN : -EREMOTE; }
 
 static int read_index(kv_log *log, uint64_t *number)
 {
@@ -254,7 +259,7 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
     int error = fc_raft_group_propose(replica_of(sh)->group, entry.p, entry.n, flags, position);
     switch (error) {
     case FC_RAFT_ENOTLEADER:
-        return -EREMOTE;
+        return not_leader_error(sh);
     case FC_RAFT_ENOMEM:
     case FC_RAFT_EBUSY: /* A leadership transfer is in progress. */
     case FC_RAFT_EFULL:

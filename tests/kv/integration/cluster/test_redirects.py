@@ -75,7 +75,7 @@ def test_stopping_node_answers_each_pending_request_with_its_result_or_a_redirec
         requests.append([("INCR", key), ("GET", key)])
         requests.append([("GET", key)])
         requests.append([("EVAL", "return redis.call('incr', KEYS[1])", 1, key)])
-        requests.append([("MULTI",), ("INCR", key), ("EXEC",)])
+        requests.append([("WATCH", key), ("MULTI",), ("INCR", key), ("EXEC",)])
     with ThreadPoolExecutor(len(requests)) as pool, Pending(leaving, ("BLPOP", f"{{{keys[0]}}}list", 0)) as blocked:
         errors = [pool.submit(repeat_until_refused, *commands) for commands in requests]
         assert all(running.acquire(timeout=SECONDS) for _ in requests)
@@ -118,6 +118,16 @@ def test_dead_node_is_shown_as_failed_and_serves_no_slot(cluster: KvCluster) -> 
     # The election may still be under way. A command then waits for it, instead of being sent to the dead node.
     for key in KEYS:
         assert dead.port not in follow_redirects(asked.port, key)
+
+
+@pytest.mark.full
+def test_watch_waits_for_an_election(cluster: KvCluster) -> None:
+    asked, _, dead = cluster.nodes.values()
+    key = list_led_keys(dead)[0]
+    dead.kill()
+    eventually(lambda: ",fail " in str(ask(asked, "CLUSTER", "NODES")), "the failure to be shown")
+    with contextlib.suppress(redis.exceptions.MovedError):
+        assert ask(asked, "WATCH", key) == "OK"
 
 
 def follow_redirects(port: int, key: str) -> list[int]:
