@@ -40,7 +40,59 @@ def _run(*command: object, stdin: str | None = None) -> None:
     subprocess.run([str(word) for word in command], input=stdin, text=True, check=True)
 
 
-class Host:
+def build_shim(directory: Path) -> None:
+    """Compile failing_disk.c to the file `SHIM` in `directory`."""
+    _run("gcc", "-shared", "-fPIC", "-O1", "-o", directory / SHIM, Path(__file__).parent / "failing_disk.c")
+
+
+def make_switch() -> None:
+    """Create the network bridge that connects this process and the machines."""
+    _run("mount", "-t", "tmpfs", "tmpfs", "/run")  # `ip netns` stores its namespaces in /run.
+    _run("ip", "link", "set", "lo", "up")
+    _run("ip", "link", "add", "switch", "type", "bridge")
+    _run("ip", "address", "add", "10.0.0.100/24", "dev", "switch")
+    _run("ip", "link", "set", "switch", "up")
+
+
+class Machine:
+    """A network namespace with one address on the switch."""
+
+    def __init__(self, number: int):
+        self.number = number
+        self.ip = f"10.0.0.{number}"
+        self.name = f"n{number}"
+        self._blocked_ips = Counter[str]()
+        _run("ip", "netns", "add", self.name)
+        _run("ip", "link", "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", self.name)
+        _run("ip", "link", "set", self.name, "master", "switch", "up")
+        _run("ip", "-n", self.name, "address", "add", f"{self.ip}/24", "dev", "eth0")
+        for device in "lo", "eth0":
+            _run("ip", "-n", self.name, "link", "set", device, "up")
+
+    @contextlib.contextmanager
+    def drop_packets_to(self, others: Iterable["Machine"]) -> Iterator[None]:
+        """Drop all packets from this machine to `others`, by mapping their addresses to an unused MAC address."""
+        ips = [other.ip for other in others if other is not self]
+        self._neighbours(f"replace {ip} lladdr {UNUSED_MAC} nud permanent dev eth0" for ip in ips)
+        self._blocked_ips.update(ips)
+        yield
+        self._blocked_ips.subtract(ips)
+        # Keep the entries that an overlapping fault still needs.
+        self._neighbours(f"delete {ip} dev eth0" for ip in ips if not self._blocked_ips[ip])
+
+    def _neighbours(self, changes: Iterable[str]) -> None:
+        _run("ip", "-n", self.name, "-batch", "-", stdin="".join(f"neighbour {change}\n" for change in changes))
+
+    @contextlib.contextmanager
+    def slow(self, kbit: int) -> Iterator[None]:
+        """Limit outgoing traffic to `kbit` kbit/s. Packets that would be queued for more than 500 ms are dropped."""
+        device = ["tc", "-n", self.name, "qdisc"]
+        _run(*device, "add", "dev", "eth0", "root", "tbf", "rate", f"{kbit}kbit", "burst", "16kb", "latency", "500ms")
+        yield
+        _run(*device, "delete", "dev", "eth0", "root")
+
+
+class Host(Machine):
     """One node with its own tmpfs and network namespace.
 
     Args:
@@ -49,13 +101,10 @@ class Host:
     """
 
     def __init__(self, number: int, directory: Path, settings: str, fake_clock: bool = False):
+        super().__init__(number)
         self._clock = FakeClock(directory / f"n{number}.clock") if fake_clock else None
         self._process: subprocess.Popen[bytes] | None = None
-        self._blocked_ips = Counter[str]()
         self._timeouts = itertools.islice(itertools.cycle(TIMEOUTS), number, None)
-        self.number = number
-        self.ip = f"10.0.0.{number}"
-        self.name = f"n{number}"
         self._disk = directory / self.name
         self.file = directory / f"{self.name}.yaml"
         self.log = directory / f"{self.name}.log"
@@ -66,12 +115,6 @@ class Host:
         """True while a fault keeps the node stopped. Otherwise `supervise` restarts it."""
         self._disk.mkdir()
         _run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", self._disk)
-        _run("ip", "netns", "add", self.name)
-        _run("ip", "link", "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", self.name)
-        _run("ip", "link", "set", self.name, "master", "switch", "up")
-        _run("ip", "-n", self.name, "address", "add", f"{self.ip}/24", "dev", "eth0")
-        for device in "lo", "eth0":
-            _run("ip", "-n", self.name, "link", "set", device, "up")
         self.file.write_text(
             f"peer_listen: '{self.ip}:{PEER_PORT}'\npeer_secret: {PEER_SECRET}\n"
             f"listen: ['{self.ip}:{PORT}']\npassword: {PASSWORD}\ncontrol: '{self.ip}:{CONTROL_PORT}'\n"
@@ -205,39 +248,11 @@ class Host:
         self.kill()
         self.start()
 
-    # --- network faults ---
-
-    @contextlib.contextmanager
-    def drop_packets_to(self, others: Iterable["Host"]) -> Iterator[None]:
-        """Drop all packets from this host to `others`, by mapping their addresses to an unused MAC address."""
-        ips = [other.ip for other in others if other is not self]
-        self._neighbours(f"replace {ip} lladdr {UNUSED_MAC} nud permanent dev eth0" for ip in ips)
-        self._blocked_ips.update(ips)
-        yield
-        self._blocked_ips.subtract(ips)
-        # Keep the entries that an overlapping fault still needs.
-        self._neighbours(f"delete {ip} dev eth0" for ip in ips if not self._blocked_ips[ip])
-
-    def _neighbours(self, changes: Iterable[str]) -> None:
-        _run("ip", "-n", self.name, "-batch", "-", stdin="".join(f"neighbour {change}\n" for change in changes))
-
-    @contextlib.contextmanager
-    def slow(self, kbit: int) -> Iterator[None]:
-        """Limit outgoing traffic to `kbit` kbit/s. Packets that would be queued for more than 500 ms are dropped."""
-        device = ["tc", "-n", self.name, "qdisc"]
-        _run(*device, "add", "dev", "eth0", "root", "tbf", "rate", f"{kbit}kbit", "burst", "16kb", "latency", "500ms")
-        yield
-        _run(*device, "delete", "dev", "eth0", "root")
-
 
 def make_hosts(directory: Path, count: int, settings: str, fake_clocks: bool = False) -> list[Host]:
     """Bootstrap and start a cluster of `count` hosts, which a network bridge connects to this process."""
-    _run("gcc", "-shared", "-fPIC", "-O1", "-o", directory / SHIM, Path(__file__).parent / "failing_disk.c")
-    _run("mount", "-t", "tmpfs", "tmpfs", "/run")  # `ip netns` stores its namespaces in /run.
-    _run("ip", "link", "set", "lo", "up")
-    _run("ip", "link", "add", "switch", "type", "bridge")
-    _run("ip", "address", "add", "10.0.0.100/24", "dev", "switch")
-    _run("ip", "link", "set", "switch", "up")
+    build_shim(directory)
+    make_switch()
     numbers = range(1, count + 1)
     peers = ", ".join(f"{number}=10.0.0.{number}:{PEER_PORT}" for number in numbers)
     hosts = [
@@ -269,7 +284,7 @@ def combine_faults(faults: Iterable[Fault]) -> Iterator[None]:
         yield
 
 
-def cut(side: Collection[Host], others: Collection[Host]) -> Fault:
+def cut(side: Collection[Machine], others: Collection[Machine]) -> Fault:
     """Drop all packets between the two sets of hosts. The test process can still reach both."""
     return combine_faults(
         host.drop_packets_to(unreachable) for hosts, unreachable in ((side, others), (others, side)) for host in hosts
