@@ -1,6 +1,8 @@
 /* An LD_PRELOAD library that injects disk faults. While the file named by FASTCORE_FAILING_DISK exists, writes and
- * syncs block if it contains "stalls", and fail with EIO if it contains "fails". With "lags", only syncs block. */
+ * syncs block if it contains "stalls", and fail with EIO if it contains "fails". With "lags", only syncs block. With
+ * a number, each sync takes that many milliseconds longer. */
 #define _GNU_SOURCE
+#include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
@@ -14,12 +16,17 @@ static int fails(int is_sync)
         int fd = name ? open(name, O_RDONLY | O_CLOEXEC) : -1;
         if (fd < 0)
             return 0;
-        char first = 0;
-        ssize_t got = read(fd, &first, 1);
+        char text[8] = "";
+        ssize_t got = read(fd, text, sizeof text - 1);
         close(fd);
-        if (got == 1 && first == 'l' && !is_sync)
+        if (got > 0 && isdigit(text[0])) {
+            if (is_sync)
+                usleep((useconds_t)atoi(text) * 1000);
             return 0;
-        if (got == 1 && first == 'f') {
+        }
+        if (got > 0 && text[0] == 'l' && !is_sync)
+            return 0;
+        if (got > 0 && text[0] == 'f') {
             errno = EIO;
             return 1;
         }
