@@ -39,6 +39,7 @@ from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.control.local_client import LocalCommandError, execute
 from fastcore_services.kv.events import flush_events, forward_events
 from fastcore_services.kv.limits import log_limits, log_refusals, measure_disk
+from fastcore_services.kv.load_log import log_evictions, log_slowness
 from fastcore_services.kv.loading import reject_clients
 from fastcore_services.kv.metrics import CHARTED, NodeMetrics
 from fastcore_services.kv.repair.directory import check_no_pending_repair, check_snapshot_versions, repair_command
@@ -137,6 +138,8 @@ class KvService:
             background.spawn(log_refusals, self.node),
             background.spawn(log_disk_space, self.settings.data, self._is_disk_full),
             background.spawn(forward_events),
+            background.spawn(log_slowness, self.node),
+            background.spawn(log_evictions, self.node),
         ]
         unsaved_data.set_at_risk(False)
         if self.settings.write == "memory":
