@@ -13,6 +13,7 @@
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/leaders.h"
 #include "kv/topology/cluster/replica.h"
+#include "leaderless_keys.h"
 #include "slots.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
@@ -31,8 +32,17 @@ typedef struct cluster_view {
     const node_view *primaries[FC_KV_GROUPS_MAX]; /* By group; NULL if there is no such group, or no node to name. */
     uint32_t assigned_slots;                      /* Slots that have a primary. */
     uint32_t served_slots;                        /* Slots that have a leader. */
+    uint32_t electing_slots;                      /* Slots without a leader whose replicas can elect one. */
     unsigned long long epoch;                     /* It grows with every change of a leader. */
 } cluster_view;
+
+static bool has_majority(const server *s, const slot_group *g)
+{
+    uint32_t up = 0;
+    for (uint32_t i = 0; i < g->replica_count; i++)
+        up += kvs_is_node_up(s, g->replicas[i]);
+    return 2 * up > g->replica_count;
+}
 
 static void describe_cluster(server *s, cluster_view *view)
 {
@@ -49,7 +59,10 @@ static void describe_cluster(server *s, cluster_view *view)
         uint32_t slots = g->last - g->first + 1u;
         view->primaries[number] = primary;
         view->assigned_slots += slots;
-        view->served_slots += primary->id == leader.id ? slots : 0;
+        if (primary->id == leader.id)
+            view->served_slots += slots;
+        else if (has_majority(s, g))
+            view->electing_slots += slots;
         view->epoch += leader.term;
     }
 }
@@ -65,7 +78,8 @@ static uint32_t count_ranges(const cluster_view *view, const node_view *node)
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */
 
-/* Replies to CLUSTER INFO. The cluster is "ok" if every hash slot belongs to a group with a known leader. */
+/* Replies to CLUSTER INFO. The cluster is "ok" if every hash slot has a leader or can elect one. An election only
+ * delays commands, and "fail" has a price: a connect() of ioredis that meets it never returns. */
 static void put_info(server *s)
 {
     cluster_view view;
@@ -73,14 +87,15 @@ static void put_info(server *s)
     uint32_t primaries = 0;
     for (uint32_t i = 0; i < view.node_count; i++)
         primaries += count_ranges(&view, &view.nodes[i]) > 0;
+    uint32_t failed_slots = FC_CRC16_SLOTS - view.served_slots - view.electing_slots;
     char text[512];
     int length =
         snprintf(text, sizeof text,
                  "cluster_state:%s\r\ncluster_slots_assigned:%u\r\ncluster_slots_ok:%u\r\n"
-                 "cluster_slots_pfail:0\r\ncluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\n"
+                 "cluster_slots_pfail:%u\r\ncluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\n"
                  "cluster_current_epoch:%llu\r\ncluster_my_epoch:%llu\r\n",
-                 view.served_slots == FC_CRC16_SLOTS ? "ok" : "fail", view.assigned_slots, view.served_slots,
-                 FC_CRC16_SLOTS - view.served_slots, view.node_count, primaries, view.epoch, view.epoch);
+                 failed_slots ? "fail" : "ok", view.assigned_slots, view.served_slots, view.electing_slots,
+                 failed_slots, view.node_count, primaries, view.epoch, view.epoch);
     fc_resp_put_verbatim(&s->out, "txt", text, (size_t)length);
 }
 
@@ -187,6 +202,19 @@ static void put_topology(client *c, void (*put)(server *s, const cluster_view *v
     describe_cluster(c->s, &view);
     put(c->s, &view);
     kvs_coverage_note_topology_sent(c);
+}
+
+/* Like put_topology, for the replies by which clients route. A node that is cut off could only name itself, so a client
+ * would forget the nodes that still serve. The error makes it ask one of them. Leaderless keys need no other node. */
+static void put_routes(client *c, void (*put)(server *s, const cluster_view *view))
+{
+    cluster_view view;
+    describe_cluster(c->s, &view);
+    bool is_cut_off = view.assigned_slots && !view.served_slots && !view.electing_slots;
+    if (is_cut_off && !kvs_leaderless_store(c->s))
+        PUT_ERROR(&c->s->out, "CLUSTERDOWN This node cannot reach a majority of any group; ask another node");
+    else
+        put_topology(c, put);
 }
 
 /* Returns the node with this ID, or NULL after replying with an error. */
@@ -312,9 +340,9 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     else if (arg_is(args[1], "nodes"))
         put_topology(c, put_nodes);
     else if (arg_is(args[1], "slots"))
-        put_topology(c, put_slots);
+        put_routes(c, put_slots);
     else if (arg_is(args[1], "shards"))
-        put_topology(c, put_shards);
+        put_routes(c, put_shards);
     else if (arg_is(args[1], "keyslot"))
         fc_resp_put_integer(&s->out, fc_crc16_slot(args[2].p, args[2].n));
     else if (arg_is(args[1], "countkeysinslot"))

@@ -130,6 +130,30 @@ def test_watch_waits_for_an_election(cluster: KvCluster) -> None:
         assert ask(asked, "WATCH", key) == "OK"
 
 
+def test_cluster_state_stays_ok_during_an_election(cluster: KvCluster) -> None:
+    asked, _, dead = cluster.nodes.values()
+    dead.kill()
+
+    def has_elected() -> bool:
+        info = ask(asked, "CLUSTER", "INFO")
+        assert "cluster_state:ok" in info
+        return "cluster_slots_ok:16384" in info and "cluster_size:2" in info
+
+    eventually(has_elected, "new leaders")
+
+
+def test_node_without_a_majority_lets_clients_ask_another_for_the_slots(cluster: KvCluster) -> None:
+    alone, *others = cluster.nodes.values()
+    for node in others:
+        node.kill()
+    eventually(lambda: "cluster_slots_fail:16384" in ask(alone, "CLUSTER", "INFO"), "the node to step down")
+    assert "cluster_state:fail" in ask(alone, "CLUSTER", "INFO")
+    assert "myself" in ask(alone, "CLUSTER", "NODES")
+    for subcommand in ("SLOTS", "SHARDS"):
+        with pytest.raises(redis.exceptions.ClusterDownError, match="ask another node"):
+            ask(alone, "CLUSTER", subcommand)
+
+
 def follow_redirects(port: int, key: str) -> list[int]:
     """Increment `key`, starting at `port`. Return the ports that were asked."""
     ports = [port]
