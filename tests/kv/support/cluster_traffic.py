@@ -2,7 +2,8 @@
 
 A client program takes the library's name and the `HOST:PORT` of each initial node. It increments the keys `NAME:0` to
 `NAME:999` in turn, with a pause of 10 ms, until its standard input closes. For each command it prints a line of JSON with
-`key`, `seconds`, and either the counter's new `value` or an `error`.
+`key`, `seconds`, and either the counter's new `value` or an `error`. If the cluster has a password, it is in the
+environment variable `KV_PASSWORD`.
 """
 
 import contextlib
@@ -11,7 +12,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from tests.support import node
@@ -29,10 +30,11 @@ class Program(NamedTuple):
     environment: Mapping[str, str] | None = None
 
 
-def list_python_and_node_programs() -> dict[str, Program]:
-    """Return the programs that need neither Go nor Java, by the name of their library."""
-    python = Program([sys.executable, "-m", "tests.kv.support.python_cluster_traffic"])
-    javascript = Program(node.command("cluster_traffic.js"), node.environment())
+def list_python_and_node_programs(variables: Mapping[str, str] | None = None) -> dict[str, Program]:
+    """Return the programs that need neither Go nor Java, by the name of their library. `variables` extend their environment."""
+    environment = {**node.environment(), **(variables or {})}
+    python = Program([sys.executable, "-m", "tests.kv.support.python_cluster_traffic"], environment)
+    javascript = Program(node.command("cluster_traffic.js"), environment)
     return {"redis-py": python, "valkey-glide": python, "ioredis": javascript, "node-redis": javascript}
 
 
@@ -73,12 +75,20 @@ class Client:
             self.errors[error] += 1
             self._in_doubt[key] += 1
             return
-        lowest = self._values[key] + 1
+        self._compare(key, value, lowest=self._values[key] + 1)
+        self.acknowledged += 1
+
+    def _compare(self, key: str, value: int, lowest: int) -> None:
         highest = lowest + self._in_doubt.pop(key, 0)
         self.lost += max(lowest - value, 0)
         self.duplicated += max(value - highest, 0)
         self._values[key] = value
-        self.acknowledged += 1
+
+    def check_counters(self, read: Callable[[list[str]], Sequence[bytes | None]]) -> None:
+        """Count the losses that no later increment has revealed. Call this after `stop`, with an MGET of any keys."""
+        keys = list(self._values)
+        for key, value in zip(keys, read(keys), strict=True):
+            self._compare(key, int(value or 0), lowest=self._values[key])
 
     def has_reached(self, acknowledged: int) -> bool:
         assert self._process.poll() is None, f"{self.name} has exited with status {self._process.returncode}"

@@ -11,7 +11,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 import redis
 
-from tests.kv.support.hosts import SHIM, Machine, build_shim
+from tests.kv.support.hosts import PASSWORD, SHIM, Machine, build_shim
 from tests.support.ports import free_ports
 from tests.support.processes import kill_tree
 
@@ -28,6 +28,8 @@ class Node:
     def __init__(self, directory: Path, machine: Machine | None) -> None:
         self.machine = machine
         self.ip = machine.ip if machine else "127.0.0.1"
+        self.password = PASSWORD if machine else None
+        """Our nodes require one unless they listen on loopback."""
         self.port, self.peer_port = free_ports(2)
         self.address = f"{self.ip}:{self.port}"
         self.command: Sequence[str] = ()
@@ -42,7 +44,9 @@ class Node:
         wrapper = ["ip", "netns", "exec", self.machine.name] if self.machine else []
         environment = {**os.environ, "LD_PRELOAD": str(self._shim), "FASTCORE_FAILING_DISK": str(self._sync_delay)}
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen([*wrapper, *self.command], env=environment, stdout=log, stderr=log)
+            self._process = subprocess.Popen(
+                [*wrapper, *self.command], env=environment, stdout=log, stderr=log, start_new_session=True
+            )
 
     def stop(self) -> None:
         self._process.terminate()
@@ -75,7 +79,9 @@ class Node:
             self._sync_delay.unlink()
 
     def client(self) -> "redis.Redis":
-        return redis.Redis(self.ip, self.port, protocol=2, socket_timeout=PATIENCE_SECONDS, retry=None)
+        return redis.Redis(
+            self.ip, self.port, password=self.password, protocol=2, socket_timeout=PATIENCE_SECONDS, retry=None
+        )
 
 
 class Move(NamedTuple):
@@ -89,7 +95,7 @@ N = TypeVar("N", bound=Node)
 
 
 class DrillCluster(abc.ABC, Generic[N]):
-    """A cluster with default settings and no password. Each change returns when the cluster is healthy again."""
+    """A cluster with default settings. Each change returns when the cluster is healthy again."""
 
     name: str
 
@@ -102,6 +108,12 @@ class DrillCluster(abc.ABC, Generic[N]):
     @property
     def addresses(self) -> list[str]:
         return [node.address for node in self.nodes]
+
+    @property
+    def client_environment(self) -> dict[str, str]:
+        """The variables that give a client program the password, if there is one."""
+        password = self.nodes[0].password
+        return {"KV_PASSWORD": password} if password else {}
 
     def close(self) -> None:
         for node in self.nodes:
@@ -126,6 +138,10 @@ class DrillCluster(abc.ABC, Generic[N]):
         with self.adding_node():
             pass
 
+    def remove_node(self, node: N) -> None:
+        with self.removing_node(node):
+            pass
+
     @abc.abstractmethod
     def start(self, primaries: int) -> None:
         """Create a cluster in which that many nodes serve keys. Call `close` even if this fails."""
@@ -147,8 +163,8 @@ class DrillCluster(abc.ABC, Generic[N]):
         """Add a primary. Enter the block while keys move to it, and leave it once the primary has its share."""
 
     @abc.abstractmethod
-    def remove_node(self, node: N) -> None:
-        """Move a primary's keys to the others, and then remove and stop it."""
+    def removing_node(self, node: N) -> contextlib.AbstractContextManager[Move]:
+        """Drain a primary. Enter the block while its keys move, and leave it once it has been removed and stopped."""
 
     @abc.abstractmethod
     def replace_node(self, node: N) -> None:

@@ -80,6 +80,13 @@ class Machine:
         # Keep the entries that an overlapping fault still needs.
         self._neighbours(f"delete {ip} dev eth0" for ip in ips if not self._blocked_ips[ip])
 
+    @contextlib.contextmanager
+    def unplugged(self) -> Iterator[None]:
+        """Drop all packets to and from this machine, including those of clients."""
+        _run("ip", "link", "set", self.name, "nomaster")
+        yield
+        _run("ip", "link", "set", self.name, "master", "switch")
+
     def _neighbours(self, changes: Iterable[str]) -> None:
         _run("ip", "-n", self.name, "-batch", "-", stdin="".join(f"neighbour {change}\n" for change in changes))
 

@@ -5,6 +5,7 @@ cluster_traffic.py describes what it does and prints.
 
 import itertools
 import json
+import os
 import select
 import sys
 import time
@@ -12,6 +13,7 @@ from typing import Any
 
 KEYS = 1000
 PAUSE_SECONDS = 0.01
+PASSWORD = os.environ.get("KV_PASSWORD")
 
 Address = tuple[str, int]
 
@@ -19,15 +21,23 @@ Address = tuple[str, int]
 def connect_redis_py(addresses: list[Address]) -> Any:
     from redis.cluster import ClusterNode, RedisCluster
 
-    return RedisCluster(startup_nodes=[ClusterNode(host, port) for host, port in addresses])
+    return RedisCluster(startup_nodes=[ClusterNode(host, port) for host, port in addresses], password=PASSWORD)
 
 
 def connect_glide(addresses: list[Address]) -> Any:
-    from glide_sync import GlideClusterClient, GlideClusterClientConfiguration, Logger, LogLevel, NodeAddress
+    from glide_sync import (
+        GlideClusterClient,
+        GlideClusterClientConfiguration,
+        Logger,
+        LogLevel,
+        NodeAddress,
+        ServerCredentials,
+    )
 
     Logger.init(LogLevel.OFF)  # It would log to standard output.
     nodes = [NodeAddress(host, port) for host, port in addresses]
-    return GlideClusterClient.create(GlideClusterClientConfiguration(nodes))
+    credentials = ServerCredentials(PASSWORD) if PASSWORD else None
+    return GlideClusterClient.create(GlideClusterClientConfiguration(nodes, credentials=credentials))
 
 
 def main(library: str, *arguments: str) -> None:

@@ -29,10 +29,9 @@ class ShardedNode(Node):
     def configure(self, membership: str) -> None:
         """Write the settings. `membership` is the YAML that tells the node how to find the others."""
         (control_port,) = free_ports(1)
-        users = self.file.with_suffix(".acl")  # Without it, a node beyond loopback requires a password.
-        users.write_text("user default on nopass ~* &* +@all\n")
+        password = f"password: {self.password}\n" if self.password else ""
         self.file.write_text(
-            f"mode: sharded\nlisten: ['{self.address}']\nacl_file: {users}\ndata: {self.data}\n"
+            f"mode: sharded\nlisten: ['{self.address}']\n{password}data: {self.data}\n"
             f"peer_listen: '{self.peer_address}'\npeer_secret: {PEER_SECRET}\n"
             f"control: '{self.ip}:{control_port}'\ncontrol_token: {CONTROL_TOKEN}\n{membership}"
         )
@@ -105,17 +104,22 @@ class ShardedCluster(DrillCluster[ShardedNode]):
 
     @contextlib.contextmanager
     def adding_node(self) -> Iterator[Move]:
-        target = self._join()
-
-        def find_source() -> ShardedNode | None:
-            view = self.nodes[0].control.cluster()
-            leaders = (group.leader for group in view.data_groups if group.learners and group.leader)
-            return next((self._find_node(view, leader) for leader in leaders), None)
-
-        yield Move(eventually(find_source, "a move", PATIENCE_SECONDS), target)
+        self._join()
+        yield eventually(self._find_move, "a move", PATIENCE_SECONDS)
         self.wait_until_healthy()
 
-    def remove_node(self, node: ShardedNode) -> None:
+    def _find_move(self) -> Move | None:
+        view = self.nodes[0].control.cluster()
+        for group in view.data_groups:
+            if group.leader and group.learners:
+                return Move(self._find_node(view, group.leader), self._find_node(view, group.learners[0]))
+        return None
+
+    @contextlib.contextmanager
+    def removing_node(self, node: ShardedNode) -> Iterator[Move]:
+        node.control.request("POST", f"/cluster/nodes/{node.control.cluster().node}/drain")
+        yield eventually(self._find_move, "a move", PATIENCE_SECONDS)
+        eventually(lambda: all(other.fetch_view() for other in self.nodes), "all nodes", PATIENCE_SECONDS)
         self._remove(node)
         node.stop()
         node.wipe()

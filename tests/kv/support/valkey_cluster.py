@@ -42,13 +42,14 @@ class ValkeyNode(Node):
         settings = {
             "bind": self.ip,
             "port": self.port,
-            "protected-mode": "no",
             "dir": self.data,
             "cluster-enabled": "yes",
             "cluster-port": self.peer_port,
             "appendonly": "yes",
             "appendfsync": "always",
         }
+        if self.password:
+            settings |= {"requirepass": self.password, "primaryauth": self.password}
         self.command = [find_valkey()]
         for name, value in settings.items():
             self.command += [f"--{name}", str(value)]
@@ -144,8 +145,13 @@ class ValkeyCluster(DrillCluster[ValkeyNode]):
         while self._begin_move():  # This also repeats a migration that a fault has cancelled.
             self._wait_for_moves()
 
-    def remove_node(self, node: ValkeyNode) -> None:
+    @contextlib.contextmanager
+    def removing_node(self, node: ValkeyNode) -> Iterator[Move]:
         replica = self._find_replica(node)
+        move = self._begin_move(leaving=node)
+        assert move
+        yield move
+        self._wait_for_moves()
         while self._begin_move(leaving=node):
             self._wait_for_moves()
         for leaving in (replica, node):

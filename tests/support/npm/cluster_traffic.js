@@ -7,16 +7,18 @@ const KEYS = 1000;
 const PAUSE_MS = 10;
 
 const [library, ...addresses] = process.argv.slice(2);
+const password = process.env.KV_PASSWORD;
 
 async function connectIoredis() {
   const Redis = require("ioredis");
   const nodes = addresses.map((address) => address.split(":")).map(([host, port]) => ({ host, port: Number(port) }));
-  return new Redis.Cluster(nodes);
+  return new Redis.Cluster(nodes, { redisOptions: { password } });
 }
 
 async function connectNodeRedis() {
   const { createCluster } = require("redis");
-  const client = createCluster({ rootNodes: addresses.map((address) => ({ url: `redis://${address}` })) });
+  const rootNodes = addresses.map((address) => ({ url: `redis://${address}` }));
+  const client = createCluster({ rootNodes, defaults: { password } });
   await client.connect();
   return client;
 }
