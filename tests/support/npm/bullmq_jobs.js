@@ -1,4 +1,5 @@
 // The BullMQ producer and worker of the job benchmarks in perf/load/kv, with default settings. KV_URL is the server.
+// For a Redis Cluster, set KV_NODES to `HOST:PORT ...` instead, KV_PASSWORD, and KV_PREFIX with a hash tag.
 //
 //     node bullmq_jobs.js producer     adds a job for each number on standard input, and retries until that succeeds
 //     node bullmq_jobs.js worker [CONCURRENCY]
@@ -6,9 +7,13 @@
 const readline = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
+const { Cluster } = require("ioredis");
 
 const RETRY_MS = 100;
-const options = { connection: { url: process.env.KV_URL } };
+const { KV_URL, KV_NODES, KV_PASSWORD, KV_PREFIX } = process.env;
+const options = KV_NODES
+  ? { connection: new Cluster(KV_NODES.split(" "), { redisOptions: { password: KV_PASSWORD } }), prefix: KV_PREFIX }
+  : { connection: { url: KV_URL } };
 const logConnectionError = (error) => console.log(`connection: ${error.message}`);
 
 async function enqueue(queue, number) {
