@@ -214,8 +214,8 @@ def limited_memory(cluster: Cluster, maxmemory: int) -> Iterator[None]:
 
 
 def write_ten_times_maxmemory(cluster: Cluster) -> None:
-    # Each of our nodes holds three times as many keys as one of Valkey's, so this gives both clusters the same room.
-    maxmemory = MAXMEMORY if isinstance(cluster, ShardedCluster) else MAXMEMORY // 3
+    # Each of our nodes holds three times as many keys as one of Valkey's, which also needs room for its buffers.
+    maxmemory = MAXMEMORY if isinstance(cluster, ShardedCluster) else MAXMEMORY // 2
     value = os.urandom(128 << 10)
     keys = [f"cached:{number}" for number in range(10 * MAXMEMORY // len(value))]
     with connect_to_cluster(cluster) as client:
