@@ -183,15 +183,21 @@ static void put_shard(fc_resp_out *out, const cluster_view *view, const node_vie
     put_text_field(out, "health", node->up ? "online" : "fail");
 }
 
-/* Replies to CLUSTER SHARDS with an entry for each node whose client address is known. */
+/* A failed node whose groups have found new leaders is no longer a shard, as after a failover in Redis Cluster.
+ * go-redis sends SCAN and SCRIPT LOAD to the primary of every shard, whatever its health and its slots. */
+static bool is_shard(const cluster_view *view, const node_view *node)
+{
+    return node->port && (node->up || count_ranges(view, node));
+}
+
 static void put_shards(server *s, const cluster_view *view)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < view->node_count; i++)
-        count += view->nodes[i].port != 0;
+        count += is_shard(view, &view->nodes[i]);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, count);
     for (uint32_t i = 0; i < view->node_count; i++)
-        if (view->nodes[i].port)
+        if (is_shard(view, &view->nodes[i]))
             put_shard(&s->out, view, &view->nodes[i]);
 }
 

@@ -110,11 +110,9 @@ def test_dead_node_is_shown_as_failed_and_serves_no_slot(cluster: KvCluster) -> 
     ranges = ask(asked, "CLUSTER", "SLOTS")
     assert len(ranges) == GROUPS
     assert dead.port not in [port for _, _, *nodes in ranges for _, port, *_ in nodes]
-    shards = [
-        (slots, dict(zip(node[::2], node[1::2], strict=True)))
-        for _, slots, _, [node] in ask(asked, "CLUSTER", "SHARDS")
-    ]
-    assert [(slots, node["health"]) for slots, node in shards if node["port"] == dead.port] == [([], "fail")]
+    # go-redis would send SCAN to a failed primary that is listed as a shard, even one without slots.
+    shards = [dict(zip(node[::2], node[1::2], strict=True)) for _, _, _, [node] in ask(asked, "CLUSTER", "SHARDS")]
+    assert {node["port"] for node in shards} == {node.port for node in cluster.running}
     # The election may still be under way. A command then waits for it, instead of being sent to the dead node.
     for key in KEYS:
         assert dead.port not in follow_redirects(asked.port, key)
