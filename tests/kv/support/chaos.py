@@ -1,10 +1,11 @@
 """Injects seeded node, disk and network faults into a KV cluster, and checks the history that its clients record.
 
-    python -m tests.kv.support.chaos DIRECTORY SEED MODE ROUND...
+    python -m tests.kv.support.chaos DIRECTORY SEED MODE SIZE ROUND...
 
 This is a separate program because it needs its own network and mount namespaces; tests start it with `run`. MODE is
-`sharded` or `replicated`. A round is the name of a fault, or several simultaneous faults joined by `+`. The last line
-of output is the result as JSON. The history and the node logs are left in DIRECTORY.
+`sharded` or `replicated`. SIZE is `small`, for three or five nodes with a few keys, or `large`, for five nodes with many
+groups and keys. A round is the name of a fault, or several simultaneous faults joined by `+`. The last line of output is
+the result as JSON. The history and the node logs are left in DIRECTORY.
 """
 
 import contextlib
@@ -23,8 +24,9 @@ import redis
 
 from fastcore_client._shared.exits import CommandError
 from fastcore_services.cli.kv.verify import collect_checksums
+from fastcore_services.cli.main import main as run_command
 from tests.kv.support import chaos_leaderless
-from tests.kv.support.chaos_clients import KEYS, Client, RetryingConnection, apply_to_model, read
+from tests.kv.support.chaos_clients import KEYS, STRINGS, Client, RetryingConnection, apply_to_model, read
 from tests.kv.support.hosts import Fault, Host, combine_faults, cut, join, make_hosts
 from tests.support.models.linearizable import Operation, first_violation, non_linearizable_keys
 from tests.support.namespaces import UNSHARE
@@ -35,6 +37,12 @@ READERS = 4
 SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n"
 WIPE = "disk wiped"
 CLOCK_JUMP = "clocks jump"
+JOIN = "a node joins"
+DRAIN = "a node drains"
+ROLLING_RESTART = "rolling restart"
+BROKEN_LINK = "a link breaks"
+OPERATIONS_FILE = "operations.json"
+"""The complete history, for an outside checker."""
 JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
 """Offsets of clock jumps, in seconds."""
 REPLICATED_WITHIN = 90.0
@@ -43,11 +51,14 @@ LARGE = 300_000
 more than its preallocated segments.
 """
 FULL_WITHIN = 20.0
+READY_WITHIN = 8.0
 HEALED_WITHIN = 15.0
 """Seconds allowed until every client writes again. An election takes 2 s, and a restart under load takes longer."""
 
 
 class ChaosResult(msgspec.Struct):
+    seconds: float
+    """Time from the first operation to the last."""
     operations: int
     lease_reads: int
     unknown: int
@@ -63,13 +74,21 @@ class ChaosResult(msgspec.Struct):
 
 
 class Chaos:
-    def __init__(self, directory: Path, seed: int, mode: str, rounds: Sequence[str]):
+    def __init__(self, directory: Path, seed: int, mode: str, size: str, rounds: Sequence[str]):
         self._rng = Random(seed)
         self._directory = directory
         self._fault_log: list[tuple[float, str]] = []
-        count = self._rng.choice([3, 5])
-        groups = self._rng.choice([1, 8])
-        replicas = self._rng.choice([3, count])
+        if size == "large":
+            count = 5
+            groups = 32
+            replicas = 3
+            self._keys = [*KEYS, *STRINGS]
+        else:
+            count = self._rng.choice([3, 5])
+            groups = self._rng.choice([1, 8])
+            replicas = self._rng.choice([3, count])
+            self._keys = KEYS
+        self._unused_numbers = itertools.count(count + 1)
         self._is_sharded = mode == "sharded"
         self._settings = SETTINGS + f"mode: {mode}\n" + chaos_leaderless.SETTINGS * self._is_sharded
         settings = self._settings + (f"groups: {groups}\nreplicas: {replicas}\n" if self._is_sharded else "")
@@ -77,8 +96,11 @@ class Chaos:
         padding = LARGE if any("full" in faults for faults in rounds) else 0
         self._kbit = 50_000 if padding else 1000
         self.clients = [
-            Client(self.hosts, name, seed, padding, only_reads=name >= WRITERS) for name in range(WRITERS + READERS)
+            Client(self.hosts, self._keys, name, seed, padding, only_reads=name >= WRITERS)
+            for name in range(WRITERS + READERS)
         ]
+        if size == "large":
+            self._add_single_key_clients(seed)
         self._leaderless_writers = [chaos_leaderless.LeaderlessWriter(host) for host in self.hosts if self._is_sharded]
         for client in [*self.clients, *self._leaderless_writers]:
             client.start()
@@ -89,9 +111,16 @@ class Chaos:
             60,
         )
 
+    def _add_single_key_clients(self, seed: int) -> None:
+        """Give each string its own writer and reader. All other clients soon wait for some unavailable group."""
+        for only_reads in (False, True):
+            for key in STRINGS:
+                name = len(self.clients)
+                self.clients.append(Client(self.hosts, [key], name, seed, padding=0, only_reads=only_reads))
+
     def _wait_for_increments(self) -> None:
         """Wait for two more leaderless increments on each node. The first may have been sent before the fault."""
-        before = {writer: writer.counted for writer in self._leaderless_writers}
+        before = {writer: writer.counted for writer in self._leaderless_writers if writer.is_alive()}
         eventually(
             lambda: all(writer.counted > count + 1 for writer, count in before.items()),
             "leaderless writes on both sides of the partition",
@@ -135,9 +164,9 @@ class Chaos:
     def inject(self, faults: str) -> None:
         """Inject one round of faults, keep them active for longer than an election or a lease, and then heal them."""
         with contextlib.ExitStack() as stack:
-            for fault in sorted(faults.split("+"), key=lambda fault: fault != WIPE):
+            for fault in sorted(faults.split("+"), key=lambda fault: ORDER.get(fault, 0)):
                 self._record(fault)
-                stack.enter_context(FAULTS[fault](self))
+                stack.enter_context((FAULTS | PLANNED_CHANGES)[fault](self))
                 self._run_for(self._rng.uniform(0, 1))
             self._run_for(self._rng.uniform(2, 2.5))
             if faults in ("leader in majority", "leader in minority"):
@@ -158,7 +187,7 @@ class Chaos:
 
     def leader(self) -> Host:
         """Return the leader for a random key, or a random node if that key has no leader."""
-        key = self._rng.choice(KEYS)
+        key = self._rng.choice(self._keys)
         leaders = (host for host in self.hosts if (host.leads(key) if self._is_sharded else host.is_master()))
         return next(leaders, self.random_host())
 
@@ -174,6 +203,12 @@ class Chaos:
         """Partition the cluster into two halves, and one node that can reach both."""
         _, *others = self._rng.sample(self.hosts, len(self.hosts))
         return cut(others[::2], others[1::2])
+
+    def break_link(self) -> Fault:
+        """Cut a leader off from one other node. Both still reach the rest."""
+        leader = self.leader()
+        other = self._rng.choice([host for host in self.hosts if host is not leader])
+        return cut([leader], [other])
 
     def drop_outgoing(self, sender: Host) -> Fault:
         return sender.drop_packets_to(self.hosts)
@@ -204,7 +239,52 @@ class Chaos:
     @contextlib.contextmanager
     def join(self) -> Iterator[None]:
         """Add a node, so that replicas move to it under load."""
-        self.hosts.append(join(self.hosts, self._directory, self._settings))
+        self.hosts.append(join(self.hosts, next(self._unused_numbers), self._directory, self._settings))
+        yield
+
+    @contextlib.contextmanager
+    def drain(self) -> Iterator[None]:
+        """Drain a leader, and remove it at the end. This comes first in its round, so that other faults overlap the moves."""
+        self._wait_until_replicated()
+        host = self.leader()
+        node = host.control().cluster().node
+        host.control().request("POST", f"/cluster/nodes/{node}/drain")
+        yield
+        for writer in self._leaderless_writers:
+            if writer.host is host:
+                writer.stop.set()
+                writer.join()
+        # `kv remove` would declare the node failed if it still seemed to be down, and so skip the rest of the drain.
+        self._wait_until_drained(node)
+        remaining = next(other for other in self.hosts if other is not host)
+        assert run_command(["kv", "remove", "-c", str(remaining.file), str(node)]) == 0
+        host.stop()
+        self.hosts.remove(host)
+
+    def _wait_until_drained(self, node: int) -> None:
+        def is_drained() -> bool:
+            self._supervise()
+            try:
+                views = [other.control().cluster() for other in self.hosts]
+            except CommandError:  # A node is starting.
+                return False
+            return all(each.state == "drained" for view in views for each in view.nodes if each.id == node)
+
+        eventually(is_drained, f"node {node} is drained", REPLICATED_WITHIN)
+
+    @contextlib.contextmanager
+    def restart_each_node(self) -> Iterator[None]:
+        """Restart the nodes one at a time. This comes last in its round, so that the other faults overlap the handovers.
+
+        The wait for each node is bounded, because such a fault may keep it from becoming ready.
+        """
+        for host in self._rng.sample(self.hosts, len(self.hosts)):
+            self._record(f"node {host.number} restarts")
+            host.stop()
+            host.start()
+            deadline = time.monotonic() + READY_WITHIN
+            while not host.is_ready() and time.monotonic() < deadline:
+                self._run_for(0.1)
         yield
 
     @contextlib.contextmanager
@@ -268,7 +348,9 @@ class Chaos:
         self._finish_held_writes()
         last = self._final_reads()
         history = [operation for client in self.clients for operation in client.history] + last
-        problems += [_explain(found) for found in non_linearizable_keys(history, apply_to_model).values()]
+        (self._directory / OPERATIONS_FILE).write_bytes(msgspec.json.encode(history))
+        modelled = [operation for operation in history if operation.key in KEYS]
+        problems += [_explain(found) for found in non_linearizable_keys(modelled, apply_to_model).values()]
         problems += self._replica_differences({operation.key: operation.reply for operation in last})
         problems += self._checksum_problems()
         acknowledged_at = sorted(
@@ -276,6 +358,7 @@ class Chaos:
         )
         leasing = [client for client in self.clients if client.caller.read_level == "lease"]
         return ChaosResult(
+            seconds=last[-1].returned - min(operation.called for operation in history),
             operations=len(history),
             lease_reads=sum(
                 operation.kind == "get" and operation.is_known for client in leasing for operation in client.history
@@ -327,7 +410,7 @@ class Chaos:
         """Read every key once more, so that a lost acknowledged write shows up in the history."""
         caller = RetryingConnection(self.hosts, 0)
         found = list[Operation]()
-        for key in KEYS:
+        for key in self._keys:
             called = time.monotonic()
             reply = caller.execute(lambda send, key=key: read(send, key))
             found.append(Operation(key, "get", None, reply, called, time.monotonic()))
@@ -342,7 +425,7 @@ class Chaos:
             def same(host: Host = host, found: dict[str, Any] = found) -> bool:
                 self._supervise()
                 with contextlib.suppress(redis.ConnectionError):  # The node is still starting.
-                    found.update(_read_local_replicas(host))
+                    found.update(_read_local_replicas(host, self._keys))
                     return found.items() <= values.items()
                 return False
 
@@ -363,7 +446,7 @@ class Chaos:
 
 
 FAULTS: dict[str, Callable[[Chaos], Fault]] = {
-    "a node joins": lambda chaos: chaos.join(),
+    JOIN: lambda chaos: chaos.join(),
     "leader paused": lambda chaos: chaos.leader().paused(),
     "leader cannot send": lambda chaos: chaos.drop_outgoing(chaos.leader()),
     "leader cannot receive": lambda chaos: chaos.drop_incoming(chaos.leader()),
@@ -381,15 +464,23 @@ FAULTS: dict[str, Callable[[Chaos], Fault]] = {
     "disks full": lambda chaos: chaos.fill(),
     WIPE: lambda chaos: chaos.wipe(),
     CLOCK_JUMP: lambda chaos: chaos.jump_clocks(),
+    BROKEN_LINK: lambda chaos: chaos.break_link(),
 }
+PLANNED_CHANGES: dict[str, Callable[[Chaos], Fault]] = {
+    DRAIN: lambda chaos: chaos.drain(),
+    ROLLING_RESTART: lambda chaos: chaos.restart_each_node(),
+}
+"""A drain needs a large cluster. A rolling restart must not share its round with a fault that stops a node."""
+ORDER = {WIPE: -1, DRAIN: -1, ROLLING_RESTART: 1}
+"""The position of a fault in its round. The default is 0."""
 
 
-def _read_local_replicas(host: Host) -> dict[str, Any]:
+def _read_local_replicas(host: Host, keys: Sequence[str]) -> dict[str, Any]:
     """Return the values in the node's own replicas."""
     found = {}
     with host.client(SECONDS) as client:
         client.execute_command("CONSISTENCY", "READ", "any")
-        for key in KEYS:
+        for key in keys:
             with contextlib.suppress(redis.ResponseError):  # This node has no replica of the key.
                 found[key] = read(client.execute_command, key)
     return found
@@ -404,7 +495,9 @@ def _explain(found: list[Operation]) -> str:
     return "\n".join([f"{wrong} is not linearizable; operations near it:", *map(str, around)])
 
 
-def run(directory: Path, seed: int, mode: str, rounds: Sequence[str], seconds: float) -> ChaosResult:
+def run(
+    directory: Path, seed: int, mode: str, rounds: Sequence[str], seconds: float, size: str = "small"
+) -> ChaosResult:
     """Run the rounds in a subprocess with its own network, mount and PID namespaces, so that no node outlives it.
 
     Raises:
@@ -412,7 +505,7 @@ def run(directory: Path, seed: int, mode: str, rounds: Sequence[str], seconds: f
     """
     unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
     done = subprocess.run(
-        [*unshare, sys.executable, "-m", __name__, str(directory), str(seed), mode, *rounds],
+        [*unshare, sys.executable, "-m", __name__, str(directory), str(seed), mode, size, *rounds],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         timeout=seconds,
@@ -421,8 +514,8 @@ def run(directory: Path, seed: int, mode: str, rounds: Sequence[str], seconds: f
     return msgspec.json.decode(done.stdout.splitlines()[-1], type=ChaosResult)
 
 
-def main(directory: str, seed: str, mode: str, *rounds: str) -> None:
-    chaos = Chaos(Path(directory), int(seed), mode, rounds)
+def main(directory: str, seed: str, mode: str, size: str, *rounds: str) -> None:
+    chaos = Chaos(Path(directory), int(seed), mode, size, rounds)
     try:
         for faults in rounds:
             chaos.inject(faults)

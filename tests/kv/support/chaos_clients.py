@@ -22,11 +22,16 @@ READ_LEVELS = ["linearizable", "linearizable", "lease", "lease"]
 """Assigned by client number, so that each level occurs with each timeout. Both levels must be linearizable."""
 PAUSE_SECONDS = 0.01
 """Maximum delay between requests. It limits a run to some thousand operations, which the checker can handle."""
+SINGLE_KEY_PAUSE_SECONDS = 0.15
+"""The same for clients of a single key, which are more numerous."""
 REGISTERS = [f"r{n}" for n in range(4)]
 COUNTERS = ["c0", "c1"]
 LISTS = ["l0"]
 KEYS = [*REGISTERS, *COUNTERS, *LISTS]
+STRINGS = [f"s{n}" for n in range(16)]
+"""Additional keys for a cluster with many groups. Clients append unique tokens, so no later write can hide a lost one."""
 KINDS = {
+    "s": ["get", "append"],
     "r": ["get", "get", "set", "swap", "cas", "cas"],
     "c": ["get", "add"],
     "l": ["get", "push", "push", "pop", "pop"],
@@ -138,13 +143,18 @@ class Client(threading.Thread):
     """Sends random operations and records them in `history`.
 
     Args:
+        keys: Some of `KEYS` and `STRINGS`.
         padding: Bytes to append to each register value.
         only_reads: Send no writes. A writer soon leaves an isolated leader, but a reader stays as long as it gets
             replies, and so exposes stale reads.
     """
 
-    def __init__(self, hosts: Sequence[Host], name: int, seed: int, padding: int, only_reads: bool):
+    def __init__(
+        self, hosts: Sequence[Host], keys: Sequence[str], name: int, seed: int, padding: int, only_reads: bool
+    ):
         super().__init__(daemon=True)
+        self._keys = keys
+        self._pause_seconds = SINGLE_KEY_PAUSE_SECONDS if len(keys) == 1 else PAUSE_SECONDS
         self._rng = Random(f"{seed} {name}")
         self._id = name
         self._padding = "." * padding
@@ -158,8 +168,8 @@ class Client(threading.Thread):
 
     def run(self) -> None:
         try:
-            while not self.stop.wait(self._rng.uniform(0, PAUSE_SECONDS)):
-                key = self._rng.choice(KEYS)
+            while not self.stop.wait(self._rng.uniform(0, self._pause_seconds)):
+                key = self._rng.choice(self._keys)
                 self._run_operation(key, "get" if self._only_reads else self._rng.choice(KINDS[key[0]]))
         except Exception as error:
             self.error = error
@@ -186,6 +196,9 @@ class Client(threading.Thread):
             return 1, lambda send: send("EVAL", RANDOM_INCREMENT, len(keys), *keys)
         if kind == "add":
             return 1, lambda send: send("INCR", key)
+        if kind == "append":
+            token = f"{new};"
+            return token, lambda send: send("APPEND", key, token)
         if kind == "push":
             return new, lambda send: send("RPUSH", key, new)
         if kind == "pop" and self._rng.random() < 0.5:

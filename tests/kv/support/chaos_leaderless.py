@@ -32,7 +32,7 @@ class LeaderlessWriter(threading.Thread):
 
     def __init__(self, host: Host):
         super().__init__(daemon=True)
-        self._host = host
+        self.host = host
         self._client = host.client(3)
         self.counted = 0
         self.unknown_increments = 0
@@ -56,7 +56,7 @@ class LeaderlessWriter(threading.Thread):
         reply = self._send("INCR", COUNTER)
         self.counted += bool(reply)
         self.unknown_increments += reply is None
-        name = f"last:{self._host.number}.{number}"
+        name = f"last:{self.host.number}.{number}"
         is_kept = number % 2 == 0
         if self._send("SADD", SET, name) and (is_kept or self._send("SREM", SET, name)):
             self.members[name] = is_kept

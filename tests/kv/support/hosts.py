@@ -17,6 +17,7 @@ from pathlib import Path
 
 import redis
 
+from fastcore_client._shared.exits import CommandError
 from fastcore_services.cli.kv.control_client import ControlClient
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.fake_clock import FakeClock
@@ -32,6 +33,8 @@ DISK_BYTES = 380 << 20
 """Fits the preallocated segments: three of 81 MB for the Raft log, and three of 16 MB for the leaderless store."""
 TIMEOUTS = [("400ms", "150ms"), ("1500ms", "400ms"), ("600ms", "250ms")]
 """Values of `timeouts.election` and `timeouts.stall`. Neighbours differ, and each restart takes the next pair."""
+STOPPED_WITHIN = 60.0
+"""Seconds allowed for a shutdown. A node that is cut off waits in vain for a successor."""
 SHIM = "failing_disk.so"
 UNUSED_MAC = "02:00:00:00:00:00"
 
@@ -177,6 +180,13 @@ class Host(Machine):
         assert self._process is not None
         self._process.wait(SECONDS)
 
+    def stop(self) -> None:
+        """Shut the node down as an operator would, so that it hands over its groups first."""
+        self.is_down = True
+        assert self._process is not None
+        self._process.terminate()
+        self._process.wait(STOPPED_WITHIN)
+
     def _signal(self, number: int) -> None:
         assert self._process is not None
         with contextlib.suppress(ProcessLookupError):
@@ -211,6 +221,11 @@ class Host(Machine):
     def leads(self, key: str) -> bool:
         with self.client(0.3) as client, contextlib.suppress(redis.RedisError):
             client.exists(key)
+            return True
+        return False
+
+    def is_ready(self) -> bool:
+        with contextlib.suppress(CommandError), self.control().open("GET", "/readyz"):
             return True
         return False
 
@@ -271,10 +286,10 @@ def make_hosts(directory: Path, count: int, settings: str, fake_clocks: bool = F
     return hosts
 
 
-def join(hosts: Sequence[Host], directory: Path, settings: str) -> Host:
-    """Start a new host that joins the cluster of `hosts`."""
+def join(hosts: Sequence[Host], number: int, directory: Path, settings: str) -> Host:
+    """Start a new host that joins the cluster of `hosts`. No host may have had that `number` before."""
     known = ", ".join(f"'{host.ip}:{PEER_PORT}'" for host in hosts)
-    host = Host(len(hosts) + 1, directory, f"join: [{known}]\n{settings}")
+    host = Host(number, directory, f"join: [{known}]\n{settings}")
     host.start()
     return host
 
