@@ -42,6 +42,7 @@ CHAOS_TESTS = $(wildcard $(TEST_ROOTS)/chaos)
 PEER_TESTS = $(wildcard $(TEST_ROOTS)/peers)
 # The programs with which each SERVICE is compared.
 PEERS_realtime := build/centrifugo-6.9.1/centrifugo
+PEERS_kv := build/kv-peers/porcupine
 PEERS = $(foreach service,$(or $(SERVICE),$(SERVICES)),$(PEERS_$(service)))
 # The directories of cext that belong to each SERVICE.
 C_DIRS_gateway := proxy http h2
@@ -112,11 +113,15 @@ chaos: dev ## run the fault tests, and print the operations that were acknowledg
 
 test-peers: dev $(PEERS) ## send the same input to our services and to their peers, and compare the results (needs Go)
 	@tools/system-packages test
-	$(if $(PEER_TESTS),$(PYTEST_PARALLEL) $(PEER_TESTS),@echo 'tests/$(SERVICE) has no comparisons with a peer')
+	$(if $(PEER_TESTS),$(PY) -m pytest --verbosity=1 $(PEER_TESTS),@echo 'tests/$(SERVICE) has no comparisons with a peer')
 
 build/centrifugo-%/centrifugo:
 	@command -v go >/dev/null || { echo 'Building Centrifugo requires Go on PATH; see https://go.dev/doc/install' >&2; exit 1; }
 	GOBIN=$(CURDIR)/$(@D) go install github.com/centrifugal/centrifugo/v6@v$*
+
+build/kv-peers/%: tests/kv/peers/go/%/main.go tests/kv/peers/go/go.mod
+	@command -v go >/dev/null || { echo 'Building $@ requires Go on PATH; see https://go.dev/doc/install' >&2; exit 1; }
+	go build -C $(<D) -o $(CURDIR)/$@
 
 test-refusals: dev ## disable one access check at a time in a copy of the code, and fail if no test notices (CHECKS=kv: selects some)
 	@tools/system-packages test
