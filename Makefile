@@ -42,7 +42,7 @@ CHAOS_TESTS = $(wildcard $(TEST_ROOTS)/chaos)
 PEER_TESTS = $(wildcard $(TEST_ROOTS)/peers)
 # The programs with which each SERVICE is compared.
 PEERS_realtime := build/centrifugo-6.9.1/centrifugo
-PEERS_kv := build/kv-peers/porcupine
+PEERS_kv := $(addprefix build/kv-peers/,porcupine traffic operations classes/Traffic.class)
 PEERS = $(foreach service,$(or $(SERVICE),$(SERVICES)),$(PEERS_$(service)))
 # The directories of cext that belong to each SERVICE.
 C_DIRS_gateway := proxy http h2
@@ -111,7 +111,7 @@ chaos: dev ## run the fault tests, and print the operations that were acknowledg
 	@tools/system-packages test
 	$(if $(CHAOS_TESTS),$(PY) -m pytest --verbosity=1 $(CHAOS_TESTS),@echo 'tests/$(SERVICE) has no fault tests')
 
-test-peers: dev $(PEERS) ## send the same input to our services and to their peers, and compare the results (needs Go)
+test-peers: dev $(PEERS) ## send the same input to our services and to their peers, and compare the results (needs Go, a JDK and Maven)
 	@tools/system-packages test
 	$(if $(PEER_TESTS),$(PY) -m pytest --verbosity=1 $(PEER_TESTS),@echo 'tests/$(SERVICE) has no comparisons with a peer')
 
@@ -122,6 +122,15 @@ build/centrifugo-%/centrifugo:
 build/kv-peers/%: tests/kv/peers/go/%/main.go tests/kv/peers/go/go.mod
 	@command -v go >/dev/null || { echo 'Building $@ requires Go on PATH; see https://go.dev/doc/install' >&2; exit 1; }
 	go build -C $(<D) -o $(CURDIR)/$@
+
+build/kv-peers/classes/Traffic.class: $(wildcard tests/kv/peers/java/*.java) build/kv-peers/jars
+	javac -cp 'build/kv-peers/jars/*' -d $(@D) $(filter %.java,$^)
+
+build/kv-peers/jars: tests/kv/peers/java/pom.xml
+	@command -v mvn >/dev/null || { echo 'The Java clients require Maven and a JDK 17 or newer on PATH; see https://maven.apache.org/install' >&2; exit 1; }
+	rm -rf $@ $@.partial
+	mvn --batch-mode --quiet --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$@.partial
+	mv $@.partial $@
 
 test-refusals: dev ## disable one access check at a time in a copy of the code, and fail if no test notices (CHECKS=kv: selects some)
 	@tools/system-packages test
