@@ -202,6 +202,36 @@ static void test_keys_are_rebalanced_when_nodes_join_and_leave(void)
     stop_cluster();
 }
 
+/* A node that has handed a partition off gets it back, and first reaches only a node that never had it. */
+static void test_node_that_regains_a_partition_does_not_take_its_old_keys_for_deleted(void)
+{
+    for (uint32_t number = 0; number < 8; number++) {
+        char key[16];
+        snprintf(key, sizeof key, "m:%u", number);
+        start_cluster(number, 4);
+        CHECK(is(RUN(0, "SADD", key, "x"), ":1\r\n"));
+        run_for(8000); /* The horizon passes the write. */
+        nodes[4].member = true;
+        start(4);
+        update_nodes();
+        CHECK(ms_until_equal() < 10000);
+
+        const partition *p = leaderless_partition_of(&nodes[4].a->spaces[2], text_of(key));
+        uint32_t sides[NODES];
+        for (uint32_t i = 0; i < NODES; i++)
+            sides[i] = leaderless_is_replica(p, i + 1);
+        stop(4, true);
+        nodes[4].member = false;
+        split_network(sides);
+        run_for(8000);
+        heal();
+        run_for(8000);
+        for (uint32_t i = 0; i < 4; i++)
+            CHECK(is(RUN(i, "SCARD", key), ":1\r\n"));
+        stop_cluster();
+    }
+}
+
 static void test_restoring_an_old_disk_does_not_resurrect_deleted_keys(void)
 {
     start_cluster(4, 3);
@@ -585,6 +615,7 @@ int main(void)
     test_single_node_cluster_serves_commands_and_keeps_no_tombstones_for_deleted_keys();
     test_replicas_converge_after_a_network_partition();
     test_keys_are_rebalanced_when_nodes_join_and_leave();
+    test_node_that_regains_a_partition_does_not_take_its_old_keys_for_deleted();
     test_restoring_an_old_disk_does_not_resurrect_deleted_keys();
     test_new_node_can_join_after_clocks_that_were_ahead_are_corrected();
     test_writes_of_an_isolated_node_with_a_wrong_clock_reach_the_other_replicas();

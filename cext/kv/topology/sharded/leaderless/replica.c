@@ -185,7 +185,9 @@ int leaderless_drop_partition(leaderless *self, partition *p)
     fc_batch b = {0};
     partition dropped = *p;
     dropped.peers_count = 0;
-    dropped.horizon.horizon = 0;
+    /* The peers' progress goes too. If the partition returned, it would raise the horizon before the keys are fetched
+     * again, and all older keys would count as deleted. */
+    fc_horizon_init(&dropped.horizon, 0);
     fc_batch_delete_range(&b, p->keyspace->id, (fc_slice){&keys_begin, 1}, (fc_slice){&keys_end, 1});
     fc_batch_delete_range(&b, p->keyspace->id, (fc_slice){&index_begin, 1}, (fc_slice){&index_end, 1});
     leaderless_encode_partition(&b, &dropped);
