@@ -69,8 +69,10 @@ bool kvs_client_flush(client *c)
         kvs_client_close(c);
         return false;
     }
-    if (fc_conn_full(&c->conn))
+    if (fc_conn_full(&c->conn)) {
         kvs_client_hold(c, HELD_OUTPUT);
+        fc_conn_resume(&c->conn); /* The client may read no reply until it has sent all of its requests. */
+    }
     return true;
 }
 

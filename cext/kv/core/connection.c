@@ -27,6 +27,9 @@
 #define TLS_LOGINS_MAX 1024u        /* Per address, because a handshake can make OpenSSL allocate 190 KB. */
 #define SLICE_NS (5 * FC_NS_PER_MS) /* Time for which one client's pipeline may run before it yields to others. */
 
+/* Returns the most input that is buffered: the largest request, and the requests that arrive while it waits. */
+static size_t input_bytes_max(const client *c) { return (size_t)c->s->settings.request_bytes + HELD_IN_BYTES; }
+
 static void on_read(fc_conn *conn);
 static void on_drain(fc_conn *conn) { kvs_client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
 static void on_broken(fc_conn *conn, int error) { kvs_client_close(FC_CONTAINER_OF(conn, client, conn)); }
@@ -165,8 +168,7 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->resume.fn = on_resume;
     c->multi.slot = NO_SLOT;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
-    /* The input holds the largest request, the requests that arrive while it waits, and one more read. */
-    fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + CLIENT_READ_BYTES);
+    fc_grow_init(&c->in, input_bytes_max(c) + CLIENT_READ_BYTES); /* The last read may cross the limit. */
     fc_grow_init(&c->replies.pushes, s->settings.output_bytes);
     fc_grow_init(&c->multi.watched, s->settings.request_bytes);
     int error = fc_conn_open(&c->conn, s->loop, fd, &conn_ops);
@@ -310,7 +312,9 @@ static bool process_buffered(client *c)
 static char *reserve_input(client *c, size_t *capacity)
 {
     size_t buffered = c->in.len - c->in_at;
-    if (c->in_at) {
+    /* Moving a long pipeline after each read would take quadratic time, so wait until half of it is executed. */
+    bool is_worth_moving = c->in_at >= buffered || !c->held || c->in.len >= input_bytes_max(c);
+    if (c->in_at && is_worth_moving) {
         memmove(c->in.p, c->in.p + c->in_at, buffered);
         c->in.len = buffered;
         c->in_at = 0;
@@ -374,21 +378,35 @@ static void receive(client *c)
         fc_conn_schedule_read(conn);
 }
 
+/* Returns whether a client whose requests have to wait has sent all that is buffered for it.
+ *
+ * Most clients send a whole pipeline before they read a reply. If such a client waits for its output to drain, and this
+ * node stopped reading, each would wait for the other forever. So its input may grow as large as one request, or
+ * as its output could have, whichever is less. */
+static bool is_input_full(const client *c)
+{
+    size_t buffered = c->in.len - c->in_at;
+    if (buffered < HELD_IN_BYTES)
+        return false;
+    if (!(c->held & HELD_OUTPUT))
+        return true;
+    return c->in.len >= input_bytes_max(c) || buffered >= c->s->settings.output_bytes;
+}
+
 /* Reads from a client's socket, unless its input buffer is full of requests that have to wait. */
 static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
-    server *s = c->s;
     /* Reading from a blocked client must never stop. Its disconnect would go unnoticed behind the unread input, and an
      * element could be popped for a client that has left. If its input buffer overflows, its command fails instead. */
-    if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
+    if (c->blocked && c->in.len - c->in_at >= input_bytes_max(c))
         c->s->blocking->unblock(c,
                                 "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
     if (conn->dead)
         return;
     /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
      * executes the buffered requests and restarts reading. */
-    bool is_full = c->in.len - c->in_at >= HELD_IN_BYTES;
+    bool is_full = is_input_full(c);
     /* A client in its last retry is about to stop blocking, so it may be paused like any other. */
     bool is_blocked = c->blocked && !c->blocked->last_retry;
     bool is_waiting = c->held || (c->resume.queued && !c->closing);

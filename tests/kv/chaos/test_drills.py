@@ -137,16 +137,6 @@ def test_large_value_script_and_transaction(
     assert kind == REDIS or any(store.metric("slow_commands_total"))
 
 
-@pytest.mark.xfail(raises=redis.TimeoutError, reason="the node stops reading until the client reads, so both wait")
-def test_large_pipeline_is_sent_before_any_reply_is_read(tmp_path: Path, stack: contextlib.ExitStack) -> None:
-    store = Store(ONE, tmp_path, stack)
-    client = stack.enter_context(redis.Redis(port=store.ports[0], socket_timeout=5, retry=None))
-    pipeline = client.pipeline(transaction=False)
-    for _ in range(10_000):
-        pipeline.echo(bytes(10_000))
-    assert len(pipeline.execute()) == 10_000
-
-
 @on_each
 def test_ten_times_maxmemory_is_written(kind: str, tmp_path: Path, stack: contextlib.ExitStack, report: Report) -> None:
     store = Store(kind, tmp_path, stack)

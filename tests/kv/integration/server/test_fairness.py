@@ -48,6 +48,18 @@ def test_unauthenticated_client_that_does_not_read_is_disconnected(kv: KvProcess
         assert admin.info("stats")["client_output_buffer_limit_disconnections"] == before + 1
 
 
+@pytest.mark.parametrize("command", [("ECHO",), ("GETSET", "last")], ids=["read", "write"])
+def test_large_pipeline_may_be_sent_before_any_reply_is_read(kv: KvProcess, command: tuple[str, ...]) -> None:
+    """Most clients do this. Both the requests and the replies exceed what the sockets can hold."""
+    values = [f"{number:10000}" for number in range(4000)]
+    with kv.client(password="heron") as client:
+        pipeline = client.pipeline(transaction=False)
+        for value in values:
+            pipeline.execute_command(*command, value)
+        replies = pipeline.execute()
+    assert replies[1:] == (values[1:] if command == ("ECHO",) else values[:-1])
+
+
 def test_random_members_up_to_the_output_limit_do_not_stall_the_server(kv: KvProcess) -> None:
     """Formatting each of the eight million scores that fit in the reply would outlast the client's timeout."""
     scores = {str(i): 1e-300 / (i + 7) for i in range(100)}

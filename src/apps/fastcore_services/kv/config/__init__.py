@@ -76,7 +76,9 @@ class Limits(Section):
     clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of clients. Further ones receive an error and are closed. The limit on open files can lower it."""
     request: Annotated[Size, AfterValidator(_check_request_size)] = REQUEST_MAX
-    """Maximum size of a request, a transaction or a script's writes. As in Redis, one argument may have 512MB."""
+    """Maximum size of a request, a transaction or a script's writes. As in Redis, one argument may have 512MB.
+    A client may also send this much of a pipeline before it reads any reply, unless `output` is lower.
+    """
     output: Size = 2 << 30
     """Maximum output buffer per client. A client that exceeds it is disconnected. Also limits the size of one reply.
     It is lowered to 3/8 of the machine's memory. Subscribers are disconnected at 32MB, as in Redis (`CONFIG SET
