@@ -175,13 +175,21 @@ int fc_listener_add(fc_listener **list, fc_loop *loop, fc_io io, void *owner, co
     fc_listener *l = malloc(sizeof *l);
     if (!l)
         return -ENOMEM;
+    io.fd = fcntl(io.fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    if (io.fd < 0) {
+        int error = -errno;
+        free(l);
+        return error;
+    }
     *l = (fc_listener){*list, io, loop, owner, settings, .retry.fn = on_retry, .is_watched = true};
     int error = fc_loop_watch(loop, &l->io, EPOLLIN);
-    if (error < 0)
+    if (error < 0) {
+        close(io.fd);
         free(l);
-    else
-        *list = l;
-    return error;
+        return error;
+    }
+    *list = l;
+    return 0;
 }
 
 static void free_listener(fc_loop *loop, fc_task *task) { free(FC_CONTAINER_OF(task, fc_listener, free_task)); }
@@ -193,6 +201,7 @@ void fc_listeners_close(fc_listener **list)
         *list = l->next;
         fc_loop_timer_cancel(l->loop, &l->retry);
         fc_loop_unwatch(l->loop, &l->io);
+        close(l->io.fd);
         l->free_task.fn = free_listener;
         fc_loop_later(l->loop, &l->free_task);
     }

@@ -262,7 +262,6 @@ cdef class Node:
     cdef fc_kvserver *s
     cdef Disk disk
     cdef Reactor reactor      # None until the node is started.
-    cdef list sockets
     cdef list contexts        # Keeps alive the TLS contexts and buffers that the server points to.
     cdef fc_kv_rule *rules
     cdef list prefixes        # Keeps alive the strings that `rules` points to.

@@ -365,11 +365,10 @@ cdef class Node:
         self.reactor = reactor
 
     def listen(self, socket, Context tls=None):
-        """Accept clients on a listening socket until `drain`. `tls` is an optional `tls.ServerContext`."""
+        """Accept clients on a duplicate of a listening socket. `tls` is an optional `tls.ServerContext`."""
         self.started()
         socket.setblocking(False)
         check(fc_kvserver_listen(self.s, socket.fileno(), &tls.slot.securer if tls is not None else NULL))
-        self.sockets.append(socket)
         self.contexts.append(tls)
 
     def add_client(self, socket):
@@ -379,11 +378,10 @@ cdef class Node:
         socket.detach()
 
     def listen_peers(self, socket):
-        """Accept connections from other nodes on a listening socket until `stop`."""
+        """Accept connections from other nodes on a duplicate of a listening socket until `stop`."""
         self.started()
         socket.setblocking(False)
         check(fc_kvserver_listen_peers(self.s, socket.fileno()))
-        self.sockets.append(socket)
 
     def set_cluster_id(self, str cluster_id not None):
         """Set the cluster ID. The node connects only to nodes that have the same cluster ID.
@@ -713,7 +711,6 @@ cdef class Node:
         return self.s
 
     def __cinit__(self):
-        self.sockets = []
         self.contexts = []
 
     def __dealloc__(self):

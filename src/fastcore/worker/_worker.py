@@ -84,8 +84,7 @@ class Service(Protocol):
     def drain(self) -> None:
         """Stop accepting connections, and let the requests in progress finish.
 
-        The worker then closes the listening sockets. It leaves them open if the service is `exclusive`, which means
-        that it must stop before its replacement can start.
+        The worker then closes the listening sockets. A service that accepts for longer needs duplicates of them.
         """
 
     def drained(self) -> bool:
@@ -408,11 +407,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.server.drain(idle.set)
         if self.service is not None:
             self.service.drain()
-        if self.service is None or not self.service.exclusive:
-            # Close the listeners now. Otherwise an address that a reload removed would stay bound, and would queue
-            # connections that are never accepted.
-            for listener in self.sockets:
-                listener.close()
+        # An open listener would queue connections that are never accepted, and reset them when this process exits.
+        # During a reload, the master keeps the listeners open for the next worker.
+        for listener in self.sockets:
+            listener.close()
         while (seconds_left := time_left()) > 0:
             self.notify()
             if self._has_work():

@@ -68,11 +68,14 @@ typedef struct fc_listener {
     bool is_watched;
 } fc_listener;
 
-/* Watch the socket `io.fd`, which stays the caller's, and add its listener to `list`. Returns 0 or -errno. */
+/* Watch a duplicate of the socket `io.fd`, and add its listener to `list`. Returns 0 or -errno.
+ *
+ * The caller may close its own descriptor at any time. If it has, the kernel refuses connections from the moment that
+ * the listener stops accepting them, instead of queueing them and resetting them when the process exits. */
 int fc_listener_add(fc_listener **list, fc_loop *loop, fc_io io, void *owner, const void *settings);
 /* Resume or pause accepting. Meanwhile, new connections wait in the listen backlog. */
 void fc_listener_watch(fc_listener *l, bool on);
 /* Pause briefly, after fc_accept has failed with an error such as -EMFILE. */
 void fc_listener_back_off(fc_listener *l);
-/* Stop watching all sockets of `list`, and free their listeners at the end of the loop's iteration. */
+/* Close the descriptors of `list`, and free their listeners at the end of the loop's iteration. */
 void fc_listeners_close(fc_listener **list);

@@ -2,7 +2,6 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "fc/net/accept.h"
 #include "kv/core/disk_space.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/node_files.h"
@@ -48,8 +47,6 @@ void kvs_cluster_tick(server *s)
     fc_raft_host_set_disk_state(raft_host(s), kvs_disk_space_state(s)); /* The other leaders must know it too. */
     kvs_peers_tick(s);
     kvs_peers_send_reads(s);
-    if (kvs_cluster_is_leaving(s))
-        fc_listeners_close(&s->connections.listeners);
 }
 
 /* --- shutdown ----------------------------------------------------------------------------------------------------- */

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "catch_up.h"
+#include "fc/net/accept.h"
 #include "forward.h"
 #include "kv/core/broadcast.h"
 #include "kv/core/dispatch.h"
@@ -253,8 +254,10 @@ static void tick(server *s)
     kvs_forward_tick(s);
     kvs_shared_registry_tick(s);
     kvs_cluster_tick(s);
-    if (kvs_cluster_is_leaving(s))
+    if (kvs_cluster_is_leaving(s)) {
+        fc_listeners_close(&s->connections.listeners);
         dismiss_clients(s);
+    }
     if (should_transfer_leadership(s))
         fc_raft_host_transfer_all(raft_host(s));
 }

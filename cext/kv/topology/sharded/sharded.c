@@ -271,7 +271,8 @@ static bool is_redirecting(const server *s)
     return fc_loop_now_ms(s->loop) < last_ms + pause_ms;
 }
 
-/* The owner of the server limits the wait to `timeouts.drain`. */
+/* The owner of the server limits the wait to `timeouts.drain`. The node accepts connections until it stops, because a
+ * client that still takes it for a leader needs a redirect on a new connection too. */
 static bool is_drained(const server *s) { return !is_redirecting(s) && kvs_cluster_is_drained(s, has_been_redirected); }
 
 static int stop(server *s)
