@@ -40,7 +40,11 @@ static uint64_t end_of(const raft_log *l, uint64_t index)
 {
     if (index > l->evicted_index)
         return slot_at(l, index)->end;
-    return index > l->snapshot_index ? run_of(l, index)->end : l->compacted_bytes;
+    if (index <= l->snapshot_index)
+        return l->compacted_bytes;
+    if (index == l->evicted_index) /* The entries in memory are measured from here after each save, so do not search. */
+        return l->runs[l->runs_len - 1].end;
+    return run_of(l, index)->end;
 }
 
 uint64_t raft_log_bytes(const raft_log *l, uint64_t after, uint64_t upto) { return end_of(l, upto) - end_of(l, after); }

@@ -100,7 +100,6 @@ fc_raft_status fc_raft_status_of(const fc_raft *r)
                             .leader = r->leader,
                             .commit_index = r->commit_index,
                             .last_log_index = raft_log_last_index(&r->log),
-                            .last_log_term = raft_log_term(&r->log, raft_log_last_index(&r->log)),
                             .snapshot_index = r->log.snapshot_index,
                             .durable_index = r->durable_index,
                             .written_index = r->written_index,

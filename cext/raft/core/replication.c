@@ -232,7 +232,8 @@ static void replicate_to(fc_raft *r, progress *p)
     }
     if (p->needs_probe)
         send_append_entries(r, p, true);
-    if (p->sent_commit < r->commit_index && p->sent_commit < p->match_index)
+    bool lacks_commit = p->sent_commit < r->commit_index && p->sent_commit < p->match_index;
+    if (lacks_commit && !r->o.lazy_commit)
         send_heartbeat(r, p, 0);
 }
 

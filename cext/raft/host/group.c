@@ -326,6 +326,7 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
                          .election_ms = h->o.election_ms,
                          .part_bytes = h->o.log.record_bytes_max - 2 * SAVE_HEAD,
                          .lease = h->o.lease,
+                         .lazy_commit = options->lazy_commit,
                          .boot_id = h->o.boot_id,
                          .seed = fc_hash_next(&h->rng) ^ number};
     group *g = calloc(1, sizeof *g);
@@ -479,6 +480,7 @@ fc_raft_group_status fc_raft_group_status_of(const group *g)
 {
     fc_raft_group_status s = {
         .raft = fc_raft_status_of(g->r), .last_applied = g->last_applied, .changing = is_changing(g)};
+    s.last_log_term = fc_raft_term_at(g->r, s.raft.last_log_index);
     if (g->failed) {
         s.raft.role = FC_RAFT_FOLLOWER;
         s.raft.leader = 0;

@@ -257,9 +257,9 @@ void fc_raft_host_free(host *h)
         raft_peer_free(h->peers.all[i]);
     for (uint32_t i = 0; i < h->images.len; i++)
         raft_image_free(h->images.all[i]);
-    free(h->groups.all);
-    free(h->peers.all);
-    free(h->images.all);
+    raft_id_map_free(&h->groups);
+    raft_id_map_free(&h->peers);
+    raft_id_map_free(&h->images);
     free(h->scratch.p);
     if (h->journal.wal)
         fc_wal_close(h->journal.wal);

@@ -18,7 +18,8 @@ typedef struct link link_t;
 /* Sorted array of pointers to objects whose first field is a uint64_t ID. */
 typedef struct id_map {
     void **all;
-    uint32_t len, cap;
+    uint64_t *ids; /* ids[i] is the ID of all[i]. With this copy, a search has no cache miss per step. */
+    uint32_t len, cap, ids_cap;
 } id_map;
 
 void *raft_id_map_find(const id_map *d, uint64_t number);
@@ -26,6 +27,7 @@ void *raft_id_map_next(const id_map *d, uint64_t number); /* Return the item wit
 /* Insert an item with an unused ID. Returns 0 or -ENOMEM. */
 int raft_id_map_add(id_map *d, void *item);
 void raft_id_map_remove(id_map *d, uint64_t number);
+void raft_id_map_free(id_map *d); /* Free the map's arrays, but not its items. */
 
 /* --- recover.c ---------------------------------------------------------------------------------------------------- */
 

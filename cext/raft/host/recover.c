@@ -214,7 +214,7 @@ void fc_raft_journal_free(fc_raft_journal *j)
 {
     for (uint32_t n = 0; n < j->images.len; n++)
         raft_image_free(j->images.all[n]);
-    free(j->images.all);
+    raft_id_map_free(&j->images);
     free(j);
 }
 

@@ -231,6 +231,7 @@ static void start(simulation *w, uint32_t id)
                          .heartbeat_ms = 50,
                          .election_ms = w->election_ms,
                          .lease = true,
+                         .lazy_commit = id % 2 == 0,
                          .inflight_max = w->inflight_max,
                          .message_bytes = w->message_bytes,
                          .boot_id = w->unsynced ? n->boot : 0,

@@ -117,6 +117,9 @@ typedef struct fc_raft_options {
     uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 8 MB. */
     uint64_t uncommitted_max; /* Maximum bytes of uncommitted entries. Default: 64 MB. */
     bool lease;
+    /* Let followers learn of a commit from the next entry or heartbeat, instead of from a message of its own. That
+     * saves a third of the messages, but a follower may apply the last entry up to heartbeat_ms later. */
+    bool lazy_commit;
     /* ID of the current machine boot, used to detect power loss. Pass a value above 1 that differs after each reboot.
      * Alternatively, pass 0 to disable the detection, in which case every entry waits for fsync. */
     uint64_t boot_id;
@@ -196,7 +199,7 @@ typedef enum fc_raft_role { FC_RAFT_FOLLOWER, FC_RAFT_PRE_CANDIDATE, FC_RAFT_CAN
 
 typedef struct fc_raft_status {
     uint64_t id, term, leader; /* `leader` is 0 if unknown. */
-    uint64_t commit_index, last_log_index, last_log_term, snapshot_index;
+    uint64_t commit_index, last_log_index, snapshot_index;
     /* Last log index synced to the local disk. The application must not persist the effects of later entries. */
     uint64_t durable_index;
     uint64_t written_index; /* Last log index that is known to have reached the page cache. */

@@ -128,6 +128,7 @@ typedef struct fc_raft_group_options {
     fc_raft_members members; /* Initial configuration, identical on all nodes. Empty to join an existing group. */
     fc_raft_snapshot_meta snapshot; /* Snapshot that the state machine starts from; index 0 if none. */
     int64_t event_group;            /* The group's number in log events (fc/base/event.h). */
+    bool lazy_commit;               /* See fc_raft_options. */
 } fc_raft_group_options;
 
 /* --- the host ----------------------------------------------------------------------------------------------------- */
@@ -256,7 +257,8 @@ const fc_raft_members *fc_raft_group_members(const fc_raft_group *g);
 typedef struct fc_raft_group_status {
     fc_raft_status raft;
     uint64_t last_applied; /* Index of the last entry applied to the state machine. */
-    bool changing;         /* A membership change is in progress. */
+    uint64_t last_log_term;
+    bool changing; /* A membership change is in progress. */
 } fc_raft_group_status;
 
 fc_raft_group_status fc_raft_group_status_of(const fc_raft_group *g);

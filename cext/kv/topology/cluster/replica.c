@@ -337,7 +337,9 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
                                      .owner = sh,
                                      .members = *initial_members,
                                      .snapshot = sh->snapshot.raft,
-                                     .event_group = sh->number};
+                                     .event_group = sh->number,
+                                     /* Clients wait for a follower only if it forwards their requests. */
+                                     .lazy_commit = !sh->forwards && !sh->is_metadata};
     *r = (replica){.log.ops = &log_ops, .sh = sh, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
     /* The timeouts for finding a leader and for making progress count from now. */
     r->available_ms = r->leader_lost_ms;

@@ -297,7 +297,7 @@ bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
 static bool matches_leader(const shard *sh)
 {
     fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
-    return status.raft.last_log_term == forwarder_of(sh)->term && status.last_applied <= status.raft.commit_index;
+    return status.last_log_term == forwarder_of(sh)->term && status.last_applied <= status.raft.commit_index;
 }
 
 /* Executes the batches of a follower that the applied entries have made ready, and resumes its session once it has
