@@ -20,6 +20,7 @@
     FEATURE(forwarder) \
     FEATURE(relay) \
     FEATURE(coverage) \
+    FEATURE(follower_memory) \
     FEATURE(cross_shard) \
     FEATURE(connection) \
     FEATURE(client_command) \

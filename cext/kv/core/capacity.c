@@ -101,19 +101,19 @@ void kvs_memory_update_limit(server *s)
     }
 }
 
-/* Returns the memory use at which commands fail. With an eviction policy, that is the limit only once it is exceeded
- * and nothing can be evicted, because pending writes may yet add keys that can. */
-static uint64_t rejection_limit(const server *s, uint64_t used)
+/* With an eviction policy, commands fail at the limit only once it is exceeded and nothing can be evicted, because
+ * pending writes may yet add keys that can. */
+memory_ceilings kvs_own_ceilings(const server *s, uint64_t used)
 {
     uint64_t limit = s->memory.limit.value;
     bool evicts = s->settings.eviction.policy != FC_NOEVICTION && (used <= limit || kvs_can_evict(s));
-    return evicts ? s->memory.capacity.value : limit;
+    return (memory_ceilings){.soft = evicts ? s->memory.capacity.value : limit, .hard = s->memory.capacity.value};
 }
 
 /* Returns the memory limits for the shard's next log entry. The soft limit lets the shard grow by the memory that is
- * left below the node's limit. The hard limit lets it grow by half of the node's free memory, halved again for each
- * other shard with pending writes, which may need memory too. Both are at least 1 for a data shard, because 0 means
- * unlimited.
+ * left on this node and on its followers. The hard limit lets it grow by half of the node's free memory, halved again
+ * for each other shard with pending writes, which may need memory too. Both are at least 1 for a data shard, because 0
+ * means unlimited.
  *
  * Memory use is local to a node, so both limits are expressed as logical sizes, on which all replicas and releases
  * agree. */
@@ -132,12 +132,13 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
         }
 
     double logical_per_byte = ((double)own.logical_bytes + RATIO_PRIOR) / ((double)own.bytes + RATIO_PRIOR);
-    int64_t soft_room = (int64_t)(rejection_limit(s, used) - used);
+    memory_ceilings ceilings = lower_ceilings(kvs_own_ceilings(s, used), sh->follower_ceilings);
+    int64_t soft_room = (int64_t)(ceilings.soft - used);
     int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)soft_room * logical_per_byte);
     if (soft_room < 0) /* A small excess must not be rounded away. */
         soft--;
 
-    uint64_t unused = s->memory.capacity.value - smaller(s->memory.capacity.value, used);
+    uint64_t unused = ceilings.hard - smaller(ceilings.hard, used);
     uint64_t halvings = smaller(1 + busy_shards, SHARE_SHIFT_MAX);
     uint64_t hard_room = unused >> halvings;
     return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1, .hard = 1 + own.logical_bytes + hard_room};

@@ -7,6 +7,12 @@
 void kvs_memory_init(server *s);
 /* Recompute server.memory.limit, after limits.memory or the eviction policy has changed. */
 void kvs_memory_update_limit(server *s);
+/* Return this node's ceilings while its keys use `used` bytes. */
+memory_ceilings kvs_own_ceilings(const server *s, uint64_t used);
+static inline memory_ceilings lower_ceilings(memory_ceilings a, memory_ceilings b)
+{
+    return (memory_ceilings){a.soft < b.soft ? a.soft : b.soft, a.hard < b.hard ? a.hard : b.hard};
+}
 /* Return the memory limits to record in the shard's next log entry, given what the other shards use. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh);
 /* Return the limits inside a transaction or script that has been admitted. As in Redis, it may exceed limits.memory. */

@@ -111,6 +111,7 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
     }
     sh->s = s;
     sh->number = number;
+    sh->follower_ceilings = NO_CEILINGS;
     sh->proposed_end = &sh->proposed;
     sh->propose.fn = kvs_shard_on_propose;
     sh->linger.fn = on_linger_over;

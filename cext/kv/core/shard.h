@@ -33,6 +33,14 @@ typedef struct shard_eviction {
     bool exhausted; /* The last search found no key to evict. */
 } shard_eviction;
 
+/* The memory use of a node's keys, in bytes, at which commands fail (`soft`), and at which even those of an admitted
+ * transaction or script do (`hard`). */
+typedef struct memory_ceilings {
+    uint64_t soft, hard;
+} memory_ceilings;
+
+#define NO_CEILINGS ((memory_ceilings){UINT64_MAX, UINT64_MAX})
+
 /* See read_queue.h. */
 typedef struct read_queue {
     batch *first, *last;
@@ -54,6 +62,7 @@ struct shard {
     bool is_synced;
     bool is_cut_off; /* With `forwards`: requests are no longer held, because no leader was found in time. */
     int error;       /* The fatal error that stopped this replica, or 0. */
+    memory_ceilings follower_ceilings; /* This node's use at which one of the other replicas would be full. */
 
     /* --- pending batches, which the shard owns --- */
     batch *open_batch; /* The only batch that takes new writes, or NULL. It may be empty. */

@@ -35,6 +35,9 @@ typedef struct peer_info {
     char host[FC_KV_HOST_MAX];
     peer_clock clock;
     peer_report *report; /* The leaders that it knows (leaders.c), or NULL. This record owns it. */
+    /* In sharded mode, this node's memory use at which the peer would be full (sharded/follower_memory.c). */
+    memory_ceilings memory_ceilings;
+    bool has_memory_ceilings;
     /* The following fields are used only in replicated mode. */
     follower_session session;
     relay_position relayed;                           /* The last of its Pub/Sub messages that has arrived. */
@@ -80,6 +83,8 @@ typedef enum peer_message_type {
     PEER_RELAY,
     PEER_HEARSAY,
     PEER_COVERAGE,
+    PEER_TOPOLOGY_SENT,
+    PEER_MEMORY,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice payload);

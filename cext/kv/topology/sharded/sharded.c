@@ -5,6 +5,7 @@
 
 #include "coverage.h"
 #include "cross_shard.h"
+#include "follower_memory.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/pause.h"
 #include "kv/core/propose.h"
@@ -245,6 +246,7 @@ static void tick(server *s)
 {
     kvs_cluster_tick(s);
     kvs_coverage_tick(s);
+    kvs_follower_memory_tick(s);
     if (s->stats.error || s->draining_ms)
         transfer_leaderships(s);
 }
