@@ -209,3 +209,14 @@ class RedirectingClient:
     def close(self) -> None:
         for client in self._clients.values():
             client.close()
+
+
+def repeat_until_accepted(command: Callable[[], Any]) -> Any:
+    """Return the first result of `command` that is not a refusal."""
+
+    def attempt() -> list[Any]:
+        with contextlib.suppress(redis.RedisError):
+            return [command()]
+        return []
+
+    return eventually(attempt, "a result")[0]

@@ -2,12 +2,14 @@
  *
  * 1. Every group has a leader, and this node really leads those that it believes to lead.
  * 2. All parts run under the same leaders. The epoch, which is the sum of the leaders' terms, identifies them. A node
- *    cannot tell which requests belong together, so it announces the epoch of each part, and refuses to start a part
- *    for a while after another node has run one in another epoch. If a group moves between two nodes, the announcement
- *    precedes the election's messages on their connection, so it is never late.
- * 3. The client knows all primaries. A node cannot tell that either, so when another node has become a primary, it
- *    refuses the next part on each older connection. Clients also reconnect without asking again, so it refuses the
- *    next part from each address to which it last sent an older list. CLUSTERDOWN makes clients refresh their list. */
+ *    cannot tell which requests belong together, so it announces each part, and refuses to start one for a while if
+ *    the parts of another epoch have not covered all groups equally often. If a group moves between two nodes, the
+ *    announcement precedes the election's messages on their connection, so it is never late.
+ * 3. The client knows all primaries. A node cannot see a client's list, and most clients do not refresh it after an
+ *    error. So when another node has become a primary, it refuses the parts on each older connection until there is
+ *    evidence of a refresh (may_lack_primary). */
+#include <string.h>
+
 #include "coverage.h"
 #include "fc/base/hash.h"
 #include "kv/core/dispatch.h"
@@ -18,8 +20,12 @@
 
 #define PARTS_APART_MS \
     5000u /* The longest time that a client may take between one node's reply and the next request. */
+/* The same before a request to a node without slots. It is shorter, because few clients ask such a node, and because
+ * they would only get keys twice. */
+#define SLOTLESS_PART_MS 1000u
 #define ANNOUNCE_INTERVAL_MS 250u
 #define ADDRESS_BUCKETS 4096u
+#define SLOTS_UNTIL_REDIRECT 16u /* With five nodes, 97% of the clients that use this many have met a moved one. */
 
 #define NO_LEADER "CLUSTERDOWN A group has no leader, so the command would miss its keys"
 /* The code is ERR, because a client that repeated only this node's part would get the wrong result in the end. */
@@ -32,25 +38,36 @@
     "repeat "                                                                                                      \
     "the command on all of them"
 
-/* The last part that ran in an epoch. */
-typedef struct part {
+/* The parts that have run in one epoch. */
+typedef struct part_tally {
     uint64_t epoch;
-    uint64_t at_ms; /* Loop time, or 0 if there was none. */
-} part;
+    uint64_t at_ms;  /* Loop time of the last one, or 0 if there was none. */
+    uint64_t weight; /* The sum of their weights (weight_of). It is 0 if no command is waiting for further parts. */
+} part_tally;
+
+/* The lists of nodes that were sent to the clients with one IP address and library. */
+typedef struct address_record {
+    uint32_t generation; /* This node's generation at the time of the latest list, or 0. */
+    uint32_t lists_sent; /* By all nodes, since this one has started. */
+} address_record;
 
 typedef struct coverage_state {
-    part announced;             /* This node's last announcement. */
-    part latest;                /* The last announcement of any other node. */
-    uint64_t conflict_ms;       /* When the last announcement arrived whose epoch differs from that of `latest`. */
+    uint64_t announced_ms;      /* When this node has last announced a part. */
+    part_tally latest;          /* Those of all nodes, in the epoch of the last announcement. */
+    uint64_t conflict_ms;       /* The time of the last part of an earlier tally that was left incomplete. */
+    uint64_t slotless_ms;       /* The time of the last part while this node led no group. */
     bool is_primary[PEERS_MAX]; /* For each of cluster_state.peers. */
     uint32_t generation;        /* It starts at 1, and grows whenever another node becomes a primary. */
-    /* By the hash of a client's IP address: the generation that was last sent there, or 0. */
-    uint32_t sent_generations[ADDRESS_BUCKETS];
+    address_record addresses[ADDRESS_BUCKETS]; /* See bucket_of. */
 } coverage_state;
 
 typedef struct client_coverage {
     uint32_t generation;    /* The generation of primaries that the client is assumed to know. */
     uint64_t wait_until_ms; /* When the current request stops waiting for leaders, or 0. */
+    /* How often the slot of its commands has changed during `slots_generation`. */
+    uint32_t slots_used, slots_generation, last_slot;
+    /* The generation in which it was last refused, and address_record.lists_sent at the first such refusal. */
+    uint32_t refused_generation, lists_sent_at_refusal;
 } client_coverage;
 
 extern feature kvs_coverage_feature;
@@ -115,33 +132,82 @@ static bool confirm_leaderships(client *c, const fc_command *command, const fc_s
 
 /* --- 2: all parts run in one epoch -------------------------------------------------------------------------------- */
 
-void kvs_announce_coverage(server *s, uint64_t epoch)
+static uint64_t hash_slot_boundary(uint64_t seed, uint32_t slot) { return fc_hash_mix(seed + slot % FC_CRC16_SLOTS); }
+
+/* Returns a pseudorandom number for the groups that this node leads, which also depends on the client's address and on
+ * the command. Each group adds the hash of its first slot and subtracts that of the next group's, so the weights of all
+ * parts of a command cancel out, and any other sum is practically never 0. */
+static uint64_t weight_of(const client *c, const fc_command *command)
 {
-    part *announced = &state_of(s)->announced;
+    const server *s = c->s;
+    const fc_hash_key key = {0}; /* All nodes must agree on it. */
+    uint64_t seed = fc_hash(&key, c->peer.ip, sizeof c->peer.ip) ^ fc_hash(&key, command->name, strlen(command->name));
+    uint64_t weight = 0;
+    FOR_SHARDS (s, sh)
+        if (!sh->is_metadata && sh->is_leader) {
+            const slot_group *g = &cluster_of(s)->groups[sh->number];
+            weight += hash_slot_boundary(seed, g->first) - hash_slot_boundary(seed, g->last + 1u);
+        }
+    return weight;
+}
+
+static bool is_recent(const server *s, uint64_t at_ms)
+{
+    return at_ms && fc_loop_now_ms(s->loop) < at_ms + PARTS_APART_MS;
+}
+
+static bool leads_slots(const server *s)
+{
+    FOR_SHARDS (s, sh)
+        if (!sh->is_metadata && sh->is_leader)
+            return true;
+    return false;
+}
+
+static void add_part(server *s, uint64_t epoch, uint64_t weight)
+{
+    coverage_state *state = state_of(s);
+    part_tally *latest = &state->latest;
+    if (epoch != latest->epoch || !is_recent(s, latest->at_ms)) {
+        if (latest->weight)
+            state->conflict_ms = latest->at_ms;
+        *latest = (part_tally){.epoch = epoch};
+    }
+    latest->at_ms = fc_loop_now_ms(s->loop);
+    latest->weight += weight;
+    if (!leads_slots(s))
+        state->slotless_ms = latest->at_ms;
+}
+
+void kvs_announce_coverage(client *c, const fc_command *command, uint64_t epoch, bool is_start)
+{
+    server *s = c->s;
     uint64_t now = fc_loop_now_ms(s->loop);
-    if (announced->epoch == epoch && now < announced->at_ms + ANNOUNCE_INTERVAL_MS)
+    /* The later pages of a scan only keep the tally recent. */
+    if (!is_start && now < state_of(s)->announced_ms + ANNOUNCE_INTERVAL_MS)
         return;
-    *announced = (part){epoch, now};
-    kvs_peers_send_fields(s, PEER_COVERAGE, ALL_NODES, (uint64_t *const[]){&epoch}, 1, (fc_slice){"", 0});
+    state_of(s)->announced_ms = now;
+    uint64_t weight = is_start ? weight_of(c, command) : 0;
+    add_part(s, epoch, weight);
+    kvs_peers_send_fields(s, PEER_COVERAGE, ALL_NODES, (uint64_t *const[]){&epoch, &weight}, 2, (fc_slice){"", 0});
 }
 
 void kvs_coverage_receive(server *s, fc_slice payload)
 {
-    coverage_state *state = state_of(s);
-    uint64_t epoch;
-    if (!kvs_peers_read_fields(payload, (uint64_t *const[]){&epoch}, 1).p)
-        return;
-    if (epoch != state->latest.epoch)
-        state->conflict_ms = state->latest.at_ms;
-    state->latest = (part){epoch, fc_loop_now_ms(s->loop)};
+    uint64_t epoch, weight;
+    if (kvs_peers_read_fields(payload, (uint64_t *const[]){&epoch, &weight}, 2).p)
+        add_part(s, epoch, weight);
 }
 
-/* Returns whether another node has recently run a part in another epoch. */
+/* Returns whether a command that has recently begun in another epoch may still have parts to run. */
 static bool follows_other_epoch(const server *s, uint64_t epoch)
 {
     const coverage_state *state = state_of(s);
-    uint64_t at_ms = state->latest.epoch == epoch ? state->conflict_ms : state->latest.at_ms;
-    return at_ms && fc_loop_now_ms(s->loop) < at_ms + PARTS_APART_MS;
+    /* A tally is complete without the part of a node that has no slots. That node may have gained some since. */
+    if (state->slotless_ms && fc_loop_now_ms(s->loop) < state->slotless_ms + SLOTLESS_PART_MS && leads_slots(s))
+        return true;
+    bool is_incomplete = state->latest.epoch != epoch && state->latest.weight;
+    return is_recent(s, state->conflict_ms) || (is_incomplete && is_recent(s, state->latest.at_ms));
 }
 
 /* --- 3: the client knows all primaries ---------------------------------------------------------------------------- */
@@ -170,29 +236,92 @@ static void update_generation(server *s)
 
 void kvs_coverage_tick(server *s) { update_generation(s); }
 
-static uint32_t *generation_sent_to(const client *c)
+/* The library's name (CLIENT SETINFO) tells apart the clients at one address that refresh at different times. */
+static uint64_t bucket_of(const client *c)
 {
-    uint64_t hash = fc_hash(&(fc_hash_key){0}, c->peer.ip, sizeof c->peer.ip);
-    return &state_of(c->s)->sent_generations[hash % ADDRESS_BUCKETS];
+    const fc_hash_key key = {0}; /* All nodes must agree on it. */
+    const char *library = c->info.lib_name ? c->info.lib_name : "";
+    uint64_t hash = fc_hash(&key, c->peer.ip, sizeof c->peer.ip) ^ fc_hash(&key, library, strlen(library));
+    return hash % ADDRESS_BUCKETS;
 }
 
+static void note_list_sent(server *s, uint64_t bucket)
+{
+    update_generation(s);
+    address_record *address = &state_of(s)->addresses[bucket];
+    address->generation = state_of(s)->generation;
+    address->lists_sent++;
+}
+
+/* All nodes must hear of it, because a client may ask any of them, even one that the list does not name yet. */
 void kvs_coverage_note_topology_sent(client *c)
 {
-    update_generation(c->s);
-    client_of(c)->generation = state_of(c->s)->generation;
-    *generation_sent_to(c) = state_of(c->s)->generation;
+    server *s = c->s;
+    uint64_t bucket = bucket_of(c);
+    note_list_sent(s, bucket);
+    client_of(c)->generation = state_of(s)->generation;
+    kvs_peers_send_fields(s, PEER_TOPOLOGY_SENT, ALL_NODES, (uint64_t *const[]){&bucket}, 1, (fc_slice){"", 0});
 }
 
-/* Returns whether the client's list of nodes may lack a primary. If so, it is assumed to refresh that list. */
-static bool take_outdated_list(client *c)
+void kvs_coverage_receive_topology_sent(server *s, fc_slice payload)
+{
+    uint64_t bucket;
+    if (!kvs_peers_read_fields(payload, (uint64_t *const[]){&bucket}, 1).p || bucket >= ADDRESS_BUCKETS)
+        return;
+    note_list_sent(s, bucket);
+}
+
+/* A client that uses many slots is redirected to a new primary, and refreshes its list then. */
+void kvs_coverage_note_slot(client *c, uint32_t slot)
+{
+    client_coverage *own = client_of(c);
+    uint32_t current = state_of(c->s)->generation;
+    if (FC_LIKELY(own->generation == current) || slot == own->last_slot)
+        return;
+    if (own->slots_generation != current)
+        own->slots_used = 0;
+    own->slots_generation = current;
+    own->last_slot = slot;
+    own->slots_used++;
+    if (own->slots_used >= SLOTS_UNTIL_REDIRECT)
+        own->generation = current;
+}
+
+/* Returns whether the last list that was sent to the address is older. That holds only once, because the connection
+ * may also belong to a tool that has no list. It detects the clients that reconnect without asking again. */
+static bool take_outdated_address(address_record *address, uint32_t current)
+{
+    bool is_outdated = address->generation && address->generation != current;
+    if (is_outdated)
+        address->generation = current;
+    return is_outdated;
+}
+
+/* Returns whether the client's list of nodes may lack a primary.
+ *
+ * A connection that is older than that primary is trusted again once it has asked for the list or used many slots, or
+ * once its address has asked after a refusal. An earlier request may have come from another process on that host. */
+static bool may_lack_primary(client *c)
 {
     update_generation(c->s);
     uint32_t current = state_of(c->s)->generation;
-    uint32_t *sent = generation_sent_to(c);
-    bool is_outdated = client_of(c)->generation != current || (*sent && *sent != current);
-    client_of(c)->generation = current;
-    *sent = *sent ? current : 0;
-    return is_outdated;
+    client_coverage *own = client_of(c);
+    address_record *address = &state_of(c->s)->addresses[bucket_of(c)];
+    if (own->slots_generation == current && own->slots_used >= SLOTS_UNTIL_REDIRECT)
+        return false;
+    bool is_address_outdated = take_outdated_address(address, current);
+    if (own->generation == current)
+        return is_address_outdated;
+    if (own->refused_generation != current) {
+        own->refused_generation = current;
+        own->lists_sent_at_refusal = address->lists_sent;
+        return true;
+    }
+    /* An address that has never asked has no cluster client, so nothing would ever end the refusals. */
+    if (address->lists_sent && address->lists_sent == own->lists_sent_at_refusal)
+        return true;
+    own->generation = current;
+    return false;
 }
 
 static void init(server *s) { state_of(s)->generation = 1; }
@@ -214,7 +343,7 @@ coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice
         return (coverage){.epoch = epoch};
     if (follows_other_epoch(s, epoch))
         return (coverage){.error = LEADER_CHANGED};
-    if (take_outdated_list(c))
+    if (may_lack_primary(c))
         return (coverage){.error = NEW_PRIMARY};
     return (coverage){.epoch = epoch};
 }

@@ -196,7 +196,7 @@ static bool scan(client *c, const fc_command *command, const fc_slice *args, uin
             return kvs_reject(c, command, covered.error, args, argc);
         if (!is_start && cursor.stamp != stamp_of(covered.epoch))
             return kvs_reject(c, command, LEADER_CHANGED, args, argc);
-        kvs_announce_coverage(c->s, covered.epoch);
+        kvs_announce_coverage(c, command, covered.epoch, is_start);
         cursor.stamp = stamp_of(covered.epoch);
     }
     if (is_start) {
@@ -304,7 +304,7 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
         error = check_write(c->s, command, args, argc);
     if (error)
         return kvs_reject(c, command, error, args, argc);
-    kvs_announce_coverage(c->s, covered.epoch);
+    kvs_announce_coverage(c, command, covered.epoch, /* is_start */ true);
     if (writes)
         return write_to_shards(c, command, args, argc);
     if (!strcmp(command->name, "dbsize"))

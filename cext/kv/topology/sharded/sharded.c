@@ -83,6 +83,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     uint32_t slot;
     if (!kvs_slot_of_keys(command, args, argc, &slot) || leaves_transaction_slot(c, slot))
         return kvs_reject(c, command, "CROSSSLOT Keys in request don't hash to the same slot", args, argc);
+    kvs_coverage_note_slot(c, slot);
     return kvs_run_in_slot(c, kvs_shard_of_slot(c->s, slot), slot, command, args, argc);
 }
 
@@ -232,6 +233,10 @@ static void receive(server *s, uint64_t from, peer_message_type type, fc_slice p
         kvs_leaderless_receive(s, from, payload);
     else if (type == PEER_COVERAGE)
         kvs_coverage_receive(s, payload);
+    else if (type == PEER_TOPOLOGY_SENT)
+        kvs_coverage_receive_topology_sent(s, payload);
+    else if (type == PEER_MEMORY)
+        kvs_follower_memory_receive(s, from, payload);
 }
 
 static int open_node(server *s, fc_kv_diagnostic *diagnostic)

@@ -47,13 +47,18 @@ def write_keys(cluster: KvCluster, prefix: str, count: int) -> set[str]:
     return keys
 
 
-def local_keys(node: KvProcess) -> set[str]:
+def count_readable(node: KvProcess, keys: set[str]) -> int:
+    """Return how many of the `keys` the node serves from its own replicas."""
     with node.client() as client:
         try:
             client.readonly()
-            return set(client.keys())
+            return sum(client.exists(key) for key in keys)
         except redis.RedisError:
-            return set()
+            return 0
+
+
+def holds_only(node: KvProcess, keys: set[str]) -> bool:
+    return count_readable(node, keys) == len(keys) == node.get("/status")["keys"]
 
 
 def node_ids(node: KvProcess) -> set[int]:
@@ -107,7 +112,7 @@ def test_bootstrap_that_timed_out_can_be_repeated(make_cluster: Callable[..., Kv
     assert f"its ID is {node.get('/cluster')['cluster_id']}" in capsys.readouterr().err
     node.kill()
     node.start()
-    eventually(lambda: local_keys(node) == keys)
+    eventually(lambda: holds_only(node, keys))
 
 
 @pytest.mark.full
@@ -117,7 +122,7 @@ def test_majority_of_nodes_with_wiped_disks_does_not_bootstrap_a_second_cluster(
     cluster = make_cluster()
     *wiped, survivor = cluster.nodes.values()
     old = write_keys(cluster, "old", 20)
-    eventually(lambda: local_keys(survivor) == old)
+    eventually(lambda: holds_only(survivor, old))
     cluster.kill()
     for node in wiped:
         node.data.rename(node.data.with_suffix(".lost"))
@@ -132,16 +137,14 @@ def test_majority_of_nodes_with_wiped_disks_does_not_bootstrap_a_second_cluster(
         node.wait_for_line("waiting to be admitted")
     assert bootstrap(wiped[0]) == 1
     assert not any(node.ready() for node in cluster.running)
-    assert not local_keys(wiped[0]) and not local_keys(wiped[1])
+    assert not any(count_readable(node, old) for node in wiped)
 
     for node in wiped:
         node.kill()
     shutil.rmtree(wiped[0].data)
     wiped[0].data.with_suffix(".lost").rename(wiped[0].data)
     cluster.start()
-    eventually(
-        lambda: all(local_keys(node) == old for node in cluster.running), "the original history on all nodes", 60
-    )
+    eventually(lambda: all(holds_only(node, old) for node in cluster.running), "the original history on all nodes", 60)
 
 
 @pytest.mark.full
@@ -163,15 +166,15 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
     assert not misplaced.ready()
     assert "cluster ID mismatch" in misplaced.get("/diagnostics")[0]["problem"]
     new |= write_keys(cluster, "later", 1)
-    assert not local_keys(misplaced) & new
+    assert not count_readable(misplaced, new)
 
     # Follow the advice in the error: move the directory away and start the node again.
     misplaced.stop()
     misplaced.data.rename(other_cluster.nodes[3].data)
     misplaced.launch()
     other_cluster.start()
-    eventually(lambda: local_keys(other_cluster.nodes[3]) == old, "the directory still works in its own cluster")
-    eventually(lambda: local_keys(misplaced) == new, "the node has rejoined", 60)
+    eventually(lambda: holds_only(other_cluster.nodes[3], old), "the directory still works in its own cluster")
+    eventually(lambda: holds_only(misplaced, new), "the node has rejoined", 60)
 
 
 @pytest.mark.full
@@ -196,7 +199,7 @@ def test_node_whose_cluster_id_differs_from_that_of_its_peers_refuses_reads_and_
     node.stop()
     node.data.rename(node.data.with_suffix(".moved"))
     node.start()
-    eventually(lambda: local_keys(node) == keys, "the node has rejoined", 60)
+    eventually(lambda: holds_only(node, keys), "the node has rejoined", 60)
 
 
 @pytest.mark.full
@@ -224,7 +227,7 @@ def test_node_that_created_the_cluster_rejoins_after_a_disk_wipe_instead_of_acce
         address = first.get("/cluster")["nodes"][0]["address"]
         others = [add_node("join", address, "--secrets", str(tmp_path / "0")) for _ in range(2)]
         eventually(lambda: all(len(group["voters"]) == 3 for group in first.get("/cluster")["groups"]), "replicas", 60)
-        eventually(lambda: all(local_keys(node) == {"key"} for node in others))
+        eventually(lambda: all(holds_only(node, {"key"}) for node in others))
         eventually(lambda: main(["kv", "status", "-c", str(first.file)]) == 0, "a healthy cluster")
 
         first.kill()
@@ -237,7 +240,7 @@ def test_node_that_created_the_cluster_rejoins_after_a_disk_wipe_instead_of_acce
         for node in others:
             os.killpg(node.process.pid, signal.SIGCONT)
         eventually(lambda: 1 not in node_ids(others[0]), "the former node has been removed", 90)
-        eventually(lambda: first.ready() and local_keys(first) == {"key"}, "the node has its replicas back")
+        eventually(lambda: first.ready() and holds_only(first, {"key"}), "the node has its replicas back")
         eventually(lambda: 1 not in node_ids(first), "the node has applied the removal too")
         assert len(node_ids(first)) == 3
     finally:
@@ -259,7 +262,7 @@ def test_cluster_recovers_after_all_nodes_change_their_addresses(make_cluster: C
         node.wait_for_line("node 2 changed its peer address from 127.0.0.1:.* to 127.0.1.1:")
     eventually(lambda: all("127.0.1.1" in member["address"] for member in cluster.nodes[1].get("/cluster")["nodes"]))
     keys |= write_keys(cluster, "later", 1)
-    eventually(lambda: all(local_keys(node) == keys for node in cluster.running))
+    eventually(lambda: all(holds_only(node, keys) for node in cluster.running))
 
 
 def without_format(data: Path) -> None:

@@ -4,15 +4,16 @@ import contextlib
 import itertools
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
 import redis
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 
-from tests.kv.support.cluster import KvCluster
+from tests.kv.support.cluster import KvCluster, repeat_until_accepted
 from tests.kv.support.process import KvProcess
 from tests.kv.support.scripts import Pending
 from tests.support.waiting import eventually
@@ -27,17 +28,6 @@ def connect(node: KvProcess, **options: Any) -> RedisCluster:
 
 def count_keys(client: RedisCluster) -> int:
     return int(client.dbsize(target_nodes=RedisCluster.PRIMARIES))
-
-
-def repeat_until_accepted(command: Callable[[], Any]) -> Any:
-    """Return the first result of `command` that is not a refusal."""
-
-    def attempt() -> list[Any]:
-        with contextlib.suppress(redis.RedisError):
-            return [command()]
-        return []
-
-    return eventually(attempt, "a result")[0]
 
 
 @pytest.fixture(scope="module")
@@ -101,6 +91,21 @@ def test_scan_fails_when_leaders_change_and_so_does_the_rest_of_a_command_that_h
 
 
 @pytest.mark.full
+def test_change_of_leaders_between_two_commands_fails_neither(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, groups=GROUPS)
+    try:
+        cluster.wait_until_balanced()
+        with connect(cluster.nodes[1]) as client:
+            client.mset_nonatomic(dict.fromkeys(NAMES, 1))
+            assert sorted(client.scan_iter(count=100)) == NAMES
+        cluster.nodes[3].stop()
+        with connect(cluster.nodes[1]) as client:
+            assert sorted(client.scan_iter(count=100)) == NAMES
+    finally:
+        cluster.kill()
+
+
+@pytest.mark.full
 def test_scan_of_redis_py_does_not_end_early_when_a_node_restarts(cluster: KvCluster) -> None:
     with connect(cluster.nodes[1]) as client:
         keys = client.scan_iter()
@@ -131,6 +136,56 @@ def test_client_that_has_not_heard_of_a_returned_node_does_not_miss_its_keys(
             for node in cluster.running:
                 connect(node).close()
         assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
+
+
+@pytest.mark.full
+def test_new_connection_is_refused_whichever_node_has_sent_the_old_list(cluster: KvCluster) -> None:
+    """coredis opens a connection for each scan."""
+    first, second, returning = cluster.nodes.values()
+    returning.kill()
+    eventually(lambda: sum(node.get("/status")["led_groups"] for node in cluster.running) == GROUPS, "new leaders")
+    with Pending(second, ("CLUSTER", "SLOTS")) as connection:
+        connection.reply()
+    cluster.start()
+    cluster.wait_until_balanced()
+
+    def is_refused_as_outdated() -> bool:
+        with Pending(first, ("DBSIZE",)) as connection:
+            return "joined or returned" in connection.error()
+
+    eventually(is_refused_as_outdated, "the refusals after the change of leaders to end")
+
+
+@pytest.mark.full
+def test_connection_is_refused_until_its_client_can_know_the_returned_node(cluster: KvCluster) -> None:
+    """ioredis and node-redis do not refresh their list after CLUSTERDOWN, and valkey-glide retries with the old one."""
+    first, second, returning = cluster.nodes.values()
+    returning.kill()
+    eventually(lambda: sum(node.get("/status")["led_groups"] for node in cluster.running) == GROUPS, "new leaders")
+    with Pending(first, ("CLUSTER", "SLOTS")) as idle, Pending(first, ("PING",)) as busy:
+        assert idle.reply() and busy.reply()
+        cluster.start()
+        cluster.wait_until_balanced()
+        connect(second).close()  # Another client on this host has the current list.
+        with first.client() as client:
+            repeat_until_accepted(client.dbsize)
+
+        def count_on(connection: Pending) -> bool:
+            connection.send(("DBSIZE",))
+            kind, _ = connection.reply()
+            return kind == ":"
+
+        for name in NAMES[:100]:
+            busy.send(("GET", name))
+            busy.reply()
+        assert count_on(busy)
+
+        assert not count_on(idle)
+        connect(first).close()  # Another library refreshes its own list.
+        assert not any(count_on(idle) for _ in range(3))
+        with Pending(second, ("CLUSTER", "SLOTS")) as refresher:
+            refresher.reply()
+        eventually(lambda: count_on(idle), "the first node to hear of the refresh")
 
 
 @pytest.mark.full

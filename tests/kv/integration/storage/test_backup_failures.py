@@ -15,7 +15,7 @@ from fastcore_services.kv.transfer.client import Connection, StoreClient
 from fastcore_services.kv.transfer.manifest import Progress
 from fastcore_services.kv.transfer.restore import restore
 from fastcore_services.kv.transfer.writer import MARKER
-from tests.kv.support.cluster import KvCluster, sharded_node
+from tests.kv.support.cluster import KvCluster, repeat_until_accepted, sharded_node
 from tests.kv.support.process import KvProcess
 from tests.kv.support.rdb import read_all
 
@@ -107,7 +107,7 @@ def cluster(nodes: KvCluster) -> KvCluster:
     nodes.wait_until_balanced()
     for member in nodes.running:
         with member.client() as client:
-            client.flushall()
+            repeat_until_accepted(client.flushall)
     return nodes
 
 
