@@ -107,4 +107,7 @@ typedef struct pubsub_role {
     /* Returns that number without sending a message. */
     uint32_t (*count_receivers)(server *s, bool sharded, fc_slice channel);
     void (*unsubscribe_all)(client *c);
+    /* Ends the subscriptions to the shard channels in the shard's slots, and tells each subscriber with `sunsubscribe`.
+     */
+    void (*unsubscribe_shard)(const shard *sh);
 } pubsub_role;

@@ -6,22 +6,19 @@
 #include "kv/commands/rows.h"
 #include "kv/core/client_output.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/core/subcommands.h"
 
 #define FRAMING_BYTES_MAX 1024u /* Room for what the RESP encoding adds to a message. */
 
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 
-/* Confirms that a subscription was added or removed, with `event`, the channel (null if `name` is NULL) and the
- * client's number of subscriptions. */
-static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
+/* Confirms that a subscription was added or removed, with `event`, the channel (null if `name` is NULL) and `count`. */
+static void confirm_count(client *c, const char *event, const fc_slice *name, uint32_t count)
 {
     /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC, if any. */
     fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol);
     fc_resp_out *out = c->multi.executing && c->replies.mode == REPLY_ON ? &c->s->out : &push;
-    uint32_t count = c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
-    if (kind == SHARD_CHANNELS) /* As in Redis, they are counted separately. */
-        count = c->memberships[SHARD_CHANNELS].count;
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
     kvs_reply_text(out, event);
     if (name)
@@ -34,6 +31,15 @@ static void confirm(client *c, const char *event, registry_kind kind, const fc_s
     else if (push.n)
         kvs_client_push(c, push.p, push.n);
     fc_resp_out_free(&push);
+}
+
+/* Like confirm_count, with the client's number of subscriptions. */
+static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
+{
+    uint32_t count = c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
+    if (kind == SHARD_CHANNELS) /* As in Redis, they are counted separately. */
+        count = c->memberships[SHARD_CHANNELS].count;
+    confirm_count(c, event, name, count);
 }
 
 /* Sends changed subscriber counts to the other nodes before the reply, after which the client may use any node. */
@@ -107,6 +113,30 @@ static void unsubscribe_all(client *c)
         c->s->stats.subscribers--;
     for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
         kvs_registry_remove_all(c, kind);
+}
+
+static void remove_subscriptions_in_shard(client *c, const shard *sh)
+{
+    server *s = c->s;
+    for (membership *m = c->memberships[SHARD_CHANNELS].first, *next; m; m = next) {
+        next = m->client_next;
+        fc_slice name = registry_entry_name(m->entry);
+        if (shard_of_slot(s, slot_of_key(s, name)) != sh)
+            continue;
+        /* The confirmation comes first, because unsubscribing may free the name. */
+        confirm_count(c, "sunsubscribe", &name, c->memberships[SHARD_CHANNELS].count - 1);
+        kvs_registry_remove(c, SHARD_CHANNELS, name);
+        if (!subscription_count(c))
+            s->stats.subscribers--;
+    }
+}
+
+static void unsubscribe_shard(const shard *sh)
+{
+    if (!sh->s->registries[SHARD_CHANNELS].count)
+        return;
+    for (client *c = sh->s->connections.first; c; c = c->next)
+        remove_subscriptions_in_shard(c, sh);
 }
 
 static void subscribe(client *c, const fc_slice *args, uint32_t argc)
@@ -319,7 +349,11 @@ static const server_command commands[] = {
 };
 
 static const pubsub_role role = {
-    .deliver = deliver, .count_receivers = count_receivers, .unsubscribe_all = unsubscribe_all};
+    .deliver = deliver,
+    .count_receivers = count_receivers,
+    .unsubscribe_all = unsubscribe_all,
+    .unsubscribe_shard = unsubscribe_shard,
+};
 
 static void init(server *s) { s->pubsub = &role; }
 

@@ -396,6 +396,10 @@ cdef class Node:
         """Set whether this node's cluster ID conflicts with its peers'. If so, key commands fail with CLUSTERDOWN."""
         fc_kvserver_set_wrong_cluster(self.started(), wrong)
 
+    def disconnect_subscribers(self):
+        """Close the connections that have subscribed to channels."""
+        fc_kvserver_disconnect_subscribers(self.started())
+
     def receive_datagram(self, bytes packet not None):
         """Handle a UDP datagram from the peer port, and return whether it was another node's signal that it is busy."""
         return fc_kvserver_receive_datagram(self.use(), fc_slice(packet, len(packet)))

@@ -53,6 +53,15 @@ void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { cluster_of(s)->wrong_cluster = wrong; }
 
+void fc_kvserver_disconnect_subscribers(fc_kvserver *s)
+{
+    for (client *c = s->connections.first, *next; c; c = next) {
+        next = c->next;
+        if (subscription_count(c))
+            kvs_client_close(c);
+    }
+}
+
 bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice datagram)
 {
     return raft_host(s) && fc_raft_host_receive_datagram(raft_host(s), datagram);

@@ -120,13 +120,17 @@ static void unblock_all(const shard *sh)
 }
 
 /* Fails the requests that this node can no longer complete, so that their clients turn to the new leader. */
-static void fail_requests(shard *sh)
+static void fail_requests(shard *sh, bool was_leader)
 {
+    bool has_handed_over = was_leader || replica_of(sh)->awaits_successor;
     replica_of(sh)->awaits_successor = false;
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
     if (!sh->forwards) /* Otherwise the blocked clients can stay, and are served through the new leader. */
         unblock_all(sh);
+    /* Cluster clients subscribe again at the new leader, and would then get each message twice. */
+    if (!sh->forwards && has_handed_over)
+        sh->s->pubsub->unsubscribe_shard(sh);
 }
 
 static bool has_uncommitted_entry(const shard *sh)
@@ -169,7 +173,7 @@ static void on_leader_changed(void *owner, uint64_t leader)
     else if (was_leader && !leader && !sh->is_metadata && kvs_replica_is_electing(sh))
         await_successor(sh);
     else
-        fail_requests(sh);
+        fail_requests(sh, was_leader);
     if (leader == s->settings.id && !sh->error) {
         uint64_t round;
         start_read_round(sh, &round); /* This node serves clients once the round completes; see on_read_index. */
@@ -354,7 +358,7 @@ void kvs_replica_tick(shard *sh)
 {
     /* Across a broken link, this node learns of its successor only from other nodes. */
     if (replica_of(sh)->awaits_successor && (kvs_leader_of(sh->s, sh->number) || !kvs_replica_is_electing(sh)))
-        fail_requests(sh);
+        fail_requests(sh, /* was_leader */ true);
     if (replica_of(sh)->group && (sh->open_batch || sh->queued || sh->reads.first))
         fc_loop_later(sh->s->loop, &sh->propose);
 }
@@ -381,6 +385,8 @@ void kvs_replica_drop(shard *sh)
     kvs_replica_stop(sh);
     if (sh->forwards)
         mode_of(sh)->replica_dropped(sh);
+    else /* A client with an old list of nodes may have subscribed here again, and this node may be leaving. */
+        s->pubsub->unsubscribe_shard(sh);
     unblock_all(sh);
 }
 

@@ -43,11 +43,28 @@ static bool run_leaderless(client *c, const fc_command *command, fc_slice *args,
     return kvs_leaderless_run(c, args, argc);
 }
 
-/* Takes the requests on leaderless keys, and those on keys with a refused prefix. Returns whether it took this one, and
- * then sets *done to false if the request must wait and be dispatched again. */
+static const peer_info *redirect_target(server *s, uint32_t number);
+static const char *redirect_error(server *s, uint32_t slot);
+
+/* Returns the redirect for SPUBLISH, or NULL. As in Redis Cluster, it needs a replica of the channel's slot. A client
+ * that only publishes would otherwise keep its list of nodes, and use this one after it has stopped or been removed. */
+static const char *find_publish_redirect(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (FC_LIKELY(!command || !(command->flags & FC_COMMAND_PUBSUB)) || argc < 2 || !arg_is(args[0], "spublish"))
+        return NULL;
+    uint32_t slot = kvs_slot_of_key(args[1]);
+    const shard *sh = kvs_shard_of_slot(s, slot);
+    bool is_leaving = sh && s->draining_ms && redirect_target(s, sh->number);
+    return !sh || is_leaving ? redirect_error(s, slot) : NULL;
+}
+
+/* Takes the requests on leaderless keys, and those that must be refused before they are routed. Returns whether it took
+ * this one, and then sets *done to false if the request must wait and be dispatched again. */
 static bool intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
 {
     const char *refusal = cluster_of(c->s)->refused_count ? kvs_find_prefix_error(c->s, command, args, argc) : NULL;
+    if (!refusal)
+        refusal = find_publish_redirect(c->s, command, args, argc);
     if (refusal) {
         *done = kvs_reject(c, command, refusal, args, argc);
         return true;

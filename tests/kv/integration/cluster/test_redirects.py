@@ -85,6 +85,18 @@ def test_stopping_node_answers_each_pending_request_with_its_result_or_a_redirec
     assert {reply.split()[0] for reply in replies} == {"MOVED"}
 
 
+def test_subscriber_is_told_when_its_shard_channel_moves_to_another_node(cluster: KvCluster) -> None:
+    """ioredis subscribes at the new leader anyway, so a subscription that stayed would duplicate each message."""
+    leaving = cluster.nodes[3]
+    channel = list_led_keys(leaving)[0]
+    with Pending(leaving, ("SSUBSCRIBE", channel)) as subscriber:
+        subscriber.reply()
+        leaving.process.terminate()
+        _, words = subscriber.reply()
+    leaving.stop()
+    assert [value for _, value in words[:2]] == [b"sunsubscribe", channel.encode()]
+
+
 def test_wait_returns_a_number_after_a_group_of_the_connection_has_moved(cluster: KvCluster) -> None:
     cluster.nodes[3].stop()
     eventually(lambda: sum(len(list_led_keys(node)) for node in cluster.running) == GROUPS, "new leaders")

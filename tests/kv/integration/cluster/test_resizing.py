@@ -1,5 +1,6 @@
 """No increment is lost or applied twice while nodes are added and removed."""
 
+import socket
 import threading
 from collections import Counter
 from pathlib import Path
@@ -74,12 +75,18 @@ def test_counters_stay_exact_while_nodes_join_and_leave(tmp_path: Path) -> None:
     assert fourth.get("/status")["groups"] >= GROUPS // 2
 
     leaving = cluster.nodes[2]
-    assert main(["kv", "remove", "-c", str(first.file), "2"]) == 0
+    with socket.create_connection(("127.0.0.1", leaving.port), SECONDS) as subscriber:
+        subscriber.sendall(b"SUBSCRIBE news\r\n")
+        assert b"news" in subscriber.recv(100)
+        assert main(["kv", "remove", "-c", str(first.file), "2"]) == 0
+        assert subscriber.recv(100) == b"", "a subscriber that will get no more messages must be disconnected"
     eventually(lambda: is_balanced(first, 3), "node 2 to leave")
     eventually(
         lambda: "has been removed" in str(leaving.get("/cluster")["membership_error"]), "node 2 to learn of its removal"
     )
     assert leaving.get("/status")["groups"] == 0
+    with leaving.client() as publisher, pytest.raises(redis.ResponseError):
+        publisher.spublish("news", "reaches nobody")
 
     stop.set()
     for client in clients:

@@ -36,6 +36,9 @@ class Host(Protocol):
     def set_cluster_id(self, cluster_id: str) -> None:
         """Connect only to nodes that have this cluster ID."""
 
+    def disconnect_subscribers(self) -> None:
+        """Close the connections that have subscribed to channels."""
+
     def set_wrong_cluster(self, wrong: bool) -> None:
         """Make the server reject commands on keys while `wrong` is true.
 

@@ -291,6 +291,7 @@ class ClusterRuntime:
         log_events(describe_skew(self._skewed, offsets))
         if agent.is_removed:
             self.announce_leave()
+            self._host.disconnect_subscribers()  # No more messages reach this node.
         if self._load.is_due(now):
             self._load.sample(now, self._read_usage())
         self._gossip.member.set_profile(self._profile(self._load.load, self._load.is_stalled(now)))
