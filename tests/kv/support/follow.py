@@ -35,19 +35,28 @@ READS: dict[bytes, tuple[Any, ...]] = {
     b"zset": ("ZRANGE", 0, -1, "WITHSCORES"),
     b"stream": ("XRANGE", "-", "+"),
 }
+WITHOUT_SAFE = """
+from fastcore_services.cli.main import main
+from fastcore_services.kv.transfer.follow import Follower
+Follower._announce_safe = lambda self: None
+raise SystemExit(main())
+"""
 
 
 class Importer:
-    """The command as a process, which is killed at the end of a `closing` block."""
+    """The command as a process, which is killed at the end of a `closing` block.
 
-    def __init__(self, directory: Path, url: str, *flags: object) -> None:
+    Args:
+        is_never_safe: Whether it acts as if clients wrote until it is stopped, even if the test is slow to do so.
+    """
+
+    def __init__(self, directory: Path, url: str, *flags: object, is_never_safe: bool = False) -> None:
         self._log = directory / "import.log"
         self._seen = 0
         command = ["kv", "import", url, "--follow", "--work-dir", directory, *flags]
+        program = ["-c", WITHOUT_SAFE] if is_never_safe else ["-m", "fastcore_services.cli.main"]
         with self._log.open("w") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "fastcore_services.cli.main", *map(str, command)], stdout=log, stderr=log
-            )
+            self.process = subprocess.Popen([sys.executable, *program, *map(str, command)], stdout=log, stderr=log)
 
     @property
     def output(self) -> str:
@@ -58,6 +67,14 @@ class Importer:
         eventually(lambda: self.process.poll() is not None or text in self.output[self._seen :], text, seconds)
         assert text in self.output[self._seen :], self.output
         self._seen = self.output.index(text, self._seen) + len(text)
+
+    def check_refuses_to_empty(self, is_intact: Callable[[], bool]) -> None:
+        """Check that the command fails with both ways out, and that the store's keys stay intact."""
+        eventually(lambda: self.process.poll() is not None or not is_intact(), "the importer's decision", 60)
+        assert is_intact(), self.output
+        assert self.process.returncode == 1
+        assert "--accept" in self.output and "FLUSHALL" in self.output
+        assert "same command again" not in self.output
 
     def stop(self) -> int:
         self.process.send_signal(signal.SIGINT)
@@ -139,7 +156,7 @@ def migrate(source: RedisServer, ports: list[int], keys: int, fault: Callable[[]
     hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
     with contextlib.ExitStack() as stack:
         with writing(source, keys):
-            importer = Importer(source.directory, source.url.removesuffix("/0"), "--host", hosts)
+            importer = Importer(source.directory, source.url.removesuffix("/0"), "--host", hosts, is_never_safe=True)
             stack.callback(importer.close)
             importer.wait_for("caught up", 300)
             source.client().client_kill_filter(_type="replica")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from fastcore._internal.kvtransfer import MARKER
+from fastcore.hashing import crc16_slot
 from fastcore_services.cli.main import main
 from fastcore_services.kv.transfer.client import StoreClient
 from tests.kv.support.cluster import KvCluster
@@ -70,8 +71,8 @@ def source(request: pytest.FixtureRequest, node: KvProcess, tmp_path: Path) -> I
 def follow(tmp_path: Path) -> Iterator[Follow]:
     """Return a function that starts an importer from one port to another."""
     with ExitStack() as stack:
-        yield lambda source, target: stack.enter_context(
-            closing(Importer(tmp_path, f"redis://127.0.0.1:{source}", "--port", target))
+        yield lambda source, target, **options: stack.enter_context(
+            closing(Importer(tmp_path, f"redis://127.0.0.1:{source}", "--port", target, **options))
         )
 
 
@@ -112,7 +113,7 @@ def test_all_databases_of_a_node_are_copied_to_a_store_without_shards(
         stack.callback((target := KvProcess(tmp_path)).kill)
         workload = create_workload(node, databases=True)
         with workload.running(node.port):
-            importer = follow(node.port, target.port)
+            importer = follow(node.port, target.port, is_never_safe=True)
             importer.wait_for("caught up")
             workload.wait_for_steps(1000)
             send(node.port, "SWAPDB 0 1")
@@ -141,7 +142,7 @@ def test_changes_without_a_keyspace_event_are_copied(source: int, shards: list[i
 @pytest.mark.full
 def test_flush_removes_the_keys_from_all_shards(source: int, shards: list[int], follow: Follow) -> None:
     send(source, *(f"SET {number} 1" for number in range(50)))
-    importer = follow(source, shards[0])
+    importer = follow(source, shards[0], is_never_safe=True)
     importer.wait_for("caught up")
     send(source, "FLUSHALL")
     importer.wait_for("replacing the store's keys"), importer.wait_for("caught up")
@@ -183,7 +184,7 @@ def test_second_run_removes_the_keys_that_were_deleted_meanwhile(
     source: int, shards: list[int], follow: Follow
 ) -> None:
     send(source, "MSET kept 1 deleted 1")
-    importer = follow(source, shards[0])
+    importer = follow(source, shards[0], is_never_safe=True)
     importer.wait_for("caught up")
     importer.close()
     send(source, "DEL deleted")
@@ -191,6 +192,26 @@ def test_second_run_removes_the_keys_that_were_deleted_meanwhile(
     importer.wait_for("caught up")
     importer.finish()
     assert set(read_contents(shards)) == {(0, b"kept")}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("event", ["flush", "second run"])
+def test_writes_to_the_store_survive_after_it_was_safe_to_switch(
+    event: str, source: int, shards: list[int], follow: Follow
+) -> None:
+    send(source, "SET old 1")
+    importer = follow(source, shards[0])
+    importer.wait_for("safe to switch")
+    with closing(StoreClient(("127.0.0.1", shards[0]))) as store:
+        store.execute(crc16_slot(b"new"), "SET", "new", 1)
+        if event == "flush":
+            send(source, "FLUSHALL")
+        else:
+            importer.close()
+            importer = follow(source, shards[0])
+        importer.check_refuses_to_empty(lambda: store.execute(crc16_slot(b"new"), "EXISTS", "new") == 1)
+    assert main(["kv", "import", "--accept", "--port", str(shards[0])]) == 0
+    assert set(read_contents(shards)) == {(0, b"old"), (0, b"new")}
 
 
 @pytest.mark.full
@@ -221,7 +242,7 @@ def test_copy_survives_a_failover_of_a_replicated_source(
         follower, other = cluster.followers()
         workload = create_workload(node)
         with workload.running(other.port):
-            importer = follow(leader.port if through == "leader" else follower.port, shards[0])
+            importer = follow(leader.port if through == "leader" else follower.port, shards[0], is_never_safe=True)
             importer.wait_for("caught up")
         leader.kill()
         send(other.port, "SET after-the-crash 1")
@@ -239,7 +260,7 @@ def test_store_is_kept_if_the_source_restarts_without_its_keys(
     with ExitStack() as stack:
         stack.callback((source := KvProcess(tmp_path, "write: memory\n")).kill)
         send(source.port, "SET precious 1")
-        importer = follow(source.port, shards[0])
+        importer = follow(source.port, shards[0], is_never_safe=True)
         importer.wait_for("caught up")
         source.kill(), source.start()
         importer.wait_for("the store may have the only copy")

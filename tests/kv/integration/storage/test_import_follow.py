@@ -65,7 +65,9 @@ def source(tmp_path: Path) -> Iterator[RedisServer]:
 def follow(node: KvProcess, tmp_path: Path) -> Iterator[Follow]:
     """Return a function that starts an importer."""
     with ExitStack() as stack:
-        yield lambda url, *flags: stack.enter_context(closing(Importer(tmp_path, url, "--port", node.port, *flags)))
+        yield lambda url, *flags, **options: stack.enter_context(
+            closing(Importer(tmp_path, url, "--port", node.port, *flags, **options))
+        )
 
 
 def wait_until_passed(client: redis.Redis, at_ms: int) -> None:
@@ -159,8 +161,8 @@ def test_propagated_commands_have_the_same_effect(
         theirs.execute_command("ACL", "SETUSER", "copier", "on", ">secret", "+psync", "+replconf", "+info")
         theirs.function_load(LIBRARY % ("old", "old")), write_everything(source), theirs.set("flushed", 1)
         url = f"rediss://copier:secret@127.0.0.1:{source.public_port}"
-        importer = follow(url, "--source-ca", pki.ca_file, "--source-cert", pki.pem)
-        importer.wait_for("safe to switch")
+        importer = follow(url, "--source-ca", pki.ca_file, "--source-cert", pki.pem, is_never_safe=True)
+        importer.wait_for("caught up")
         assert (read_everything(node.port), ours.fcall("old", 0)) == (read_everything(source.port), 42)
         theirs.function_load(LIBRARY % ("new", "new")), write_everything(source), theirs.function_delete("old")
         assert theirs.wait(1, 600) == 0
@@ -195,18 +197,40 @@ def test_full_resynchronization_removes_deleted_keys_unless_the_source_has_lost_
 ) -> None:
     theirs = source.client(protocol=2)
     theirs.config_set("repl-backlog-size", 16384), theirs.mset({"kept": 1, "deleted": 1})
-    importer = follow(source.url)
+    importer = follow(source.url, is_never_safe=True)
     importer.wait_for("caught up")
     importer.process.send_signal(signal.SIGSTOP)
     theirs.client_kill_filter(_type="replica"), theirs.delete("deleted")
     for _ in range(20):
         theirs.append("long", "x" * 50_000)
     importer.process.send_signal(signal.SIGCONT)
-    importer.wait_for("replacing the store's keys"), importer.wait_for("safe to switch")
+    importer.wait_for("replacing the store's keys"), importer.wait_for("caught up")
     assert set(ours.keys()) == {b"kept", b"long", MARKER}
     source.stop(), source.start()
     importer.wait_for("the store may have the only copy")
     assert ours.exists("kept", "long") == 2
+
+
+@pytest.mark.parametrize("event", ["flush", pytest.param("restart", marks=pytest.mark.full)])
+def test_store_is_not_emptied_after_it_was_safe_to_switch(
+    event: str, source: RedisServer, ours: redis.Redis, follow: Follow
+) -> None:
+    source.client().set("old", 1)
+    importer = follow(source.url)
+    importer.wait_for("safe to switch")
+    ours.set("new", 1)
+    if event == "flush":
+        source.client().flushall()
+    else:
+        importer.process.send_signal(signal.SIGSTOP)
+        source.stop()
+        source.start()
+        source.client().set("heartbeat", 1)
+        importer.process.send_signal(signal.SIGCONT)
+    importer.check_refuses_to_empty(lambda: ours.exists("old", "new") == 2)
+    follow(source.url).check_refuses_to_empty(lambda: ours.exists("old", "new") == 2)
+    assert follow(source.url, "--accept").process.wait(60) == 0
+    assert set(ours.keys()) == {b"old", b"new"}
 
 
 @pytest.mark.full
@@ -233,7 +257,7 @@ def test_switch_is_refused(fault: str, source: RedisServer, ours: redis.Redis, f
         ours.set("precious", 1)
         follow(source.url).wait_for("requires an empty store")
         return
-    importer = follow(source.url)
+    importer = follow(source.url, is_never_safe=fault == "rejected write")
     importer.wait_for("caught up")
     if fault == "rejected write":
         ours.set("visits", "text"), theirs.incr("visits")

@@ -41,6 +41,10 @@ With --follow, wait for "caught up", stop the writers, wait for "safe to switch"
 after the snapshot are NOT imported, so stop the writers first."""
 NOTHING_IMPORTED = "nothing was imported"
 ACCEPT_ADVICE = "If the source is gone, add --accept to the command to keep the keys as they are"
+CANNOT_RESUME = (
+    "the import cannot be resumed. If the application has switched to the store, add --accept to the command to keep "
+    "the keys as they are. Otherwise empty the store with FLUSHALL (with shards, on every node), and import again"
+)
 ACCEPTED = "the copy is accepted as it is, and its keys expire; start the application with the store's address"
 
 
@@ -176,7 +180,9 @@ def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directo
     def describe_consequence() -> str:
         if not follower.has_written:
             return NOTHING_IMPORTED
-        advice = f"the import is incomplete; run the same command again to resume it. {ACCEPT_ADVICE}"
+        advice = CANNOT_RESUME
+        if follower.can_resume:
+            advice = f"the import is incomplete; run the same command again to resume it. {ACCEPT_ADVICE}"
         if follower.pauses_expiry:
             advice += f". Do either within {PAUSE_MS // 60_000} minutes; until then, no key expires in the store"
         return advice

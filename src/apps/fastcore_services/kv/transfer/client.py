@@ -39,7 +39,7 @@ def _as_connection_error() -> Iterator[None]:
     except ConnectionError:
         raise
     except OSError as error:
-        raise ConnectionError(error.errno, error.strerror or str(error)) from error
+        raise ConnectionError(error.strerror or str(error)) from error
 
 
 class Connection:
@@ -381,7 +381,8 @@ class StoreClient:
                 self.refresh_leaders()
             yield
         raise TimeoutError(
-            f"timed out after {self.retry_seconds:.0f} s because {message}; check the cluster with `fastcore kv status`"
+            f"timed out after {self.retry_seconds:.0f} s because {message}; check the cluster with `fastcore kv "
+            "status`. A new cluster needs `fastcore kv bootstrap` first"
         )
 
     def close(self) -> None:

@@ -8,6 +8,7 @@ The store's own expiry is paused meanwhile. The source sends a DEL for each key 
 TTL that would end here before that write arrives.
 """
 
+import re
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -15,7 +16,14 @@ from pathlib import Path
 from fastcore._internal.kvtransfer import MARKER
 from fastcore.resp import ReplyError, pack
 from fastcore_services.common.runtime.progress import readable_bytes
-from fastcore_services.kv.transfer.copier import BEHIND_SECONDS, INTERRUPTED, Copier, Show, SourceUnavailableError
+from fastcore_services.kv.transfer.copier import (
+    BEHIND_SECONDS,
+    INTERRUPTED,
+    Copier,
+    Show,
+    SourceUnavailableError,
+    StoreInUseError,
+)
 from fastcore_services.kv.transfer.rdb import Phases
 from fastcore_services.kv.transfer.source import RedisSource, read_offset
 from fastcore_services.kv.transfer.stream import NO_POSITION, StreamReader
@@ -23,6 +31,7 @@ from fastcore_services.kv.transfer.writer import TransferError, Writer, join_req
 
 RENEW_SECONDS = 10.0
 READ_SECONDS = 0.1
+FLUSH_REQUEST = re.compile(rb"\*\d+\r\n\$\d+\r\nFLUSH(ALL|DB)\r\n", re.IGNORECASE)
 
 
 class CommandCopier(Copier):
@@ -101,6 +110,8 @@ class CommandCopier(Copier):
 
     def _commit(self, requests: list[bytes]) -> None:
         """Run `requests` exactly once, and then store the position of their end."""
+        if self._writer.was_safe and any(map(FLUSH_REQUEST.match, requests)):
+            raise StoreInUseError("the source was flushed")
         # Delete the marker first, because a SWAPDB among the requests would move it to another database. The commit
         # writes it again.
         batch = join_requests([pack("DEL", MARKER), *requests])

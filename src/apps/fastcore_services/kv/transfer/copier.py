@@ -1,4 +1,4 @@
-"""The common part of the two ways to keep a store equal to a running source: loading all keys, for a start or anew."""
+"""The common part of the two ways to keep a store equal to a running source: loading all keys in a full sync."""
 
 import contextlib
 from abc import ABC, abstractmethod
@@ -24,10 +24,18 @@ class SourceUnavailableError(Exception):
     """The source cannot be followed at the moment. The message is the state to report."""
 
 
+class StoreInUseError(TransferError):
+    """The import could continue only by emptying a store to which the application may have switched."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"{reason}. The store is not emptied, because the application may have switched to it")
+
+
 class Copier(ABC):
     """Copies a source's keys, and then their changes. The methods raise OSError and RespError.
 
-    The position in the store's marker is empty unless a snapshot has been loaded completely.
+    The position in the store's marker is empty unless a snapshot has been loaded completely. Once it has been safe to
+    switch, the store is never emptied: the importer cannot tell the application's writes from its own.
     """
 
     def __init__(self, writer: Writer, phases: Phases, show: Show) -> None:
@@ -74,6 +82,8 @@ class Copier(ABC):
 
     def _load(self, snapshot: IO[bytes], reason: str) -> None:
         """Make the store equal to the RDB file `snapshot`. `reason` says why earlier keys must be replaced."""
+        if self._writer.was_safe:
+            raise StoreInUseError(reason)
         files = {"the source's snapshot": snapshot}
         transfer = RdbImport(files, self._writer, self._show_phase, databases={}, existing="replace")
         # While the link was down, the source may have restarted without its data.

@@ -14,7 +14,7 @@ from fastcore.resp import ReplyError
 from fastcore_services.kv.transfer.changes import Changes, FastcoreChanges, RedisChanges
 from fastcore_services.kv.transfer.client import StoreClient
 from fastcore_services.kv.transfer.command_copier import CommandCopier
-from fastcore_services.kv.transfer.copier import Copier, SourceUnavailableError
+from fastcore_services.kv.transfer.copier import Copier, SourceUnavailableError, StoreInUseError
 from fastcore_services.kv.transfer.existing import find_key
 from fastcore_services.kv.transfer.key_copier import KeyCopier
 from fastcore_services.kv.transfer.rdb import Phases
@@ -59,6 +59,7 @@ class Follower:
         """Whether the store may have keys of the source, once `run` has ended."""
         self.caught_up_at = 0.0
         """The Unix time before which the store has all writes of the source, or 0."""
+        self._must_empty_store = False
         self._state = ""
         self._reported_at = 0.0
         self._quiet_at = -float("inf")
@@ -67,6 +68,13 @@ class Follower:
         """The monotonic time at which `stop` was called, or infinity before that."""
         self._drained_at = float("inf")
         """When the store first caught up with the source after `stop`, or infinity before that."""
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether a second run may continue the import, once `run` has failed."""
+        # Unless it repeats commands from a stored position, a second run begins by emptying the store.
+        must_empty_store = self._must_empty_store or not self.pauses_expiry
+        return not (self._writer.was_safe and must_empty_store)
 
     def stop(self) -> None:
         """Make `run` finish once the store has all writes. This is for a signal handler, and may raise."""
@@ -91,7 +99,8 @@ class Follower:
         try:
             with contextlib.closing(copier):
                 is_confirmed = self._follow(copier)
-        except BaseException:
+        except BaseException as error:
+            self._must_empty_store = isinstance(error, StoreInUseError)
             if not copier.has_written:  # The store is still empty, so try once to remove the marker and resume expiry.
                 store.retry_seconds = 0
                 with contextlib.suppress(OSError, ReplyError):
@@ -141,9 +150,17 @@ class Follower:
             self._drained_at = min(self._drained_at, time.monotonic())
             if is_quiet:
                 return True
-        self._show(SAFE if is_quiet else CAUGHT_UP)
+        if is_quiet:
+            self._announce_safe()
+        else:
+            self._show(CAUGHT_UP)
         copier.idle(until=began + POLL_SECONDS)
         return False
+
+    def _announce_safe(self) -> None:
+        # The record comes first, because the user may switch at once, and this process may be killed at any time.
+        self._writer.record_safe()
+        self._show(SAFE)
 
     def _wait_for_source(self, copier: Copier, problem: str) -> bool:
         """Report that the source is unavailable, and return whether to finish without it."""
@@ -179,7 +196,6 @@ def accept(store: StoreClient) -> str:
         store.execute(0, "PAUSEEXPIRY", 0)
     if marker is None:
         return ""
-    _, position = parse_marker(marker)
-    if position:
+    if parse_marker(marker).position:
         return "the store may lack the source's last writes"
     return "the import had not loaded all keys, so any key may be missing from the store"

@@ -1,7 +1,7 @@
 """Writes the keys of a restore or an import, so that neither a retry nor a second run applies a request twice.
 
 The key MARKER exists while a transfer is incomplete. Its value names the source, the last write, and the position in
-the source's replication stream, if any.
+the source's replication stream, if any. It also records whether the user was told that it is safe to switch.
 
 A command can fail although its transaction commits, so a lost reply never counts as a success.
 
@@ -20,7 +20,7 @@ import secrets
 import sys
 import time
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from fastcore._internal.kvtransfer import MARKER, Batch, Batcher, LargeValue
 from fastcore.hashing import crc16_slot
@@ -30,6 +30,7 @@ from fastcore_services.kv.transfer.client import RETRYABLE_ERRORS, Connection, S
 MARKER_SLOT = crc16_slot(MARKER)
 PARTS_PREFIX = b"fastcore:parts:"
 PARTS_TTL_MS = 3_600_000
+SAFE_SUFFIX = "-safe"
 CLIENT_NAME = b"fastcore-restore"
 BATCH_BYTES = 512 << 10
 VALUE_BYTES_MAX = 64 << 20
@@ -60,11 +61,18 @@ def read_marker(store: StoreClient) -> bytes | None:
     return marker
 
 
-def parse_marker(marker: bytes) -> tuple[str, str]:
-    """Return the source's ID and the position in a value of MARKER, which has the form "SOURCE_ID NONCE POSITION"."""
+class Marker(NamedTuple):
+    source_id: str
+    position: str
+    was_safe: bool
+    """Whether the user may have switched to the store, which may then have writes that exist nowhere else."""
+
+
+def parse_marker(marker: bytes) -> Marker:
+    """Parse a value of MARKER, which has the form "SOURCE_ID NONCE[-safe] POSITION"."""
     source_id, _, rest = marker.decode(errors="replace").partition(" ")
-    _, _, position = rest.partition(" ")
-    return source_id, position
+    nonce, _, position = rest.partition(" ")
+    return Marker(source_id, position, was_safe=nonce.endswith(SAFE_SUFFIX))
 
 
 class Writer:
@@ -95,9 +103,10 @@ class Writer:
         # transaction commits just now, so read the marker and try a second time.
         for _ in range(2):
             self._marker = read_marker(store)
-            found_id, position = parse_marker(self._marker or b"")
-            self.is_resumed = found_id == source_id
-            self.position = position if self.is_resumed else ""
+            found = parse_marker(self._marker or b"")
+            self.is_resumed = found.source_id == source_id
+            self.position = found.position if self.is_resumed else ""
+            self.was_safe = self.is_resumed and found.was_safe
             with contextlib.suppress(TransferError):
                 if self.is_resumed:
                     self.commit()
@@ -190,11 +199,19 @@ class Writer:
             self.store.run_on_leaders(self._check_evictions)
         self.position = self.position if position is None else position
         # The random nonce makes each marker unique, so that a retry can tell whether this transaction has committed.
-        marker = f"{self._source_id} {secrets.token_hex(8)} {self.position}".encode()
+        nonce = secrets.token_hex(8)
+        suffix = SAFE_SUFFIX if self.was_safe else ""
+        marker = f"{self._source_id} {nonce}{suffix} {self.position}".encode()
         tail = [pack("SET", MARKER, marker)]
         if self._pause_ms:  # Renew the pause of key expiry. The marker expires when the pause ends.
             tail = [pack("SET", MARKER, marker, "PX", self._pause_ms), pack("PAUSEEXPIRY", self._pause_ms)]
         return self._transact(batch or join_requests([]), tail, marker)
+
+    def record_safe(self) -> None:
+        """Store durably that the user may switch to the store from now on. All later markers say so too."""
+        if not self.was_safe:
+            self.was_safe = True
+            self.commit()
 
     def finish(self, requests: Sequence[bytes] = ()) -> None:
         """Run `requests`, which are idempotent and have no keys, and mark the transfer as complete.
@@ -265,7 +282,8 @@ class Writer:
             subject = name
             if key_position < len(words):
                 subject += f" of the key {describe_key(db, words[key_position])}"
-            raise TransferError(f"the store rejected {subject}: {reply}")
+            advice = "\nraise `limits.memory` or `maxmemory` on the store's nodes" if message.startswith("OOM") else ""
+            raise TransferError(f"the store rejected {subject}: {reply}{advice}")
 
     def _check_evictions(self, node: Connection) -> None:
         """Raise TransferError if the node has evicted keys since the first call for it, or is about to."""
