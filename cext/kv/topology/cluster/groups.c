@@ -168,7 +168,12 @@ int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
 int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
-    return is_open(sh) ? fc_raft_group_transfer(replica_of(sh)->group, to) : -ENOENT;
+    if (!is_open(sh))
+        return -ENOENT;
+    /* A follower would take its running script for the cause of the change, and fail it (batch.is_suspect). */
+    if (sh->forwards && s->scripting == sh)
+        return FC_RAFT_EBUSY;
+    return fc_raft_group_transfer(replica_of(sh)->group, to);
 }
 
 /* --- internal commands -------------------------------------------------------------------------------------------- */
