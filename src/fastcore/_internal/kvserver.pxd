@@ -199,7 +199,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint64_t log_pending_bytes "waiting", peer_pending_bytes "peers_waiting"
         int64_t clock_jump_ms, clock_error_ms
         int error, snapshot_error
-        uint32_t groups, led_groups, groups_without_leader, connected
+        uint32_t groups, led_groups, groups_without_leader, connected, polling_clients
         bint bulk, applying
         uint64_t leader_changes, snapshots_received
         bint full, ready, requires_login, users_unconfirmed
@@ -232,6 +232,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *founders, uint32_t count)
     void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
     uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from_)
+    int fc_kvserver_set_next_leader(fc_kvserver *s, uint32_t number, uint64_t id)
     int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *places, uint32_t count)
     ctypedef struct fc_kv_prefix:
         char prefix[64]

@@ -495,6 +495,10 @@ cdef class Node:
         finally:
             free(ranges)
 
+    def set_next_leader(self, uint32_t number, uint64_t id):
+        """Make CLUSTER NODES list the slots of group `number` for node `id` or, if that is 0, for its leader."""
+        check(fc_kvserver_set_next_leader(self.started(), number, id))
+
     def set_leaderless_nodes(self, nodes):
         """Set the nodes that store the keys with leaderless (Dynamo-style) replication.
 

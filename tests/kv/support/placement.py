@@ -142,7 +142,9 @@ class World:
             if move.group != META:
                 total = self.bytes_on(target) + self.sizes.get(move.group, 0)
                 assert total <= limits.disk
-                assert total / limits.memory <= max(0.85, self.emptiest_holder(move.group)) + 0.0501
+                is_missing = sum(self.cluster.nodes[i].usable for i in group.voters) < self.cluster.replicas
+                fill_max = 1 if is_missing else max(0.85, self.emptiest_holder(move.group))
+                assert total / limits.memory <= fill_max + 0.0501
 
     def emptiest_holder(self, number: int) -> float:
         """Return how full the emptiest usable voter of a group is, with the replicas that it is going to receive."""

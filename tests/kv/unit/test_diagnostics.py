@@ -88,9 +88,9 @@ def test_loss_that_could_not_be_absorbed_is_only_a_warning() -> None:
     small = node(2, memory_max=1100, disk_free=5000)
     view = cluster(replace(node(1), shortage_if_lost=Shortage(replicas=2, bytes=700)), small, node(3, disk_full=True))
     assert problems(view)[-1] == (
-        "If node 1 is lost, the cluster stays degraded. Without node 1, there is no room for 2 replica(s) of 700B in all "
-        "(node 2 uses 0.977KB of 1.07KB of memory and has 4.88KB of free disk; node 3 uses 0.977KB of memory and has a "
-        "full disk)."
+        "If node 1 is lost, the cluster stays degraded until it is replaced. Without node 1, there is no room for "
+        "2 replica(s) of 700B in all (node 2 uses 0.977KB of 1.07KB of memory and has 4.88KB of free disk; node 3 uses "
+        "0.977KB of memory and has a full disk)."
     )
     assert assess_health(replace(view, nodes=[view.nodes[0], small, node(3)])) == "healthy"
 
@@ -105,7 +105,7 @@ def test_disk_errors_and_high_memory_use_are_reported() -> None:
     assert [
         diagnostic.problem for diagnostic in node_problems({"full": 1, "disk_reserved": 5 << 20, "memory_max": 105})
     ] == [
-        "The disk is full, so this node rejects writes that add data: 0 bytes are free, and the next snapshot needs "
-        "up to 5 MB.",
-        "Keys take 95% of their limit of 105 bytes, from limits.memory. At 100 % writes are refused.",
+        "The disk is full, so this node rejects writes that add data: 0B are free, and the next snapshot needs "
+        "up to 5MB.",
+        "Keys take 95% of their limit of 105B, from limits.memory. At 100 % writes are refused.",
     ]

@@ -24,7 +24,7 @@ from fastcore_services.kv.cluster.metadata.commands import (
     apply,
 )
 from fastcore_services.kv.cluster.metadata.state import META
-from fastcore_services.kv.cluster.placement.room import Limits
+from fastcore_services.kv.cluster.placement.room import Limits, Space
 from fastcore_services.kv.cluster.placement.targets import find_unplaced, initial_metadata
 from fastcore_services.kv.cluster.reports import StatusTable
 from tests.kv.support.placement import World, node
@@ -59,6 +59,16 @@ def test_failure_fills_the_other_nodes_only_as_far_as_is_safe_and_the_rebuild_re
     world.sizes = dict.fromkeys(world.sizes, SIZE // 2)
     world.settle()
     assert not world.cluster.held_by(4) and not find_unplaced(world.cluster, world.space)
+
+
+@pytest.mark.parametrize(("fill", "is_absorbed"), [(0.70, True), (0.73, False)])
+def test_nodes_fill_beyond_the_usual_room_only_if_that_rebuilds_every_replica(fill, is_absorbed):
+    world = filled_world(4, fill)
+    lose(world, 4)
+    world.settle()
+    fullest = max(world.bytes_on(i) / world.limits[i].memory for i in (1, 2, 3))
+    assert bool(world.cluster.held_by(4)) != is_absorbed
+    assert 0.8 < fullest <= (0.95 if is_absorbed else 0.85)
 
 
 @pytest.mark.parametrize("limits", [Limits(memory=10 * SIZE), Limits(disk=21 * SIZE)], ids=["memory", "disk"])
@@ -122,7 +132,7 @@ def test_limits_come_from_the_status_messages_and_a_node_of_the_previous_version
     old_status = messages.decode(msgspec.msgpack.encode([1, 1, "", {}, {}, 0, [], None, 0.0, {}, False]))
     assert isinstance(old_status, NodeStatus)
     table.update(3, old_status, now=0)
-    assert table.measure_space(now=1) == ({1: 30}, {1: Limits(100, 530), 2: Limits(100, 0), 3: Limits()})
+    assert table.measure_space(now=1) == Space({1: 30}, {1: Limits(100, 530), 2: Limits(100, 0), 3: Limits()})
 
 
 KINDS = ["join", "die", "return", "restart", "drain", "resume", "replicas", "grow", "shrink", "limit", "cut", "heal"]
@@ -198,6 +208,21 @@ def test_planner_comes_to_rest_and_every_missing_replica_is_explained(nodes, zon
             world.sizes = {number: int(size * factor) for number, size in sizes.items()}
             world.settle()
     assert (world.assignments, world.moves, world.transfers) == before
+
+
+@settings(max_examples=runs(40), deadline=None)
+@given(st.integers(3, 7), st.integers(1, 4), st.integers(0, 2**32), st.floats(0.8, 1))
+def test_failed_node_can_be_replaced_by_an_equal_one_whatever_the_sizes(nodes, zones, seed, fill):
+    world = World(initial_metadata([node(i, i % zones) for i in range(1, nodes + 1)], groups=16), seed)
+    world.sizes = {number: int(world.random.expovariate(1 / SIZE)) for number in range(1, 17)}
+    lost = max(world.cluster.nodes, key=world.bytes_on)
+    world.limits = dict.fromkeys(range(1, nodes + 2), Limits(memory=world.bytes_on(lost) / fill))
+    world.downtime[lost] = 0
+    for _ in range(world.random.randrange(20)):  # The node may be marked as failed before its replacement joins.
+        world.tick()
+    world.cluster = apply(world.cluster, Join(node(nodes + 1, lost % zones)))
+    world.settle()
+    assert not world.cluster.held_by(lost)
 
 
 @settings(max_examples=runs(20), deadline=None)

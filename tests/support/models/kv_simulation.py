@@ -27,6 +27,8 @@ STEP_INTERVAL = 0.1
 """Seconds between simulated Raft steps. In each step a group replicates, or elects a leader."""
 STALE_SECONDS = 2.0
 """Seconds for which the metadata leader may overlook that a node has restarted."""
+CACHE_OVERFILL = 1.05
+"""The part of its memory limit that a node of a cache may fill with the replicas of a failed node."""
 PLANNER_OPTIONS = PlannerOptions(max_moves=4, failure_timeout=20, down_timeout=5)
 
 
@@ -79,6 +81,9 @@ class Host:
     def receive_datagram(self, packet: bytes) -> bool:
         return False
 
+    def disconnect_subscribers(self) -> None:
+        pass  # Simulated nodes have no clients.
+
     def set_wrong_cluster(self, wrong: bool) -> None:
         pass  # Simulated nodes have no clients.
 
@@ -109,6 +114,8 @@ class Host:
             assert not votes, f"node {self.id} is a voter of group {number}, but has lost its Raft state"
             group.progress[self.id] = 0
             limit = self.world.memory_limits.get(self.id, 0)
+            if self.world.is_cache and self.world.has_failed_voter(number):
+                limit = int(CACHE_OVERFILL * limit)
             if limit and not initial_voters and number != META:
                 assert self.world.memory_used(self.id) <= limit, f"node {self.id} has no room for group {number}"
         self.open.add(number)
@@ -129,13 +136,22 @@ class Host:
     def set_slot_map(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
         self.slot_map = groups
 
+    def set_next_leader(self, number: int, id: int) -> None:
+        pass  # Simulated nodes have no clients.
+
     def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
         self.leaderless_nodes = set(nodes)
 
     def stats(self) -> dict[str, int]:
         memory_max = self.world.memory_limits.get(self.id, 0)
-        unused = dict.fromkeys(("leaderless_keys", "full", "disk_free", "disk_reserved"), 0)
-        return {**unused, "memory_max": memory_max, "applying": self.is_applying}
+        unused = dict.fromkeys(("leaderless_keys", "disk_free", "disk_reserved", "bytes", "polling_clients"), 0)
+        return {
+            **unused,
+            "memory_max": memory_max,
+            "applying": self.is_applying,
+            "full": self.id in self.world.full_disks,
+            "evicts": self.world.is_cache and self.world.memory_used(self.id) > 0,
+        }
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         raise AssertionError("simulated entries can always be applied")
@@ -159,6 +175,7 @@ class Host:
         applied = [node for node in up if not self.world.running[node].host.is_applying]
         ready = [node for node in applied if group.progress[node] == len(group.log) + 1]
         is_loaded = group.progress[self.id] and not self.is_applying
+        size = self.world.sizes.get(number, 0) if is_loaded else 0
         return {
             "number": number,
             "leader": leader,
@@ -168,8 +185,8 @@ class Host:
             "up": up if leads else [],
             "ready": ready if leads else [],
             "commit_index": group.progress[self.id],
-            "keys": 0,
-            "bytes": self.world.sizes.get(number, 0) if is_loaded else 0,
+            "keys": min(size, 1),
+            "bytes": size,
             "checksum_index": 0,
             "checksum": 0,
         }
@@ -281,6 +298,10 @@ class World:
         """The bytes of each group that is not empty."""
         self.memory_limits: dict[int, int] = {}
         """The limit of each node that has one."""
+        self.is_cache = False
+        """Whether the nodes evict keys at their limits."""
+        self.full_disks: set[int] = set()
+        """The nodes whose disks are full."""
         self.replay_seconds = 0.0
         """How long the nodes that start from now on take to apply their logs."""
         self.transfers = 0
@@ -341,6 +362,10 @@ class World:
 
     def memory_used(self, node: int) -> int:
         return sum(self.sizes.get(number, 0) for number, group in self.groups.items() if node in group.progress)
+
+    def has_failed_voter(self, number: int) -> bool:
+        cluster = self.latest()
+        return any(cluster.nodes[node].failed for node in cluster.groups[number].voters)
 
     def kill(self, node: int) -> None:
         del self.running[node]
@@ -457,8 +482,9 @@ class World:
             return False
         cluster = self.latest()
         limits = {node: Limits(memory=limit) for node, limit in self.memory_limits.items()}
-        space = Space(self.sizes, limits).assume_room(cluster)
-        if compute_goals(cluster, space) != {number: group.goal for number, group in cluster.groups.items()}:
+        space = Space(self.sizes, limits, self.is_cache).assume_room(cluster)
+        goals = compute_goals(cluster, space, down=cluster.nodes.keys() - self.running.keys())
+        if goals != {number: group.goal for number, group in cluster.groups.items()}:
             return False
         for number, group in cluster.groups.items():
             real = self.groups[number]

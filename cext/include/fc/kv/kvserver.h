@@ -196,6 +196,7 @@ typedef struct fc_kv_stats {
     uint32_t groups, led_groups;    /* Numbers of data groups that this node hosts, and that it leads. */
     uint32_t groups_without_leader; /* Groups in the cluster that have no known leader. */
     uint32_t connected;             /* Connected peers. */
+    uint32_t polling_clients;       /* Open connections that have sent CLUSTER NODES. */
     bool bulk, applying;            /* See fc_raft_host_stats. */
     uint64_t leader_changes;        /* New leaders that this node has seen in its data groups. */
     uint64_t snapshots_received;    /* Snapshots installed from other nodes. */
@@ -287,6 +288,10 @@ typedef struct fc_kv_placement {
 
 /* Replaces the routing table with the placements of all data groups. Returns 0 or -EINVAL. */
 int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count);
+
+/* Makes CLUSTER NODES list the slots of group `number` for node `id` or, if that is 0, for the group's leader. Returns
+ * 0 or -EINVAL. */
+int fc_kvserver_set_next_leader(fc_kvserver *s, uint32_t number, uint64_t id);
 
 /* Sets the nodes that store leaderless keys, including this one. Their `connected` fields are ignored. Returns 0, or
  * -EINVAL if `count` exceeds FC_LEADERLESS_NODES. */

@@ -13,6 +13,7 @@ typedef struct slot_group {
     uint16_t first, last;
     uint8_t replica_count; /* 0 if the group does not exist. */
     uint64_t replicas[FC_KV_REPLICAS_MAX];
+    uint64_t next_leader; /* See fc_kvserver_set_next_leader. */
     /* In a sharded cluster, the replication ID that the leader last announced; see kvs_group_replication_id. */
     char replication_id[GROUP_ID_DIGITS];
 } slot_group;

@@ -110,6 +110,14 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
     return 0;
 }
 
+int fc_kvserver_set_next_leader(fc_kvserver *s, uint32_t number, uint64_t id)
+{
+    if (!raft_host(s) || number >= FC_KV_GROUPS_MAX)
+        return -EINVAL;
+    cluster_of(s)->groups[number].next_leader = id;
+    return 0;
+}
+
 /* --- membership --------------------------------------------------------------------------------------------------- */
 
 static bool is_open(const shard *sh) { return sh && replica_of(sh)->group; }

@@ -20,6 +20,19 @@
 #define BUS_PORT_OFFSET 10000u /* CLUSTER NODES reports the port at which Redis would have its cluster bus. */
 #define NODES_TEXT_MAX (1u << 24)
 
+typedef struct client_polling {
+    bool has_asked_for_nodes;
+} client_polling;
+
+typedef struct polling_state {
+    uint32_t clients; /* The open connections that have sent CLUSTER NODES. */
+} polling_state;
+
+extern feature kvs_cluster_command_feature;
+
+static polling_state *state_of(const server *s) { return server_state(s, &kvs_cluster_command_feature); }
+static client_polling *client_of(const client *c) { return client_state(c, &kvs_cluster_command_feature); }
+
 static const char *host_of(const node_view *n) { return n->host ? n->host : "127.0.0.1"; }
 
 /* --- topology ----------------------------------------------------------------------------------------------------- */
@@ -201,27 +214,55 @@ static void put_shards(server *s, const cluster_view *view)
             put_shard(&s->out, view, &view->nodes[i]);
 }
 
-/* Replies with the cluster's nodes and their slots, in the form that `put` writes. */
-static void put_topology(client *c, void (*put)(server *s, const cluster_view *view))
-{
-    cluster_view view;
-    describe_cluster(c->s, &view);
-    put(c->s, &view);
-    kvs_coverage_note_topology_sent(c);
-}
-
-/* Like put_topology, for the replies by which clients route. A node that is cut off could only name itself, so a client
- * would forget the nodes that still serve. The error makes it ask one of them. Leaderless keys need no other node. */
+/* Replies to CLUSTER SLOTS or CLUSTER SHARDS, in the form that `put` writes. A node that is cut off could only name
+ * itself, so a client would forget the nodes that still serve. The error makes it ask one of them. Leaderless keys need
+ * no other node. */
 static void put_routes(client *c, void (*put)(server *s, const cluster_view *view))
 {
     cluster_view view;
     describe_cluster(c->s, &view);
     bool is_cut_off = view.assigned_slots && !view.served_slots && !view.electing_slots;
-    if (is_cut_off && !kvs_leaderless_store(c->s))
+    if (is_cut_off && !kvs_leaderless_store(c->s)) {
         PUT_ERROR(&c->s->out, "CLUSTERDOWN This node cannot reach a majority of any group; ask another node");
-    else
-        put_topology(c, put);
+        return;
+    }
+    put(c->s, &view);
+    kvs_coverage_note_topology_sent(c);
 }
+
+/* Replies to CLUSTER NODES. Redisson polls it, and cannot follow a redirect to a node that had no slots in the last
+ * reply. A group is therefore listed in advance for its next leader, which redirects to the current one meanwhile. */
+static void poll_nodes(client *c)
+{
+    server *s = c->s;
+    if (!client_of(c)->has_asked_for_nodes)
+        state_of(s)->clients++;
+    client_of(c)->has_asked_for_nodes = true;
+
+    cluster_view view;
+    describe_cluster(s, &view);
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
+        uint64_t id = view.groups[number].next_leader;
+        if (!id || !view.primaries[number])
+            continue;
+        const node_view *next = kvs_find_node_view(s, view.node_count, id);
+        /* A leader keeps a group, or the client would leave it out of commands on the whole keyspace. */
+        bool is_last_group = count_ranges(&view, view.primaries[number]) == 1;
+        if (next && next->up && next->port && !is_last_group)
+            view.primaries[number] = next;
+    }
+    put_nodes(s, &view);
+    kvs_coverage_note_topology_sent(c);
+}
+
+static void on_client_close(client *c)
+{
+    if (client_of(c)->has_asked_for_nodes)
+        state_of(c->s)->clients--;
+    client_of(c)->has_asked_for_nodes = false;
+}
+
+static void add_stats(server *s, fc_kv_stats *stats) { stats->polling_clients = state_of(s)->clients; }
 
 /* Returns the node with this ID, or NULL after replying with an error. */
 static const node_view *find_node(server *s, fc_slice id)
@@ -344,7 +385,7 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     else if (arg_is(args[1], "myid") || arg_is(args[1], "myshardid")) /* Each node is shown as a shard. */
         kvs_reply_text(&s->out, s->node);
     else if (arg_is(args[1], "nodes"))
-        put_topology(c, put_nodes);
+        poll_nodes(c);
     else if (arg_is(args[1], "slots"))
         put_routes(c, put_slots);
     else if (arg_is(args[1], "shards"))
@@ -432,5 +473,9 @@ static const server_command commands[] = {
 };
 
 feature kvs_cluster_command_feature = {
+    .server_bytes = sizeof(polling_state),
+    .client_bytes = sizeof(client_polling),
     .commands = commands,
+    .add_stats = add_stats,
+    .client_close = on_client_close,
 };

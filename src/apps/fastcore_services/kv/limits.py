@@ -9,6 +9,7 @@ from pathlib import Path
 
 from fastcore._internal.kvserver import Node
 from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.progress import readable_bytes
 
 log = logging.getLogger("fastcore.kv")
 
@@ -32,16 +33,11 @@ def measure_disk(directory: Path) -> int:
     return total
 
 
-def format_bytes(size: int) -> str:
-    """Format a size in whole megabytes, or exactly if it is smaller than that."""
-    return f"{size >> 20} MB" if size >> 20 else f"{size} bytes"
-
-
 def describe_limits(stats: Mapping[str, int], origins: Mapping[str, str]) -> dict[str, str]:
     """Return the value and the origin of each limit as a phrase, given `Node.stats()` and `Node.limit_origins()`."""
     values = {
-        "memory_max": format_bytes(stats["memory_max"]),
-        "output_max": format_bytes(stats["output_max"]),
+        "memory_max": readable_bytes(stats["memory_max"]),
+        "output_max": readable_bytes(stats["output_max"]),
         "clients_max": f"{stats['clients_max']} clients",
     }
     return {name: f"{value}, from {origins[name]}" for name, value in values.items()}
@@ -55,8 +51,8 @@ def log_limits(node: Node) -> None:
     if stats["disk_reserved"]:
         log.info(
             "writes must leave %s of the disk free for a snapshot, and more as the keys grow; %s are free",
-            format_bytes(stats["disk_reserved"]),
-            format_bytes(stats["disk_free"]),
+            readable_bytes(stats["disk_reserved"]),
+            readable_bytes(stats["disk_free"]),
         )
 
 

@@ -30,6 +30,7 @@ from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.kv.apply_monitor import ApplyMonitor
+from fastcore_services.kv.cluster.discovery import DISCOVERY_SECONDS
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.cluster.startup import client_address, create_runtime, load_identity
 from fastcore_services.kv.config import Flags, Kv
@@ -50,6 +51,8 @@ log = logging.getLogger("fastcore.kv")
 WORKER_EXIT_SECONDS = 5.0  # An upper bound on the time that a drained worker needs to exit.
 HEARTBEAT_INTERVAL = 0.5
 """Seconds between worker heartbeats while the data loads, which may take longer than gunicorn's worker timeout."""
+DRAIN_POLL_SECONDS = 0.1
+HANDOVER_SECONDS = 2.0  # An upper bound on the time in which the planner moves the leaderships of a leaving node.
 SAVE_POLL_SECONDS = 0.1
 SAVE_RETRY_SECONDS = 2.0
 SUCCESSOR_SECONDS = 10.0  # An upper bound on the time from a reload's SIGTERM until the next worker has registered.
@@ -71,6 +74,7 @@ class KvService:
         self.history: History | None = None
         self.draining = False
         self._are_writes_paused = False
+        self._awaits_polling_clients = False
         self._peer_tls: PeerTlsWatcher | None = None
         self._greenlets: list[Any] = []
 
@@ -226,16 +230,38 @@ class KvService:
         self.draining = True
         # In memory mode, the keys are lost if the master kills this worker before its final snapshot, so flag that.
         unsaved_data.set_at_risk(self.settings.write == "memory")
-        if self.cluster is not None:
-            self.cluster.announce_leave()
-        if self.node is not None:
+        if self.node is None:
+            return
+        if self.cluster is None:
             self.node.drain()
+        elif self.cluster.agent.discovery.is_polled or self.node.stats()["polling_clients"]:
+            self._awaits_polling_clients = True
+            self._greenlets.append(background.spawn(self._drain_slowly, self.node, self.cluster))
+        else:
+            self.cluster.announce_leave()
+            self.node.drain()
+
+    def _drain_slowly(self, node: Node, cluster: ClusterRuntime) -> None:
+        """Drain `node` at the pace of the clients that poll CLUSTER NODES (cluster/discovery.py)."""
+        drain_seconds = self.settings.timeouts.drain / 1000
+        agent = cluster.agent
+        # In a rolling restart, the previous node has only just returned. It must be known before it takes over.
+        _wait_until(lambda: agent.discovery.unlisted_nodes <= {agent.me.id}, drain_seconds / 2)
+        # The planner spreads the groups evenly, whereas those that the node hands over itself may have to move again.
+        cluster.announce_leave()
+        _wait_until(lambda: not node.stats()["led_groups"], min(HANDOVER_SECONDS, drain_seconds / 10))
+        node.drain()
+        # A redirect does not make these clients poll, so they keep sending commands here until they do.
+        gevent.sleep(min(DISCOVERY_SECONDS, drain_seconds / 3))
+        self._awaits_polling_clients = False
 
     def drained(self) -> bool:
         """Return whether the node is ready to shut down: its pending writes and leadership transfers have finished.
 
         Idle client connections may still be open.
         """
+        if self._awaits_polling_clients:
+            return False
         return self.node is None or self.node.drained
 
     def stop(self) -> None:
@@ -278,6 +304,13 @@ class KvService:
 
     def reopen_logs(self) -> None:
         pass  # This service logs only to standard error.
+
+
+def _wait_until(is_done: Callable[[], bool], seconds: float) -> None:
+    """Wait until `is_done` returns true, but for at most `seconds`."""
+    deadline = time.monotonic() + seconds
+    while not is_done() and time.monotonic() < deadline:
+        gevent.sleep(DRAIN_POLL_SECONDS)
 
 
 def _send_heartbeats(worker: FastcoreWorker) -> None:

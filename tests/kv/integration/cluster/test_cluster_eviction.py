@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.kv.support.cluster import KvCluster
+from fastcore_services.cli.main import main
+from tests.kv.support.cluster import KvCluster, sharded_node
 from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
@@ -95,3 +96,24 @@ def test_groups_with_different_leaders_share_the_limit(tmp_path: Path) -> None:
         wait_until_replicas_agree(cluster)
     finally:
         cluster.kill()
+
+
+def test_status_is_degraded_while_writes_are_refused_for_lack_of_memory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = sharded_node(tmp_path, "limits: {request: 1MB, memory: 4MB}\n")
+    status = ["kv", "status", "-c", str(node.file)]
+    try:
+        with node.client() as client:
+            eventually(lambda: main(status) == 0, "a healthy cluster")
+            with pytest.raises(redis.OutOfMemoryError):
+                for number in range(10_000):
+                    client.set(str(number), "x" * 20_000)
+            eventually(lambda: main(status) == 1, "a degraded cluster")
+            assert "Node 1 has reached the memory limit" in capsys.readouterr().out
+            client.config_set("maxmemory-policy", "allkeys-lru")
+            for number in range(50):
+                client.set(f"cached:{number}", "x" * 20_000)
+            eventually(lambda: main(status) == 0, "a healthy cache")
+    finally:
+        node.kill()

@@ -59,10 +59,11 @@ def test_restarted_node_neither_leads_nor_counts_as_healthy_while_it_replays(clu
     restart(restarted, observer)
 
     def is_healthy() -> bool:
-        leads = any(group["leader"] == 3 for group in observer.get("/cluster")["groups"])
+        view = observer.get("/cluster")
+        leads = any(group["leader"] == 3 for group in view["groups"])
         healthy = main(["kv", "status", "-c", str(observer.file)]) == 0
         if leads or healthy:
-            assert has_applied(restarted), f"leads: {leads}, healthy: {healthy}"
+            assert has_applied(restarted), f"leads: {leads}, healthy: {healthy}, cluster: {view}"
         return healthy
 
     eventually(is_healthy, "a healthy cluster", 60)

@@ -141,6 +141,7 @@ def test_snapshot_and_repair_fail_on_a_full_disk_and_succeed_once_space_is_freed
                 disk.fill()
                 with pytest.raises(redis.ResponseError, match="cannot write the snapshot"):
                     client.save()
+                disk.fill()  # The node may have freed some space since.
                 assert "No space left" in kv_command("backup", tmp_path / "backup", "--port", node.port).stdout
                 wait_for_advice(node, "last snapshot failed", "no space")
                 disk.free()

@@ -202,6 +202,20 @@ def test_node_without_a_config_file_gets_a_password_if_other_machines_can_reach_
     assert settings.password and [str(each) for each in settings.listen] == ["127.0.0.1:6380", "10.0.0.1:6380"]
 
 
+def test_node_with_an_acl_file_gets_no_password_that_would_replace_the_files(
+    crashed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("fastcore_services.cli.kv.convert.free_ports", lambda host, count, preferred: [7000])
+    users = tmp_path / "users.acl"
+    users.write_text("user default on >pw ~* +@all\n")
+    old = copy_of(crashed, tmp_path, f"acl_file: {users}\n")
+    new = tmp_path / "new"
+    assert main(["kv", "convert", "-c", str(old.file), "--host", "10.0.0.1", "--dir", str(new)]) == 0
+    assert read_settings(str(new / "kv.yaml")).password is None
+    users.write_text("user default off\n")
+    assert (new / "users.secret").read_text() == "user default off\n"
+
+
 def test_password_from_the_environment_is_kept_without_that_variable(crashed: Path, tmp_path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FASTCORE_KV_PASSWORD", "old password")

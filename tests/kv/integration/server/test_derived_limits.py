@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from fastcore_services.common.runtime.progress import readable_bytes
 from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
 
@@ -51,7 +52,8 @@ def test_memory_limit_from_a_resource_limit_is_reported_before_and_when_it_is_re
 ) -> None:
     with running(LimitedProcess(tmp_path, option, "write: memory\n")) as node, node.client() as client:
         limit = metric(node, "key_bytes_max")
-        named = f"{int(limit) // MB} MB.*{origin}"
+        named = f"{readable_bytes(limit)}.*{origin}"
+        named_in_error = f"{int(limit) // MB} MB.*{origin}"
         assert limit > 0 and 0 < metric(node, "output_bytes_max") < limit
         node.wait_for_line(f"keys may use {named}")
         assert not problems(node)
@@ -60,14 +62,14 @@ def test_memory_limit_from_a_resource_limit_is_reported_before_and_when_it_is_re
             client.set(str(number), VALUE)
         assert re.search(f"Keys take 9.% .*{named}", problems(node))
 
-        with pytest.raises(redis.OutOfMemoryError, match=f"command not allowed when used memory > {named}"):
+        with pytest.raises(redis.OutOfMemoryError, match=f"command not allowed when used memory > {named_in_error}"):
             for number in range(int(0.2 * limit / len(VALUE))):
                 client.set(f"more {number}", VALUE)
-        with pytest.raises(redis.ResponseError, match=named):
+        with pytest.raises(redis.ResponseError, match=named_in_error):
             client.pipeline().set("new", VALUE).execute()
-        with pytest.raises(redis.ResponseError, match=named):
+        with pytest.raises(redis.ResponseError, match=named_in_error):
             client.eval("return redis.call('set', 'new', 1)", 0)
-        with pytest.raises(redis.OutOfMemoryError, match=named):
+        with pytest.raises(redis.OutOfMemoryError, match=named_in_error):
             client.set("large", "x" * 5 * MB)
         assert re.search(f"Keys take 100% .*{named}", problems(node))
         assert metric(node, "memory_refusals_total") >= 3

@@ -306,6 +306,26 @@ def test_flushall_frees_a_full_disk(tmp_path: Path, disk: SmallDisk, clustered: 
 
 
 @pytest.mark.full
+def test_leader_with_a_full_disk_hands_over_and_writes_continue(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        cluster = KvCluster(tmp_path, settings=SMALL, replicated=True, start=False)
+        disks = {}
+        for number, node in cluster.nodes.items():
+            disks[node] = stack.enter_context(SmallDisk(tmp_path / f"disk-{number}", 32 << 20))
+            node.file.write_text(node.file.read_text().replace(str(node.data), str(disks[node].path)))
+        bootstrap_nodes([node.file for node in disks])
+        cluster.launch()
+        stack.callback(cluster.kill)
+        eventually(lambda: all(node.ready() for node in disks), "the cluster is ready")
+        cluster.wait_until_balanced()
+        full = cluster.leader()
+
+        disks[full].fill()
+        eventually(lambda: cluster.leader() is not full, "another leader")
+        eventually(lambda: all(map(accepts_writes, disks)), "a write through each node")
+
+
+@pytest.mark.full
 def test_full_followers_cause_errors_instead_of_hanging_clients(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

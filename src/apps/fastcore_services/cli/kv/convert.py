@@ -8,6 +8,7 @@ import shlex
 from pathlib import Path
 from typing import Any
 
+from fastcore._internal import durable
 from fastcore_client._shared.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_client._shared.units import Address
 from fastcore_services.cli.commands.common import command, flags
@@ -15,7 +16,9 @@ from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.kv import setup
 from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
+    CONTROL_SECRET,
     PEERS_SECRET,
+    USERS_SECRET,
     free_ports,
     preparing,
     read_settings,
@@ -28,6 +31,8 @@ from fastcore_services.common.runtime.gitignore import ignore_file
 from fastcore_services.kv.cluster.startup import describe_node, peer_address
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked, load_settings
 
+HISTORY_FILE = "configured"
+"""This file exists once a command has changed a user or a setting (cext/kv/admin/config/effective.h)."""
 EXAMPLES = f"""\
   fastcore kv convert -c kv.yaml --host 10.0.0.1 --dir /srv/kv    for nodes on other machines
   fastcore kv convert --data var/kv                               for other nodes on this machine
@@ -159,10 +164,30 @@ def _add_secrets(values: dict[str, Any], directory: Path, old: Kv, peer: Address
     peer_secret = old.peer_secret.get_secret_value() if old.peer_secret else ""
     file = write_secret(directory / PEERS_SECRET, peer_secret)
     values.setdefault("peer_secret", file_reference(file))
-    if old.password or not peer.is_loopback:
+    # A generated password would replace those that an ACL file gives the default user.
+    if old.password or not (peer.is_loopback or old.acl_file):
         password = old.password.get_secret_value() if old.password else ""
         file = write_secret(directory / CLIENTS_SECRET, password)
         values.setdefault("password", file_reference(file))
+    if old.acl_file:
+        users = Path(old.acl_file).absolute()
+        values["acl_file"] = str(users)
+        _link(directory / USERS_SECRET, users)
+    # Once clients must log in, the control plane refuses `kv status` unless the settings have a password or a token.
+    may_require_login = old.acl_file or (Path(old.data) / HISTORY_FILE).exists()
+    if old.control_token or (may_require_login and "password" not in values):
+        token = old.control_token.get_secret_value() if old.control_token else ""
+        file = write_secret(directory / CONTROL_SECRET, token)
+        values.setdefault("control_token", file_reference(file))
+
+
+def _link(link: Path, target: Path) -> None:
+    """Make `link` lead to `target`. Unlike a copy, it gives a node that joins later the users as they are then."""
+    if link.resolve() == target.resolve():
+        return
+    ignore_file(link)
+    link.symlink_to(target)
+    durable.sync(link.parent)
 
 
 def _check_suitable(values: dict[str, Any]) -> None:
@@ -178,6 +203,8 @@ def _check_suitable(values: dict[str, Any]) -> None:
 def _print_next_steps(file: Path, old: Kv, new: Kv) -> None:
     if new.password and not old.password:
         print(f"Other machines can now reach the node, so clients need the password in {file.parent / CLIENTS_SECRET}.")
-        print("If the default user has a password from `acl_file` or from a command, put it in that file to keep it.")
+        print("It replaces the default user's rules from commands. To keep a password, put it in that file.")
+    if new.control_token and not old.control_token:
+        print(f"The console and the admin API now need the token in {file.parent / CONTROL_SECRET}.")
     print(f"\nStart the node with its new settings:\n  fastcore kv -c {shlex.quote(str(file))}")
     setup.print_join_instructions(file.parent, peer_address(new))

@@ -25,6 +25,8 @@ from fastcore_services.kv.config import CONFIG_VARIABLE, PREFIX, Flags, Kv, chec
 # These are file names, not secrets.
 PEERS_SECRET = "peers.secret"  # noqa: S105
 CLIENTS_SECRET = "clients.secret"  # noqa: S105
+CONTROL_SECRET = "control.secret"  # noqa: S105
+USERS_SECRET = "users.secret"  # noqa: S105  # The ACL file, named so that it is copied with the other secrets.
 PASSWORD_VARIABLE = "REDISCLI_AUTH"  # noqa: S105  # redis-cli reads the same variable.
 STAGED = ".staged"
 COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"

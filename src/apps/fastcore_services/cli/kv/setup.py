@@ -17,7 +17,9 @@ from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
+    CONTROL_SECRET,
     PEERS_SECRET,
+    USERS_SECRET,
     add_mode_flag,
     choose_mode,
     create_cluster,
@@ -28,6 +30,7 @@ from fastcore_services.cli.kv.node_directory import (
     write_settings,
 )
 from fastcore_services.common.config.references import file_reference
+from fastcore_services.kv.cluster import protections
 from fastcore_services.kv.cluster.gossip.authentication import Greeting
 from fastcore_services.kv.cluster.probe import probe_node
 from fastcore_services.kv.config import SECRET_MIN
@@ -112,20 +115,12 @@ def join(arguments: argparse.Namespace) -> int:
     secret = _read_peer_secret(secrets)
     greeting, local_ip = _probe_seeds(addresses, secret)
     host = arguments.host or local_ip
-    password_file = secrets / CLIENTS_SECRET
-    password = None
-    if password_file.is_file():
-        password = read_secret(password_file)
-    elif not Address(host, 0).is_loopback:
-        raise CommandError(
-            f"{password_file} is missing: a node that other machines can reach needs this password file; "
-            "copy it from a running node",
-            NO_INPUT,
-        )
+    credentials = _read_credentials(secrets)
+    _check_credentials(credentials, secrets, greeting, host)
     with _new_directory(arguments.dir) as directory:
         secret_file = write_secret(directory / PEERS_SECRET, secret)
-        if password is not None:
-            write_secret(directory / CLIENTS_SECRET, password)
+        for name, contents in credentials.items():
+            write_secret(directory / name, contents)
         seeds = {
             "mode": "replicated" if greeting.replicated else "sharded",
             "join": [str(address) for address in addresses],
@@ -135,6 +130,37 @@ def join(arguments: argparse.Namespace) -> int:
     print(f"The cluster is reachable; nodes that are up: {greeting.members_up}. Start the new node:")
     print(f"  fastcore kv -c {shlex.quote(str(directory / CONFIG_FILE))}")
     return OK
+
+
+def _read_credentials(directory: Path) -> dict[str, str]:
+    """Return the contents of those files for access control that are in `directory`, by their names."""
+    credentials = {}
+    for name in (CLIENTS_SECRET, CONTROL_SECRET, USERS_SECRET):
+        if (directory / name).is_file():
+            credentials[name] = read_secret(directory / name)
+    return credentials
+
+
+def _check_credentials(credentials: dict[str, str], directory: Path, greeting: Greeting, host: str) -> None:
+    """Raise CommandError, which says what to copy to `directory`, unless `credentials` suffice for a node at `host`."""
+    has_password = CLIENTS_SECRET in credentials
+    users = credentials[USERS_SECRET].encode() if USERS_SECRET in credentials else None
+    own = protections.list_protections(has_password, users)
+    missing = protections.find_missing(own, greeting.protections)
+    if missing == protections.PASSWORD:
+        problem = f"{directory / CLIENTS_SECRET} is missing: write the `password` of a running node to it"
+    elif missing:
+        problem = (
+            f"a new node needs the cluster's users: copy the `acl_file` of a running node to {directory / USERS_SECRET}"
+        )
+    elif not own and not Address(host, 0).is_loopback:
+        problem = (
+            f"{directory / CLIENTS_SECRET} is missing: a node that other machines can reach needs this password file; "
+            "copy it from a running node"
+        )
+    else:
+        return
+    raise CommandError(problem, NO_INPUT)
 
 
 @contextmanager
@@ -158,15 +184,17 @@ def _make_settings(
         raise CommandError(f"--host must be an address of this machine, not {host}", UNAVAILABLE) from None
     if "node" in membership:  # The first node of a new cluster is its own only peer.
         membership |= {"peers": [f"{membership['node']}={peer}"]}
-    password_file = directory / CLIENTS_SECRET
     settings = {
         **membership,
         "peer_listen": str(peer),
         "peer_secret": file_reference(secret_file),
         "listen": [str(client)],
     }
-    if password_file.exists():
-        settings["password"] = file_reference(password_file.resolve())
+    for setting, name in (("password", CLIENTS_SECRET), ("control_token", CONTROL_SECRET)):
+        if (directory / name).exists():
+            settings[setting] = file_reference((directory / name).resolve())
+    if (directory / USERS_SECRET).exists():
+        settings["acl_file"] = str((directory / USERS_SECRET).resolve())
     settings["control"] = f"127.0.0.1:{control.port}"
     settings["data"] = str((directory / "data").resolve())
     if arguments.zone:

@@ -28,8 +28,9 @@ lag: log entries that the node has not applied yet. A learner is receiving the d
 mode, leads: groups that the node leads. replicas: groups that it stores.
 
 The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down or still applies
-its log, a link is broken, a disk is full, a replica lags, is missing or has diverged, or a group has no leader), and 69
-if the node does not respond. Warnings, such as that the loss of a node could not be absorbed, do not change it."""
+its log, a link is broken, a disk or a node's memory is full, a replica lags, is missing or has diverged, or a group has
+no leader), and 69 if the node does not respond. Warnings, such as that the loss of a node could not be absorbed, do not
+change it."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:

@@ -21,6 +21,7 @@ from fastcore_services.kv.cluster import messages
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, new_cluster_id
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.clock_skew import Clocks
+from fastcore_services.kv.cluster.discovery import Discovery
 from fastcore_services.kv.cluster.entry_skipping import EXCLUDED, agreed_skips, describe_pending, pending_skips
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNodes
 from fastcore_services.kv.cluster.host import Host
@@ -44,6 +45,7 @@ from fastcore_services.kv.cluster.node_record import Record, new_node_id
 from fastcore_services.kv.cluster.placement.leadership import LeadershipTransfer
 from fastcore_services.kv.cluster.placement.observations import Observations, Report
 from fastcore_services.kv.cluster.placement.planner import DEFAULT_OPTIONS, PlannerOptions, plan_actions
+from fastcore_services.kv.cluster.protections import DESCRIPTIONS, REFUSAL, combine, find_missing
 from fastcore_services.kv.cluster.replicas import ReplicaManager
 from fastcore_services.kv.cluster.reports import StatusTable
 
@@ -79,6 +81,7 @@ class Agent:
         record: The contents of this node's `cluster.json`, which include its node ID.
         plan: The settings for creating a new cluster, or None if this node can only join an existing one.
         wall_clock: Returns the Unix time. It is used only to report clock skew between nodes.
+        protections: The access control in this node's settings; see protections.py.
     """
 
     def __init__(
@@ -89,15 +92,18 @@ class Agent:
         plan: BootstrapPlan | None,
         options: PlannerOptions = DEFAULT_OPTIONS,
         wall_clock: Callable[[], float] = time.time,
+        protections: tuple[str, ...] = (),
     ):
         self.me = replace(me, id=record.node, directory_id=record.directory_id, alias=record.alias)
         self.record = record
         self.status_table = StatusTable()
         self.links = Links(host, self.me.id)
+        self.discovery = Discovery(host)
         self.foreign = ForeignNodes(lambda: self._now)
         self.unsaved: Record | None = None
         self.rejection = ""
-        """Why the cluster rejected this node's last Join command, or "" if it did not."""
+        """Why this node's last attempt to join the cluster has failed, or "" if it has not."""
+        self._protections = protections
         self._host = host
         self._plan = plan
         self._options = options
@@ -159,6 +165,11 @@ class Agent:
         statuses = self.status_table.statuses(now)
         return {node: status for node, status in statuses.items() if node in members and self.links.is_current(node)}
 
+    def list_required_protections(self) -> tuple[str, ...]:
+        """Return the access control that a node needs to join: all that this node or a running member has."""
+        statuses = self.live_statuses(self._now).values()
+        return combine([self._protections, *(status.protections for status in statuses)])
+
     def _is_member(self, cluster: Cluster) -> bool:
         return self.me.id in cluster.nodes and cluster.nodes[self.me.id].directory_id == self.me.directory_id
 
@@ -170,10 +181,10 @@ class Agent:
             return EXCLUDED
         if self.record.joined:
             return self.explain_mismatch() or describe_pending(self.cluster, self.record.unappliable)
+        if self.rejection:
+            return self.rejection
         if self.record.cluster_id:
-            return self.rejection or (
-                f"waiting to be admitted to cluster {self.record.cluster_id}, which requires a majority of its nodes"
-            )
+            return f"waiting to be admitted to cluster {self.record.cluster_id}, which requires a majority of its nodes"
         if self._plan:
             return (
                 "waiting for a cluster: this node has no data and has not reached any member. If the cluster is new, "
@@ -229,8 +240,8 @@ class Agent:
         else:
             self._send(self._plan.coordinator, Bootstrap())
 
-    def accept_invitation(self, cluster_id: str, directory_id: str) -> None:
-        """Start joining the cluster `cluster_id`, unless this node already belongs to a cluster.
+    def accept_invitation(self, cluster_id: str, directory_id: str, required: Collection[str] = ()) -> None:
+        """Start joining the cluster `cluster_id`, unless this node belongs to a cluster or lacks a protection.
 
         A node that has lost its disk has also lost the record of its Raft votes, so it could vote twice in one term
         under its old ID. A node therefore keeps the ID from its settings only if the cluster recognizes its data
@@ -238,10 +249,16 @@ class Agent:
 
         Args:
             directory_id: The ID of the data directory that the cluster has recorded for this node's ID, or "".
+            required: The cluster's protections.
         """
         latest = self.unsaved or self.record
         # An accepted invitation gets JOIN_SECONDS to succeed before another one may replace it.
         if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
+            return
+        # Stop before taking the cluster's ID. With it, this node could connect to the members and receive messages.
+        missing = find_missing(self._protections, required)
+        if missing:
+            self.rejection = f"{REFUSAL}: this node lacks {DESCRIPTIONS[missing]}. Add that, and restart the node"
             return
         self._invited_at = self._now
         # Forget what an earlier invitation has brought, because it may have come from another cluster.
@@ -335,8 +352,14 @@ class Agent:
             disk_free=stats["disk_free"] if stats["disk_reserved"] else None,  # Otherwise it is not measured.
             applying=bool(stats["applying"]),
             connected=tuple(node for node in self._list_peers() if self._host.is_connected(node)),
+            is_polled=bool(stats["polling_clients"]),
+            next_leaders=self.discovery.announced,
+            protections=self._protections,
+            memory_full=0 < stats["memory_max"] < stats["bytes"] and not stats["evicts"],
+            evicts=bool(stats["evicts"]),
         )
         self._broadcast_status(status)
+        self.discovery.update(self.live_statuses(now), now)
         self.links.update(self.live_statuses(now), now)
         self.checksums.tick(self.cluster, self.me.id, self.status_table.statuses(now), now)
         self._ensure_registered(self.cluster)
@@ -346,12 +369,14 @@ class Agent:
             self._coordinate(self.cluster, alive, {*unfit, *self.checksums.diverged})
         else:
             self._leader_since = None
+            self.discovery.withdraw_announcements()
         self._writer.tick(now)
         is_stable = (
             self.status_table.metadata_leader(now)
             and self._writer.is_idle
             and not self.unsaved
             and not status.applying
+            and not self.discovery.announced
             and not is_moving(self.cluster)
         )
         return IDLE_INTERVAL if is_stable else BUSY_INTERVAL
@@ -359,7 +384,8 @@ class Agent:
     def _announce_waiting(self) -> None:
         """Tell the peers that this node has no cluster yet, and offer to form one if its settings say so."""
         if self._plan and not self.record.cluster_id:
-            self._broadcast_status(NodeStatus(plan=self._plan.settings, candidate=self.me))
+            status = NodeStatus(plan=self._plan.settings, candidate=self.me, protections=self._protections)
+            self._broadcast_status(status)
         else:
             self._broadcast_status(NodeStatus())
 
@@ -367,7 +393,7 @@ class Agent:
         """Broadcast this node's status every second, and at once if a part on which others act has changed."""
         self.status_table.update(self.me.id, status, self._now)
         last_sent_at, last_sent = self._last_broadcast
-        urgent = status.epoch, status.led_groups, status.applying, status.connected
+        urgent = status.epoch, status.led_groups, status.applying, status.connected, status.next_leaders
         if self._now >= last_sent_at + IDLE_INTERVAL or last_sent != urgent:
             self._last_broadcast = self._now, urgent
             ahead = self.clocks.list_ahead(self.status_table.statuses(self._now))
@@ -431,13 +457,15 @@ class Agent:
             applying={node for node, status in statuses.items() if status.applying},
             unfit=set(unfit),
             broken_links=self.links.broken,
+            full_disks=self.status_table.find_full_disks(self._now),
         )
         actions = plan_actions(cluster, seen, self._options)
         skips = agreed_skips(cluster, self.status_table.statuses(self._now))
         for command in (*actions.commands, *skips):
             # The result is not needed, because the next plan starts from whatever the metadata then says.
             self._writer.submit(command, lambda epoch, rejection: None, self._now)
-        self._request_transfers(actions.transfers, seen.reports)
+        transfers = self.discovery.delay_transfers(actions.transfers, seen, self._now)
+        self._request_transfers(transfers, seen.reports)
 
     def _request_transfers(self, transfers: Sequence[LeadershipTransfer], reports: Mapping[int, Report]) -> None:
         """Request the `transfers`, unless the `reports` behind them do not show the previous ones yet.
@@ -509,14 +537,14 @@ class Agent:
             return False
 
     def _handle(self, sender: int, message: Message, is_relayed: bool = False) -> bool:
-        """Act on a decoded message. Return whether a tick should follow at once, which a status does not need."""
+        """Act on a decoded message. Return whether a tick should follow at once, which most statuses do not need."""
         match message:
             case NodeStatus():
                 self.status_table.update(sender, message, self._now)
                 self.links.note_status(sender, is_relayed, self._now)
                 self.clocks.observe(sender, message)
                 self._send_missing_metadata(sender, message)
-                return False
+                return bool(message.next_leaders)
             case Relayed(source, to, text) if to == self.me.id:
                 return self._handle(source, messages.decode(text), is_relayed=True)
             case Relayed(_, to, _):

@@ -24,6 +24,7 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.messages import NodeStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Node
 from fastcore_services.kv.cluster.placement.targets import initial_metadata
+from fastcore_services.kv.cluster.protections import DESCRIPTIONS, combine, find_missing
 
 
 class BootstrapError(Exception):
@@ -55,7 +56,8 @@ class BootstrapPlan:
 
         Raises:
             PeersMissingError: A node in `peers` has not reported that it is ready to form a cluster.
-            BootstrapError: A node's `peers`, `mode`, `groups` or `replicas` setting differs from this node's.
+            BootstrapError: A node's `peers`, `mode`, `groups` or `replicas` setting differs from this node's, or a
+                node has less access control than another.
         """
         # A node describes itself in `candidate` only while it is waiting to form a cluster.
         waiting = {node_id: status for node_id, status in statuses.items() if status.candidate}
@@ -65,7 +67,13 @@ class BootstrapPlan:
                 f"cannot reach node {', '.join(missing)}; every node in `peers` must be running with an empty data "
                 "directory and the same peer_secret"
             )
+        required = combine(waiting[node_id].protections for node_id in self.nodes)
         for node_id in self.nodes:
+            protection = find_missing(waiting[node_id].protections, required)
+            if protection:
+                raise BootstrapError(
+                    f"all nodes must have the same access control, but node {node_id} lacks {DESCRIPTIONS[protection]}"
+                )
             if waiting[node_id].plan != self.settings:
                 raise BootstrapError(
                     f"the settings `peers`, `groups` and `replicas` must be the same on all nodes: node {node_id} "

@@ -83,6 +83,9 @@ class Host(Protocol):
     def set_slot_map(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
         """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
 
+    def set_next_leader(self, number: int, id: int) -> None:
+        """Make CLUSTER NODES list the slots of group `number` for node `id` or, if that is 0, for its leader."""
+
     def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
         """Set the nodes that store leaderless keys, which are replicated by quorum instead of by Raft.
 
@@ -100,8 +103,10 @@ class Host(Protocol):
         """Return the server's counters and gauges by name.
 
         They must include `leaderless_keys`, the number of local keys that are replicated by quorum instead of by Raft,
-        `full`, which is true if the disk is full, `memory_max`, the limit of the keys' memory or 0, and `applying`,
-        which is true while some group is behind with applying its log.
+        `full`, which is true if the disk is full, `memory_max`, the limit of the keys' memory or 0, `bytes`, their
+        current memory, `evicts`, which is true if some can be evicted, `applying`, which is true while some group is
+        behind with applying its log, and `polling_clients`, the number of open connections that have sent CLUSTER
+        NODES.
         """
 
     def groups(self) -> list[GroupState]:

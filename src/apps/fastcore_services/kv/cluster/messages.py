@@ -67,6 +67,16 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     """Whether the sender is behind with applying the log of some group, as after a restart."""
     connected: tuple[int, ...] | None = None
     """The nodes to which the sender has a connection."""
+    is_polled: bool = False
+    """Whether a client of the sender polls CLUSTER NODES; see discovery.py."""
+    next_leaders: dict[int, int] = {}
+    """The targets of the leadership transfers that the metadata leader announces in advance, by group number."""
+    protections: tuple[str, ...] | None = None
+    """The access control in the sender's settings (protections.py), or None if it runs version 0.1.0."""
+    memory_full: bool = False
+    """Whether the sender's keys exceed `memory_max`, and none can be evicted."""
+    evicts: bool = False
+    """Whether the sender has keys that it evicts at its memory limit."""
 
 
 class MetadataUpdate(Struct, frozen=True, tag=2, array_like=True):

@@ -10,6 +10,10 @@ from fastcore_services.kv.cluster.placement.room import Limits, Space
 
 STATUS_TTL = 5.0
 """Seconds after which a status message expires."""
+FULL_DISK_COOLDOWN = 15.0
+"""Seconds for which a disk still counts as full. Each snapshot may free it for a moment, and leadership must not
+flap.
+"""
 
 
 class StatusTable:
@@ -18,6 +22,7 @@ class StatusTable:
     def __init__(self) -> None:
         self._statuses: dict[int, tuple[NodeStatus, float]] = {}
         self._last_seen: dict[int, float] = {}
+        self._disk_full_at: dict[int, float] = {}
 
     def update(self, node: int, status: NodeStatus, now: float) -> None:
         """Store a status message that arrived at time `now`."""
@@ -26,6 +31,8 @@ class StatusTable:
         # may have lost its disk.
         if status.epoch:
             self._last_seen[node] = now
+        if status.disk_full:
+            self._disk_full_at[node] = now
 
     def statuses(self, now: float) -> Mapping[int, NodeStatus]:
         """Return each node's latest status message by node ID, omitting those older than STATUS_TTL seconds."""
@@ -34,6 +41,10 @@ class StatusTable:
     def seconds_since_seen(self, node: int, now: float) -> float:
         """Return the seconds since `node` last reported as a cluster member, or infinity if it never has."""
         return now - self._last_seen.get(node, float("-inf"))
+
+    def find_full_disks(self, now: float) -> set[int]:
+        """Return the nodes that have reported a full disk within the last FULL_DISK_COOLDOWN seconds."""
+        return {node for node, at in self._disk_full_at.items() if now - at < FULL_DISK_COOLDOWN}
 
     def leaders(self, now: float) -> dict[int, tuple[int, LeaderStatus]]:
         """Return {Raft group: (leader's node ID, its status)}.
@@ -71,11 +82,17 @@ class StatusTable:
                 sizes[number] = statuses[leader].replicas[number].bytes
         sizes.pop(META, None)  # The metadata is exempt from the memory limit.
         limits = {node: _limits_of(status) for node, (status, _) in self._statuses.items() if status.epoch}
-        return Space(sizes, limits)
+        # A node without keys, such as a new one, has nothing to evict whatever its policy.
+        evicts = [status.evicts for status in statuses.values() if _has_keys(status)]
+        return Space(sizes, limits, is_cache=bool(evicts) and all(evicts))
 
     def metadata_leader(self, now: float) -> int:
         """Return the ID of the node that leads the metadata Raft group (group 0), or 0 if the leader is unknown."""
         return self.leaders(now).get(META, (0,))[0]
+
+
+def _has_keys(status: NodeStatus) -> bool:
+    return any(replica.keys for number, replica in status.replicas.items() if number != META)
 
 
 def _limits_of(status: NodeStatus) -> Limits:

@@ -180,7 +180,8 @@ class ClusterRuntime:
         space = self.agent.status_table.measure_space(now)
         nodes = []
         for node in view.nodes:
-            nodes.append(replace(node, shortage_if_lost=find_shortage(cluster, space, without=node.id)))
+            shortage = find_shortage(cluster, space, without=node.id, is_down=node.state == "down")
+            nodes.append(replace(node, shortage_if_lost=shortage))
             gevent.sleep()  # Each node takes milliseconds in a large cluster, so let the clients go first.
         return replace(view, nodes=nodes)
 
@@ -210,7 +211,7 @@ class ClusterRuntime:
         if agent.record.joined:
             self._greet(datagram, source)
         elif datagram.cluster_id and isinstance(message, Greeting):
-            agent.accept_invitation(datagram.cluster_id, message.directory_id)
+            agent.accept_invitation(datagram.cluster_id, message.directory_id, message.protections)
             self._wake.set()
         elif datagram.cluster_id and self._lacks_seeds():
             # This node wants to join a cluster but has no seed addresses to contact. Ping the sender, which is a
@@ -242,7 +243,9 @@ class ClusterRuntime:
         members_up = sum(member.up for member in self.members.values())
         directory_id = known.directory_id if known else ""
         is_final = isinstance(message, Greeting)  # Otherwise, two clusters would greet each other forever.
-        self._gossip.send(source, Greeting(agent.me.id, members_up, directory_id, is_final, agent.cluster.replicated))
+        protections = agent.list_required_protections()
+        greeting = Greeting(agent.me.id, members_up, directory_id, is_final, agent.cluster.replicated, protections)
+        self._gossip.send(source, greeting)
 
     # --- periodic work ---
 

@@ -17,6 +17,7 @@ from fastcore_services.kv.cluster.gossip.node_load import ResourceUsage
 from fastcore_services.kv.cluster.metadata.state import Leaderless
 from fastcore_services.kv.cluster.metadata.state import Node as NodeEntry
 from fastcore_services.kv.cluster.node_record import Record
+from fastcore_services.kv.cluster.protections import list_protections
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.config import Kv
 
@@ -87,7 +88,7 @@ def bootstrap_local(nodes: Sequence[Kv]) -> str:
 def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
     """Create the object that runs gossip and cluster management for `node`, whose data directory must be open.
 
-    Raises OSError if the node's identity cannot be loaded or the gossip port cannot be bound.
+    Raises OSError if the node's identity or ACL file cannot be loaded, or the gossip port cannot be bound.
     """
     assert settings.peer_secret is not None
     peers = [NodeEntry(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
@@ -98,7 +99,9 @@ def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
         stats = node.stats()
         return ResourceUsage(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9, bool(stats["bulk"]))
 
-    agent = Agent(node, describe_node(settings), load_identity(settings), plan)
+    users = Path(settings.acl_file).read_bytes() if settings.acl_file else None
+    protections = list_protections(settings.password is not None, users)
+    agent = Agent(node, describe_node(settings), load_identity(settings), plan, protections=protections)
     agent.checksums.interval = settings.checksum_interval / 1000
     secrets = [secret for secret in (settings.peer_secret, settings.peer_secret_alternate) if secret]
     return ClusterRuntime(

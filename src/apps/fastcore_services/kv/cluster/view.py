@@ -12,7 +12,7 @@ from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
 from fastcore_services.kv.cluster.gossip.updates import MemberUpdate
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Group, Node
-from fastcore_services.kv.cluster.placement.room import DISK_COPIES, MEMORY_FILL_MAX, Space
+from fastcore_services.kv.cluster.placement.room import DISK_COPIES, MEMORY_FILL_MAX, MEMORY_FILL_STRETCH, Space
 from fastcore_services.kv.cluster.placement.targets import find_unplaced
 from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
 
@@ -21,8 +21,9 @@ LAG_MAX = 256
 DESCRIBED_MAX = 5
 """Maximum number of nodes whose room is described."""
 MAKE_ROOM = (
-    f"Moves may fill {MEMORY_FILL_MAX:.0%} of a node's memory limit, and need {DISK_COPIES} times the data's size on "
-    "disk. Add a node, raise limits.memory or maxmemory, free disk space or delete keys."
+    f"The replicas must fit in {MEMORY_FILL_MAX + MEMORY_FILL_STRETCH:.0%} of the memory limits, and need "
+    f"{DISK_COPIES} times their size on disk. Add a node, raise limits.memory or maxmemory, free disk space or "
+    "delete keys."
 )
 
 
@@ -71,10 +72,16 @@ class NodeView(Struct, frozen=True):
     """The free bytes on the node's disk, or None if they are unknown."""
     memory_max: int = 0
     """The limit of `bytes`, or 0 if none is known."""
+    memory_full: bool = False
+    """Whether the node's keys exceed that limit and none can be evicted, so that it refuses writes that add data."""
     applying: bool = False
     """Whether the node is behind with applying its log, as after a restart. It is given no leadership meanwhile."""
     shortage_if_lost: Shortage | None = None
     """The node's replicas for which the other nodes have no room, or None if they could take over all."""
+    protections: tuple[str, ...] | None = None
+    """The access control in the node's settings, or None if it is unknown: `password`, `acl_file`, and `default_user`
+    if they keep clients from being the default user without a password.
+    """
 
 
 class GroupView(Struct, frozen=True):
@@ -185,9 +192,9 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
     )
 
 
-def find_shortage(cluster: Cluster, space: Space, without: int = 0) -> Shortage | None:
-    """Return the replicas for which no node has room, or would have if node `without` were lost. None means all fit."""
-    unplaced = find_unplaced(cluster, space, without)
+def find_shortage(cluster: Cluster, space: Space, without: int = 0, is_down: bool = False) -> Shortage | None:
+    """Return the replicas for which no node has room, or None if all fit. See `find_unplaced` for the arguments."""
+    unplaced = find_unplaced(cluster, space, without, is_down)
     if not unplaced:
         return None
     return Shortage(len(unplaced), sum(space.sizes.get(number, 0) for number in unplaced))
@@ -316,7 +323,9 @@ def _node(
         disk_full=status.disk_full,
         disk_free=status.disk_free,
         memory_max=status.memory_max,
+        memory_full=status.memory_full,
         applying=status.applying,
+        protections=status.protections,
     )
 
 

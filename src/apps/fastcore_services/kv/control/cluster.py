@@ -111,7 +111,7 @@ class ClusterViews:
 
         Having no Raft replicas is not enough, because the node may still store leaderless keys.
         """
-        [state] = [node.state for node in self._runtime().view().nodes if node.id == number]
+        [state] = [node.state for node in self._runtime().view(simulate_losses=False).nodes if node.id == number]
         if state not in ("drained", "failed"):
             advice = (
                 "mark it as failed if it will not return"

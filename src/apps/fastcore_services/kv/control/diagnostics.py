@@ -4,7 +4,8 @@ from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 
-from fastcore_services.kv.cluster import checksums
+from fastcore_services.common.runtime.progress import readable_bytes
+from fastcore_services.kv.cluster import checksums, protections
 from fastcore_services.kv.cluster.clock_skew import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.entry_skipping import EXCLUDED
 from fastcore_services.kv.cluster.metadata.state import SLOTS
@@ -16,13 +17,16 @@ from fastcore_services.kv.cluster.view import (
     describe_shortage,
     find_degraded_groups,
 )
-from fastcore_services.kv.limits import describe_limits, format_bytes
+from fastcore_services.kv.limits import describe_limits
 from fastcore_services.kv.storage_errors import has_failed
 
 LISTED_MAX = 5
 """Maximum number of nodes or prefixes that are listed individually."""
 FAULT_TOLERANT_NODES = 3
 DISK_ADVICE = "Delete keys, free other disk space or enlarge the volume. No restart is needed."
+MEMORY_ADVICE = (
+    "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node."
+)
 NEARLY_FULL = 0.9
 """The share of a limit above which its use is reported."""
 
@@ -64,7 +68,7 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
     if memory_used > NEARLY_FULL and not stats["evicts"]:
         yield Diagnostic(
             f"Keys take {memory_used:.0%} of their limit of {limits['memory_max']}. At 100 % writes are refused.",
-            "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node.",
+            MEMORY_ADVICE,
         )
     if stats["clients"] > NEARLY_FULL * stats["clients_max"]:
         yield Diagnostic(
@@ -95,8 +99,8 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
 
 
 def _describe_disk(stats: Mapping[str, int]) -> str:
-    free = format_bytes(stats["disk_free"])
-    return f"{free} are free, and the next snapshot needs up to {format_bytes(stats['disk_reserved'])}"
+    free = readable_bytes(stats["disk_free"])
+    return f"{free} are free, and the next snapshot needs up to {readable_bytes(stats['disk_reserved'])}"
 
 
 def _is_disk_nearly_full(stats: Mapping[str, int]) -> bool:
@@ -138,7 +142,14 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     if nodes:
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('has', nodes)} a full disk. Writes need a majority of replicas with space.",
-            "Free disk space, and do not stop another node until then. No restart is needed.",
+            f"{DISK_ADVICE} Do not stop another node until then.",
+            degraded=True,
+        )
+    nodes = [node for node in cluster.nodes if node.memory_full]
+    if nodes:
+        yield Diagnostic(
+            f"{_names(nodes)} {_conjugate('has', nodes)} reached the memory limit, at which writes are refused.",
+            MEMORY_ADVICE,
             degraded=True,
         )
     if groups := find_degraded_groups(cluster):
@@ -154,6 +165,7 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             degraded=True,
         )
     yield from _check_room(cluster)
+    yield from _check_protections(cluster)
     for refusal in cluster.refused_prefixes[:LISTED_MAX]:
         # Report differing `leaderless` settings only as a warning. They are normal during a rolling restart, and
         # marking the cluster as degraded would tell operators to halt that restart.
@@ -185,6 +197,8 @@ def _advise_outsider(cluster: ClusterView) -> str:
     """Return the advice for a node that is not a working member, according to the likely cause."""
     if cluster.membership_error == EXCLUDED:
         return "It then rejoins as a new member and receives the data from the other nodes."
+    if cluster.membership_error.startswith(protections.REFUSAL):
+        return "Copy `password` and `acl_file` from a member's settings, together with the files that they name."
     is_unlisted = cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)
     if cluster.foreign or is_unlisted:
         return (
@@ -192,6 +206,18 @@ def _advise_outsider(cluster: ClusterView) -> str:
             "data directory, stop it, move the directory away, and start it again to join as a new member."
         )
     return "If this persists, check that the nodes reach each other by TCP and UDP and have the same peer_secret."
+
+
+def _check_protections(cluster: ClusterView) -> Iterator[Diagnostic]:
+    """Report the nodes that have less access control than others, as a warning, so that a rolling restart continues."""
+    required = protections.combine(node.protections for node in cluster.nodes)
+    for node in cluster.nodes:
+        missing = protections.find_missing(node.protections, required)
+        if missing:
+            yield Diagnostic(
+                f"Node {node.id} lacks {protections.DESCRIPTIONS[missing]}, so it lets in clients that others refuse.",
+                "Finish the rolling change, or correct that node's settings and restart it.",
+            )
 
 
 def _check_room(cluster: ClusterView) -> Iterator[Diagnostic]:
@@ -208,9 +234,12 @@ def _check_room(cluster: ClusterView) -> Iterator[Diagnostic]:
         worst = max(shortages, key=lambda node: shortages[node].bytes)
         names = _names([node for node in cluster.nodes if node.id in shortages]).lower()
         yield Diagnostic(
-            f"If {'any of ' if len(shortages) > 1 else ''}{names} is lost, the cluster stays degraded. Without node "
-            f"{worst}, there is no room for {describe_shortage(cluster, shortages[worst], without=worst)}.",
-            MAKE_ROOM,
+            f"If {'any of ' if len(shortages) > 1 else ''}{names} is lost, the cluster stays degraded until it is "
+            f"replaced. Without node {worst}, there is no room for "
+            f"{describe_shortage(cluster, shortages[worst], without=worst)}.",
+            "This is normal for a full cache: replace a lost node with an equal one (`fastcore kv join`, then "
+            "`fastcore kv remove`). For the cluster to recover by itself, it needs more free memory or disk space: "
+            "add a node, raise the limits or delete keys.",
         )
 
 

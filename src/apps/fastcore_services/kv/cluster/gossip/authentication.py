@@ -29,6 +29,8 @@ class Greeting(Struct, tag=5, frozen=True, array_like=True):
     """Whether this greeting responds to another one, and therefore needs no response."""
     replicated: bool = False
     """Whether the cluster is in replicated mode."""
+    protections: tuple[str, ...] = ()
+    """The access control that a node needs to join; see protections.py."""
 
 
 class Datagram(Struct, frozen=True, array_like=True):

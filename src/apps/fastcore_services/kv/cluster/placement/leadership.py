@@ -21,6 +21,8 @@ class _Handicap(NamedTuple):
     """What speaks against a node as the leader of a group, the gravest first. Lower is better."""
 
     is_unfit: bool
+    has_full_disk: bool
+    """A leader with a full disk refuses writes that the other voters could commit."""
     unreachable_voters: int
     unreachable_others: int
     """The nodes that are to receive a replica or, for the metadata group, all nodes."""
@@ -58,6 +60,7 @@ def _rate_voters(cluster: Cluster, seen: Observations, number: int) -> dict[int,
         if has_quorum or node == leader:
             handicaps[node] = _Handicap(
                 is_unfit=node in seen.unfit,
+                has_full_disk=node in seen.full_disks,
                 unreachable_voters=len(unreachable),
                 unreachable_others=len(seen.cut_off_from(node, others)),
                 is_draining=cluster.nodes[node].draining,
@@ -93,8 +96,8 @@ def _replace_poor_leaders(
         own = handicaps[number].get(report.leader)
         if own is None or report.version != group.version:
             continue
-        # A new leader would send a learner its snapshot all over again, which only a broken link is worth.
-        if group.learners and not own.unreachable_voters:
+        # A new leader would send a learner its snapshot all over again, which only failing requests are worth.
+        if group.learners and not (own.unreachable_voters or own.has_full_disk):
             continue
         better = [
             (handicap, led[node], node)

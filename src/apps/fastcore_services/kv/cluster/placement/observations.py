@@ -42,6 +42,8 @@ class Observations(NamedTuple):
     """The nodes that should not lead groups, for example because they are overloaded."""
     broken_links: Set[frozenset[int]] = frozenset()
     """The pairs of live nodes that cannot reach each other."""
+    full_disks: Set[int] = frozenset()
+    """The nodes whose disks are full, or have been recently."""
 
     def cut_off_from(self, node: int, others: Iterable[int]) -> set[int]:
         """Return those of the `others` to which `node` has a broken link."""

@@ -57,7 +57,7 @@ def plan_actions(cluster: Cluster, seen: Observations, options: PlannerOptions =
     retirements = list(_retire_lost_nodes(cluster, seen.silent, options))
     if retirements:
         return Actions(retirements)
-    goals = compute_goals(cluster, seen.space)
+    goals = compute_goals(cluster, seen.space, down=cluster.nodes.keys() - seen.live)
     changed_goals = {number: goal for number, goal in goals.items() if goal != cluster.groups[number].goal}
     if changed_goals:
         return Actions([Assign(cluster.epoch, changed_goals)])

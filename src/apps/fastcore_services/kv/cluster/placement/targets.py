@@ -7,7 +7,7 @@ its former replicas back.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from functools import partial
 from math import ceil
 from typing import TypeVar
@@ -61,7 +61,7 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
     return replace(cluster, groups=placed)
 
 
-def compute_goals(cluster: Cluster, space: Space) -> dict[int, tuple[int, ...]]:
+def compute_goals(cluster: Cluster, space: Space, down: Set[int] = frozenset()) -> dict[int, tuple[int, ...]]:
     """Return {Raft group number: IDs of the nodes that should store it}.
 
     Each node gets a share of the replicas according to its weight, as far as it has room. A group's replicas are on
@@ -70,10 +70,18 @@ def compute_goals(cluster: Cluster, space: Space) -> dict[int, tuple[int, ...]]:
 
     The algorithm is greedy: it prefers to leave replicas in place, but does not guarantee the fewest moves. Sizes only
     ever forbid a move and never cause one, so the goals of a balanced cluster do not change with them.
+
+    Args:
+        down: The nodes that are not running. While one of them has a replica, only missing replicas are placed.
+            Balancing would use up the room that rebuilding its replicas needs, above all that of its replacement.
     """
-    placement = _Placement(cluster, space)
+    may_balance = all(down.isdisjoint(group.voters) for group in cluster.groups.values())
+    if not may_balance:
+        cluster = _cancel_balancing(cluster)
+    placement = _Placement(cluster, space, may_balance)
     placement.fill()
-    placement.even_out()
+    if may_balance:
+        placement.even_out()
     goals = {}
     for number, nodes in placement.assignment.items():
         retained = _retained_voters(cluster, number, nodes)
@@ -81,15 +89,33 @@ def compute_goals(cluster: Cluster, space: Space) -> dict[int, tuple[int, ...]]:
     return goals
 
 
-def find_unplaced(cluster: Cluster, space: Space, without: int = 0) -> list[int]:
+def _cancel_balancing(cluster: Cluster) -> Cluster:
+    """Return the metadata with goals that keep every usable voter, and only the moves that add a missing replica."""
+    groups = dict(cluster.groups)
+    for number, group in cluster.groups.items():
+        staying = [node for node in group.voters if cluster.nodes[node].usable]
+        missing = cluster.replicas - len(staying)
+        if missing < 0:  # The number of replicas has been lowered, which only frees room.
+            continue
+        incoming = [node for node in group.goal if node not in group.voters and cluster.nodes[node].usable]
+        incoming.sort(key=group.learners.__contains__, reverse=True)
+        groups[number] = replace(group, goal=(*staying, *incoming[:missing]))
+    return replace(cluster, groups=groups)
+
+
+def find_unplaced(cluster: Cluster, space: Space, without: int = 0, is_down: bool = False) -> list[int]:
     """Return the group number of each replica for which no node will have room once the planned moves are done.
 
     Args:
         without: The ID of a node whose replicas must go elsewhere too. Only its groups are then listed.
+        is_down: Whether that node would be marked as failed, instead of being drained.
     """
     groups = {number: replace(group, voters=group.goal, learners=()) for number, group in cluster.groups.items()}
-    nodes = {node.id: replace(node, draining=True) if node.id == without else node for node in cluster.nodes.values()}
-    placement = _Placement(replace(cluster, groups=groups, nodes=nodes), space.assume_room(cluster))
+    nodes = dict(cluster.nodes)
+    if without in nodes:
+        nodes[without] = replace(nodes[without], draining=True, failed=is_down or nodes[without].failed)
+    may_balance = not any(nodes[node].failed for group in groups.values() for node in group.voters)
+    placement = _Placement(replace(cluster, groups=groups, nodes=nodes), space.assume_room(cluster), may_balance)
     placement.fill()
     unplaced = []
     for number, assigned in placement.assignment.items():
@@ -99,9 +125,13 @@ def find_unplaced(cluster: Cluster, space: Space, without: int = 0) -> list[int]
 
 
 class _Placement:
-    """An assignment of replicas to the usable nodes. It starts as those of the current goals that may stay."""
+    """An assignment of replicas to the usable nodes. It starts as those of the current goals that may stay.
 
-    def __init__(self, cluster: Cluster, space: Space):
+    Args:
+        may_balance: Whether a voter may be moved out of a crowded zone.
+    """
+
+    def __init__(self, cluster: Cluster, space: Space, may_balance: bool):
         usable = cluster.usable()
         self.count = min(cluster.replicas, len(usable))
         """The number of replicas that each group should have."""
@@ -119,8 +149,8 @@ class _Placement:
         self._planned = {number: set(nodes) for number, nodes in self.assignment.items()}
         """The current goals for which there is room."""
         self._load = Counter(node for nodes in self.assignment.values() for node in nodes)
-        for nodes in self.assignment.values():
-            self._trim(nodes)
+        for number, nodes in self.assignment.items():
+            self._trim(nodes, pinned=() if may_balance else cluster.groups[number].voters)
 
     def _abandon_oversized_moves(self) -> None:
         """Give up the moves whose targets have run out of room, first those that have not begun."""
@@ -134,10 +164,14 @@ class _Placement:
                 if not self._ledger.can_continue(number, node):
                     self.assignment[number].remove(node)
 
-    def _trim(self, nodes: set[int]) -> None:
-        """Take away the replicas that exceed the count or a zone's limit, from the most overloaded nodes first."""
+    def _trim(self, nodes: set[int], pinned: Collection[int]) -> None:
+        """Take away the replicas that exceed the count or a zone's limit, from the most overloaded nodes first.
+
+        The `pinned` nodes may stay in a crowded zone.
+        """
         while True:
-            crowded = [node for node in nodes if self._count_in_zone(nodes, node) > self._zone_limit]
+            movable = nodes.difference(pinned)
+            crowded = [node for node in movable if self._count_in_zone(nodes, node) > self._zone_limit]
             if not crowded and len(nodes) <= self.count:
                 return
             worst = max(crowded or nodes, key=lambda node: (self._load[node] - self._shares[node], node))
@@ -158,10 +192,35 @@ class _Placement:
                 ]
                 if not candidates:
                     break
-                best = min(candidates, key=partial(self._rate, number))
-                nodes.add(best)
-                self._load[best] += 1
-                self._ledger.reserve(number, best)
+                self._add(number, min(candidates, key=partial(self._rate, number)))
+        for number, node in self._plan_completion(order):
+            self._add(number, node)
+
+    def _plan_completion(self, order: Iterable[int]) -> list[tuple[int, int]]:
+        """Return the group and a node for every replica that is still missing, or [] unless all of them fit."""
+        additions = []
+        added_bytes: Counter[int] = Counter()
+        for number in order:
+            nodes = set(self.assignment[number])
+            size = self._ledger.size_of(number)
+            while len(nodes) < self.count:
+                candidates = [
+                    (self._ledger.fill_of(node, added_bytes[node] + size), node)
+                    for node in self._zones.keys() - nodes
+                    if self._ledger.can_complete(number, node, added_bytes[node])
+                ]
+                if not candidates:
+                    return []
+                _, emptiest = min(candidates)
+                nodes.add(emptiest)
+                added_bytes[emptiest] += size
+                additions.append((number, emptiest))
+        return additions
+
+    def _add(self, number: int, node: int) -> None:
+        self.assignment[number].add(node)
+        self._load[node] += 1
+        self._ledger.reserve(number, node)
 
     def _rate(self, number: int, node: int) -> tuple[bool, bool, int, bool, int]:
         """Return a sort key for `node` as the place of a missing replica. Lower is better.

@@ -1,0 +1,108 @@
+"""A client that learns the nodes only by polling CLUSTER NODES, as Redisson does, knows each one that it is sent to."""
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.full
+
+GROUPS = 8
+SLOTS = 16384
+POLL_SECONDS = 5.0
+"""The default of Redisson's `scanInterval`."""
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path, groups=GROUPS)
+    try:
+        cluster.wait_until_balanced()
+        yield cluster
+    finally:
+        cluster.kill()
+
+
+@pytest.fixture
+def poller(cluster: KvCluster) -> Iterator["redis.Redis"]:
+    """A client of node 1 that has asked for the nodes, and stays connected."""
+    with cluster.nodes[1].client(protocol=2) as client:
+        client.response_callbacks.clear()
+        client.execute_command("CLUSTER", "NODES")
+        yield client
+
+
+def list_slots(poller: "redis.Redis", node: KvProcess) -> set[int]:
+    """Return the slots of `node` according to CLUSTER NODES, which must list each slot once."""
+    slots: dict[str, list[int]] = {}
+    for line in poller.execute_command("CLUSTER", "NODES").splitlines():
+        fields = line.split()
+        address, _, _ = fields[1].partition("@")
+        slots[address] = []
+        for text in fields[8:]:
+            first, _, last = text.partition("-")
+            slots[address].extend(range(int(first), int(last or first) + 1))
+    assert sorted(slot for listed in slots.values() for slot in listed) == list(range(SLOTS))
+    return set(slots.get(f"127.0.0.1:{node.port}", ()))
+
+
+def list_led_slots(poller: "redis.Redis", node: KvProcess) -> set[int]:
+    """Return the slots of `node` according to CLUSTER SLOTS."""
+    slots: set[int] = set()
+    for first, last, (_, port, *_) in poller.execute_command("CLUSTER", "SLOTS"):
+        if port == node.port:
+            slots.update(range(first, last + 1))
+    return slots
+
+
+@pytest.mark.parametrize("next_node_stops", [False, True])
+def test_returning_node_is_listed_with_slots_for_a_poll_interval_before_it_leads(
+    cluster: KvCluster, poller: "redis.Redis", next_node_stops: bool
+) -> None:
+    returning = cluster.nodes[3]
+    returning.stop()
+    cluster.retry("SET", "key", "value")
+    launched = time.monotonic()
+    returning.start()
+    early_slots = eventually(lambda: list_slots(poller, returning), "the node to be listed")
+    assert not list_led_slots(poller, returning)
+    # A client that now takes the node for a primary must not count its replicas' keys twice.
+    with returning.client() as client:
+        assert client.dbsize() == 0
+
+    if next_node_stops:
+        cluster.nodes[2].process.terminate()
+    eventually(lambda: list_led_slots(poller, returning), "the node to lead")
+    assert time.monotonic() - launched > POLL_SECONDS
+    eventually(lambda: early_slots <= list_led_slots(poller, returning), "the node to lead the listed slots")
+
+
+def test_stopping_node_stays_for_a_poll_interval(cluster: KvCluster, poller: "redis.Redis") -> None:
+    leaving = cluster.nodes[1]
+    terminated = time.monotonic()
+    leaving.process.terminate()
+    eventually(lambda: not list_slots(poller, leaving), "the node to lose its slots")
+    leaving.stop()
+    assert time.monotonic() - terminated > POLL_SECONDS
+
+
+def test_draining_node_is_listed_with_slots_for_as_long_as_it_leads(cluster: KvCluster, poller: "redis.Redis") -> None:
+    """A client leaves a node without slots out of SCAN."""
+    leaving = cluster.nodes[3]
+    cluster.join()
+    eventually(lambda: len(cluster.nodes[1].get("/cluster")["nodes"]) == 4, "the new node to be a member")
+    cluster.nodes[1].post("/cluster/nodes/3/drain", None)
+
+    def has_handed_over() -> bool:
+        listed_slots = list_slots(poller, leaving)
+        led_slots = list_led_slots(poller, leaving)
+        assert listed_slots or not led_slots
+        return not led_slots
+
+    eventually(has_handed_over, "the node to lose its slots", 60)
