@@ -48,12 +48,9 @@ def test_clients_get_no_more_errors_than_on_valkey(event: str, tmp_path: Path, r
         print(f"{client.name}: {dict(client.errors)}; on Valkey: {dict(control.errors)}")
         if client.errors.total() > control.errors.total():
             worse[client.name] = client.errors
-    assert worse.keys() <= {"lettuce"}, worse
+    assert worse == {}
     assert [error for client in ours for error in client.errors if "TRYAGAIN" in error] == []
     assert [client.name for client in ours if client.lost or client.duplicated] == []
-    if worse:
-        assert all("Connection reset" in error for error in worse["lettuce"]), worse
-        pytest.xfail("Lettuce fails commands after a stopping node has accepted its reconnection and then reset it")
 
 
 def test_redisson_locks_neither_throw_nor_stay_taken_in_a_rolling_restart(tmp_path: Path, report: Report) -> None:

@@ -87,7 +87,7 @@ def unanswered(kind: str, argument: object, at: float) -> Operation:
     return Operation("key", kind, argument, called=at)
 
 
-def judge(operations: list[Operation], directory: Path, timeout: str = "60s") -> str:
+def check_operations(operations: list[Operation], directory: Path, timeout: str = "60s") -> str:
     history = directory / chaos.OPERATIONS_FILE
     history.write_bytes(msgspec.json.encode(operations))
     return check(history, timeout)["key"]
@@ -135,14 +135,17 @@ LEGAL = {
 
 @pytest.mark.parametrize("name", ILLEGAL)
 def test_the_checker_rejects_an_anomaly(name: str, tmp_path: Path) -> None:
-    assert judge(ILLEGAL[name], tmp_path) == "Illegal"
+    assert check_operations(ILLEGAL[name], tmp_path) == "Illegal"
 
 
 @pytest.mark.parametrize("name", LEGAL)
 def test_the_checker_accepts_a_linearizable_history(name: str, tmp_path: Path) -> None:
-    assert judge(LEGAL[name], tmp_path) == "Ok"
+    assert check_operations(LEGAL[name], tmp_path) == "Ok"
 
 
 def test_a_search_that_runs_out_of_time_is_not_a_pass(tmp_path: Path) -> None:
     pushes = [unanswered("push", str(number), at=1) for number in range(30)]
-    assert judge([*pushes, answered("get", None, ("never pushed",), at=2)], tmp_path, timeout="100ms") == "Unknown"
+    assert (
+        check_operations([*pushes, answered("get", None, ("never pushed",), at=2)], tmp_path, timeout="100ms")
+        == "Unknown"
+    )

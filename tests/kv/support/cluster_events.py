@@ -24,7 +24,7 @@ FAULT_SECONDS = 22
 """Valkey takes 15 s to suspect a node, and a few more to replace it."""
 SLOW_SYNC_SECONDS = 12
 CRASH_SECONDS = 8
-"""How long a node stays down after it was killed during a move, or with all others. BullMQ reconnects after 6 s."""
+"""How long the nodes stay down after all were killed, which no failover ends. BullMQ reconnects after 6 s."""
 TRIAL_SETS = 200
 MAXMEMORY = 400 * MB
 """About a quarter more than one of our nodes needs for the bulk data."""
@@ -62,8 +62,9 @@ def drain_node(cluster: Cluster) -> None:
 
 
 def kill_node(cluster: Cluster) -> None:
-    with cluster.find_primary(KEY).killed():
-        time.sleep(FAULT_SECONDS)
+    node = cluster.find_primary(KEY)
+    with node.killed():
+        cluster.wait_for_failover(node)
 
 
 def replace_node(cluster: Cluster) -> None:
@@ -76,18 +77,20 @@ def replace_disk(cluster: Cluster) -> None:
 
 def kill_source_of_move(cluster: Cluster) -> None:
     with cluster.adding_node() as move, move.source.killed():
-        time.sleep(CRASH_SECONDS)
+        cluster.wait_for_failover(move.source)
 
 
 def kill_target_of_move(cluster: Cluster) -> None:
     with cluster.removing_node(cluster.find_primary(KEY)) as move, move.target.killed():
-        time.sleep(CRASH_SECONDS)
+        cluster.wait_for_failover(move.target)
 
 
 def kill_metadata_leader_during_move(cluster: Cluster) -> None:
     assert isinstance(cluster, ShardedCluster)
-    with cluster.adding_node(), cluster.find_metadata_leader().killed():
-        time.sleep(CRASH_SECONDS)
+    with cluster.adding_node():
+        leader = cluster.find_metadata_leader()
+        with leader.killed():
+            cluster.wait_for_failover(leader)
 
 
 def stop_and_start_all_nodes(cluster: Cluster) -> None:

@@ -73,8 +73,8 @@ def _relies_on_c_parsing(command: Command) -> bool:
     is_id = command.spec.group == "stream" or bool(command.values("cursor"))
     if any(b"\0" in word or (is_id and re.match(rb"[ +]\d|$", word)) for word in numbers):
         return True
-    if command.spec.name == "scan" and any(not 0 <= cursor < 2**63 for cursor in _integers(numbers)):
-        return True  # A cluster never returns such a cursor, and rejects it.
+    if command.spec.name == "scan" and any(cursor != 0 for cursor in _integers(numbers)):
+        return True  # A cluster rejects a cursor that it has not returned, because the scan would miss keys.
     if any(ttl > 2**63 - 2**43 for ttl in _integers(command.values("ttl"))):
         return True  # In Redis, RESTORE overflows and drops the key. We reject such a TTL.
     with suppress(ValueError):  # Redis overflows and calls such a timeout negative.

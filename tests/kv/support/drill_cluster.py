@@ -155,6 +155,10 @@ class DrillCluster(abc.ABC, Generic[N]):
         """Wait until all nodes are members, all keys have their replicas, and nothing moves."""
 
     @abc.abstractmethod
+    def wait_for_failover(self, dead: N) -> None:
+        """Wait until all other nodes report that `dead` is down, and name another primary for each of its slots."""
+
+    @abc.abstractmethod
     def restart_each_node(self) -> None:
         """Restart one node at a time, as the server's documentation says."""
 

@@ -87,6 +87,22 @@ class ShardedCluster(DrillCluster[ShardedNode]):
         counts = [leaders[member.id] for member in view.nodes]
         return max(counts) - min(counts) <= 1
 
+    def wait_for_failover(self, dead: ShardedNode) -> None:
+        def has_failed_over(node: ShardedNode) -> bool:
+            view = node.fetch_view()
+            if view is None:
+                return False
+            down = {
+                member.id for member in view.nodes if member.address == dead.peer_address and member.state == "down"
+            }
+            if not down or not all(group.leader and group.leader not in down for group in view.groups):
+                return False
+            # The view changes as soon as a connection closes, but the drills also expect the log line.
+            return b" is down" in node.log.read_bytes()[offsets[node] :]
+
+        offsets = {node: node.log.stat().st_size for node in self.nodes if node is not dead}
+        eventually(lambda: all(map(has_failed_over, offsets)), "the failover", PATIENCE_SECONDS)
+
     def restart_each_node(self) -> None:
         for node in self.nodes:
             eventually(node.reports_health, "health before a restart", PATIENCE_SECONDS)

@@ -119,6 +119,14 @@ class ValkeyCluster(DrillCluster[ValkeyNode]):
 
         wait_until(is_healthy, "a healthy Valkey Cluster")
 
+    def wait_for_failover(self, dead: ValkeyNode) -> None:
+        def has_failed_over(node: ValkeyNode) -> bool:
+            if b"cluster_state:ok" not in node.call("CLUSTER", "INFO"):
+                return False
+            return all(port != dead.port for _, _, (_, port, *_), *_ in node.call("CLUSTER", "SLOTS"))
+
+        wait_until(lambda: all(has_failed_over(node) for node in self.nodes if node is not dead), "the failover")
+
     def restart_each_node(self) -> None:
         for primary in self.list_primaries():
             replica = self._find_replica(primary)

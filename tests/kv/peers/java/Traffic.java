@@ -24,12 +24,20 @@ final class Traffic {
             try {
                 line.put("value", counter.increment(key));
             } catch (RuntimeException error) {
-                line.put("error", error.toString());
+                line.put("error", describe(error));
             }
             line.put("seconds", (System.nanoTime() - began) / 1e9);
             System.out.println(line);
         }
         System.exit(0); // The clients' threads would keep the process alive.
+    }
+
+    /** Includes the causes, because Redisson wraps many exceptions in one that says nothing. */
+    private static String describe(Throwable error) {
+        if (error.getCause() == null) {
+            return error.toString();
+        }
+        return error + ", caused by " + describe(error.getCause());
     }
 
     private static CountDownLatch watchInput() {
