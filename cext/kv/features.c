@@ -20,6 +20,7 @@
     FEATURE(forwarder) \
     FEATURE(relay) \
     FEATURE(coverage) \
+    FEATURE(node_lists) \
     FEATURE(follower_memory) \
     FEATURE(cross_shard) \
     FEATURE(connection) \

@@ -9,7 +9,7 @@
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_GROUP_IDS                the number (varint) and replication ID of each group that the sender leads
  *     PEER_COVERAGE                 see sharded/coverage.c
- *     PEER_TOPOLOGY_SENT            the same
+ *     PEER_TOPOLOGY_SENT            see sharded/node_lists.c
  *     PEER_MEMORY                   see sharded/follower_memory.c
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
  *     PEER_READS                    a group's number (varint), and a report of fc_keyspace_take_reads

@@ -7,13 +7,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "coverage.h"
 #include "kv/commands/rows.h"
 #include "kv/core/clock.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/leaders.h"
 #include "kv/topology/cluster/replica.h"
 #include "leaderless_keys.h"
+#include "node_lists.h"
 #include "slots.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
@@ -227,7 +227,7 @@ static void put_routes(client *c, void (*put)(server *s, const cluster_view *vie
         return;
     }
     put(c->s, &view);
-    kvs_coverage_note_topology_sent(c);
+    kvs_node_lists_note_sent(c);
 }
 
 /* Replies to CLUSTER NODES. Redisson polls it, and cannot follow a redirect to a node that had no slots in the last
@@ -252,7 +252,7 @@ static void poll_nodes(client *c)
             view.primaries[number] = next;
     }
     put_nodes(s, &view);
-    kvs_coverage_note_topology_sent(c);
+    kvs_node_lists_note_sent(c);
 }
 
 static void on_client_close(client *c)

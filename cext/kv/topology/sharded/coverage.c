@@ -5,9 +5,7 @@
  *    cannot tell which requests belong together, so it announces each part, and refuses to start one for a while if
  *    the parts of another epoch have not covered all groups equally often. If a group moves between two nodes, the
  *    announcement precedes the election's messages on their connection, so it is never late.
- * 3. The client knows all primaries. A node cannot see a client's list, and most clients do not refresh it after an
- *    error. So when another node has become a primary, it refuses the parts on each older connection until there is
- *    evidence of a refresh (may_lack_primary). */
+ * 3. The client knows all primaries (node_lists.h). */
 #include <string.h>
 
 #include "coverage.h"
@@ -16,27 +14,24 @@
 #include "kv/core/levels.h"
 #include "kv/topology/cluster/leaders.h"
 #include "kv/topology/cluster/replica.h"
+#include "node_lists.h"
 #include "slots.h"
 
-#define PARTS_APART_MS \
-    5000u /* The longest time that a client may take between one node's reply and the next request. */
+/* The longest time that a client may take between one node's reply and the next request. */
+#define PARTS_APART_MS 5000u
 /* The same before a request to a node without slots. It is shorter, because few clients ask such a node, and because
  * they would only get keys twice. */
 #define SLOTLESS_PART_MS 1000u
 #define ANNOUNCE_INTERVAL_MS 250u
-#define ADDRESS_BUCKETS 4096u
-#define SLOTS_UNTIL_REDIRECT 16u /* With five nodes, 97% of the clients that use this many have met a moved one. */
 
 #define NO_LEADER "CLUSTERDOWN A group has no leader, so the command would miss its keys"
 /* The code is ERR, because a client that repeated only this node's part would get the wrong result in the end. */
 #define LEADER_CHANGED                                                                                          \
     "ERR A group has just changed its leader, so the nodes' replies might not cover each key once. Repeat the " \
-    "command "                                                                                                  \
-    "on all nodes in 5 seconds"
+    "command on all nodes in 5 seconds"
 #define NEW_PRIMARY                                                                                                \
     "CLUSTERDOWN A node has joined or returned since this client has asked for the nodes. Refresh that list, and " \
-    "repeat "                                                                                                      \
-    "the command on all of them"
+    "repeat the command on all of them"
 
 /* The parts that have run in one epoch. */
 typedef struct part_tally {
@@ -45,29 +40,15 @@ typedef struct part_tally {
     uint64_t weight; /* The sum of their weights (weight_of). It is 0 if no command is waiting for further parts. */
 } part_tally;
 
-/* The lists of nodes that were sent to the clients with one IP address and library. */
-typedef struct address_record {
-    uint32_t generation; /* This node's generation at the time of the latest list, or 0. */
-    uint32_t lists_sent; /* By all nodes, since this one has started. */
-} address_record;
-
 typedef struct coverage_state {
-    uint64_t announced_ms;      /* When this node has last announced a part. */
-    part_tally latest;          /* Those of all nodes, in the epoch of the last announcement. */
-    uint64_t conflict_ms;       /* The time of the last part of an earlier tally that was left incomplete. */
-    uint64_t slotless_ms;       /* The time of the last part while this node led no group. */
-    bool is_primary[PEERS_MAX]; /* For each of cluster_state.peers. */
-    uint32_t generation;        /* It starts at 1, and grows whenever another node becomes a primary. */
-    address_record addresses[ADDRESS_BUCKETS]; /* See bucket_of. */
+    uint64_t announced_ms; /* When this node has last announced a part. */
+    part_tally latest;     /* Those of all nodes, in the epoch of the last announcement. */
+    uint64_t conflict_ms;  /* The time of the last part of an earlier tally that was left incomplete. */
+    uint64_t slotless_ms;  /* The time of the last part while this node led no group. */
 } coverage_state;
 
 typedef struct client_coverage {
-    uint32_t generation;    /* The generation of primaries that the client is assumed to know. */
     uint64_t wait_until_ms; /* When the current request stops waiting for leaders, or 0. */
-    /* How often the slot of its commands has changed during `slots_generation`. */
-    uint32_t slots_used, slots_generation, last_slot;
-    /* The generation in which it was last refused, and address_record.lists_sent at the first such refusal. */
-    uint32_t refused_generation, lists_sent_at_refusal;
 } client_coverage;
 
 extern feature kvs_coverage_feature;
@@ -210,124 +191,6 @@ static bool follows_other_epoch(const server *s, uint64_t epoch)
     return is_recent(s, state->conflict_ms) || (is_incomplete && is_recent(s, state->latest.at_ms));
 }
 
-/* --- 3: the client knows all primaries ---------------------------------------------------------------------------- */
-
-/* A node becomes a primary when it leads a group. It stays one for as long as the lists of nodes name it, which they
- * may do in place of a missing leader. */
-static void update_generation(server *s)
-{
-    const cluster_state *cluster = cluster_of(s);
-    coverage_state *state = state_of(s);
-    bool is_primary[PEERS_MAX] = {0};
-    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
-        if (!cluster->groups[number].replica_count)
-            continue;
-        const peer_info *peer = kvs_peers_find(s, kvs_primary_of(s, number));
-        if (!peer)
-            continue;
-        ptrdiff_t i = peer - cluster->peers;
-        is_primary[i] |= state->is_primary[i] || peer->id == kvs_leader_of(s, number);
-    }
-    for (uint32_t i = 0; i < PEERS_MAX; i++) {
-        state->generation += is_primary[i] && !state->is_primary[i];
-        state->is_primary[i] = is_primary[i];
-    }
-}
-
-void kvs_coverage_tick(server *s) { update_generation(s); }
-
-/* The library's name (CLIENT SETINFO) tells apart the clients at one address that refresh at different times. */
-static uint64_t bucket_of(const client *c)
-{
-    const fc_hash_key key = {0}; /* All nodes must agree on it. */
-    const char *library = c->info.lib_name ? c->info.lib_name : "";
-    uint64_t hash = fc_hash(&key, c->peer.ip, sizeof c->peer.ip) ^ fc_hash(&key, library, strlen(library));
-    return hash % ADDRESS_BUCKETS;
-}
-
-static void note_list_sent(server *s, uint64_t bucket)
-{
-    update_generation(s);
-    address_record *address = &state_of(s)->addresses[bucket];
-    address->generation = state_of(s)->generation;
-    address->lists_sent++;
-}
-
-/* All nodes must hear of it, because a client may ask any of them, even one that the list does not name yet. */
-void kvs_coverage_note_topology_sent(client *c)
-{
-    server *s = c->s;
-    uint64_t bucket = bucket_of(c);
-    note_list_sent(s, bucket);
-    client_of(c)->generation = state_of(s)->generation;
-    kvs_peers_send_fields(s, PEER_TOPOLOGY_SENT, ALL_NODES, (uint64_t *const[]){&bucket}, 1, (fc_slice){"", 0});
-}
-
-void kvs_coverage_receive_topology_sent(server *s, fc_slice payload)
-{
-    uint64_t bucket;
-    if (!kvs_peers_read_fields(payload, (uint64_t *const[]){&bucket}, 1).p || bucket >= ADDRESS_BUCKETS)
-        return;
-    note_list_sent(s, bucket);
-}
-
-/* A client that uses many slots is redirected to a new primary, and refreshes its list then. */
-void kvs_coverage_note_slot(client *c, uint32_t slot)
-{
-    client_coverage *own = client_of(c);
-    uint32_t current = state_of(c->s)->generation;
-    if (FC_LIKELY(own->generation == current) || slot == own->last_slot)
-        return;
-    if (own->slots_generation != current)
-        own->slots_used = 0;
-    own->slots_generation = current;
-    own->last_slot = slot;
-    own->slots_used++;
-    if (own->slots_used >= SLOTS_UNTIL_REDIRECT)
-        own->generation = current;
-}
-
-/* Returns whether the last list that was sent to the address is older. That holds only once, because the connection
- * may also belong to a tool that has no list. It detects the clients that reconnect without asking again. */
-static bool take_outdated_address(address_record *address, uint32_t current)
-{
-    bool is_outdated = address->generation && address->generation != current;
-    if (is_outdated)
-        address->generation = current;
-    return is_outdated;
-}
-
-/* Returns whether the client's list of nodes may lack a primary.
- *
- * A connection that is older than that primary is trusted again once it has asked for the list or used many slots, or
- * once its address has asked after a refusal. An earlier request may have come from another process on that host. */
-static bool may_lack_primary(client *c)
-{
-    update_generation(c->s);
-    uint32_t current = state_of(c->s)->generation;
-    client_coverage *own = client_of(c);
-    address_record *address = &state_of(c->s)->addresses[bucket_of(c)];
-    if (own->slots_generation == current && own->slots_used >= SLOTS_UNTIL_REDIRECT)
-        return false;
-    bool is_address_outdated = take_outdated_address(address, current);
-    if (own->generation == current)
-        return is_address_outdated;
-    if (own->refused_generation != current) {
-        own->refused_generation = current;
-        own->lists_sent_at_refusal = address->lists_sent;
-        return true;
-    }
-    /* An address that has never asked has no cluster client, so nothing would ever end the refusals. */
-    if (address->lists_sent && address->lists_sent == own->lists_sent_at_refusal)
-        return true;
-    own->generation = current;
-    return false;
-}
-
-static void init(server *s) { state_of(s)->generation = 1; }
-
-static void on_client_open(client *c) { client_of(c)->generation = state_of(c->s)->generation; }
-
 /* --- all three ---------------------------------------------------------------------------------------------------- */
 
 coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, bool is_start)
@@ -343,7 +206,7 @@ coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice
         return (coverage){.epoch = epoch};
     if (follows_other_epoch(s, epoch))
         return (coverage){.error = LEADER_CHANGED};
-    if (may_lack_primary(c))
+    if (kvs_may_lack_primary(c))
         return (coverage){.error = NEW_PRIMARY};
     return (coverage){.epoch = epoch};
 }
@@ -351,6 +214,4 @@ coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice
 feature kvs_coverage_feature = {
     .server_bytes = sizeof(coverage_state),
     .client_bytes = sizeof(client_coverage),
-    .init = init,
-    .client_open = on_client_open,
 };

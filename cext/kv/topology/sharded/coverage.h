@@ -17,10 +17,3 @@ coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice
 void kvs_announce_coverage(client *c, const fc_command *command, uint64_t epoch, bool is_start);
 /* Takes that message, PEER_COVERAGE, from another node. */
 void kvs_coverage_receive(server *s, fc_slice payload);
-/* Records that the client has been sent the current list of nodes. */
-void kvs_coverage_note_topology_sent(client *c);
-/* Takes another node's report of that, PEER_TOPOLOGY_SENT. */
-void kvs_coverage_receive_topology_sent(server *s, fc_slice payload);
-/* Records that the client has sent a command on keys of this hash slot. */
-void kvs_coverage_note_slot(client *c, uint32_t slot);
-void kvs_coverage_tick(server *s);

@@ -15,6 +15,7 @@
 #include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
 #include "leaderless_keys.h"
+#include "node_lists.h"
 #include "one_database.h"
 #include "sharded.h"
 #include "slots.h"
@@ -100,7 +101,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     uint32_t slot;
     if (!kvs_slot_of_keys(command, args, argc, &slot) || leaves_transaction_slot(c, slot))
         return kvs_reject(c, command, "CROSSSLOT Keys in request don't hash to the same slot", args, argc);
-    kvs_coverage_note_slot(c, slot);
+    kvs_node_lists_note_slot(c, slot);
     return kvs_run_in_slot(c, kvs_shard_of_slot(c->s, slot), slot, command, args, argc);
 }
 
@@ -251,7 +252,7 @@ static void receive(server *s, uint64_t from, peer_message_type type, fc_slice p
     else if (type == PEER_COVERAGE)
         kvs_coverage_receive(s, payload);
     else if (type == PEER_TOPOLOGY_SENT)
-        kvs_coverage_receive_topology_sent(s, payload);
+        kvs_node_lists_receive(s, payload);
     else if (type == PEER_MEMORY)
         kvs_follower_memory_receive(s, from, payload);
 }
@@ -267,7 +268,7 @@ static void transfer_leaderships(server *s) { fc_raft_host_transfer_all(raft_hos
 static void tick(server *s)
 {
     kvs_cluster_tick(s);
-    kvs_coverage_tick(s);
+    kvs_node_lists_tick(s);
     kvs_follower_memory_tick(s);
     if (s->stats.error || s->draining_ms)
         transfer_leaderships(s);
