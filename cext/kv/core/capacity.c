@@ -61,7 +61,7 @@ static fc_kv_limit find_capacity(uint64_t cgroup_bytes)
 static void write_error(server *s, memory_error kind, const char *failure, uint64_t bytes)
 {
     snprintf(s->memory.errors[kind], sizeof s->memory.errors[kind],
-             "OOM %s %" PRIu64 " MB, the limit derived from %s. Raise that, or delete keys.", failure, bytes >> 20,
+             "OOM %s %" PRIu64 "MB, the limit derived from %s. Raise that, or delete keys.", failure, bytes >> 20,
              s->memory.capacity.origin);
 }
 

@@ -53,7 +53,7 @@ def test_memory_limit_from_a_resource_limit_is_reported_before_and_when_it_is_re
     with running(LimitedProcess(tmp_path, option, "write: memory\n")) as node, node.client() as client:
         limit = metric(node, "key_bytes_max")
         named = f"{readable_bytes(limit)}.*{origin}"
-        named_in_error = f"{int(limit) // MB} MB.*{origin}"
+        named_in_error = f"{int(limit) // MB}MB.*{origin}"
         assert limit > 0 and 0 < metric(node, "output_bytes_max") < limit
         node.wait_for_line(f"keys may use {named}")
         assert not problems(node)
