@@ -29,12 +29,17 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
         cluster.kill()
 
 
+def start_polling(node: KvProcess) -> "redis.Redis":
+    """Return a client that has asked `node` for the nodes, and stays connected."""
+    client = node.client(protocol=2)
+    client.response_callbacks.clear()
+    client.execute_command("CLUSTER", "NODES")
+    return client
+
+
 @pytest.fixture
 def poller(cluster: KvCluster) -> Iterator["redis.Redis"]:
-    """A client of node 1 that has asked for the nodes, and stays connected."""
-    with cluster.nodes[1].client(protocol=2) as client:
-        client.response_callbacks.clear()
-        client.execute_command("CLUSTER", "NODES")
+    with start_polling(cluster.nodes[1]) as client:
         yield client
 
 
@@ -92,17 +97,21 @@ def test_stopping_node_stays_for_a_poll_interval(cluster: KvCluster, poller: "re
     assert time.monotonic() - terminated > POLL_SECONDS
 
 
-def test_draining_node_is_listed_with_slots_for_as_long_as_it_leads(cluster: KvCluster, poller: "redis.Redis") -> None:
-    """A client leaves a node without slots out of SCAN."""
-    leaving = cluster.nodes[3]
-    cluster.join()
-    eventually(lambda: len(cluster.nodes[1].get("/cluster")["nodes"]) == 4, "the new node to be a member")
-    cluster.nodes[1].post("/cluster/nodes/3/drain", None)
+def test_draining_node_is_listed_with_slots_for_as_long_as_it_leads(tmp_path: Path) -> None:
+    """A client leaves a node without slots out of SCAN. With one group, the next leader always has to be announced."""
+    cluster = KvCluster(tmp_path, count=4, groups=1)
+    try:
+        leaving = cluster.leader()
+        asked = cluster.followers()[0]
+        with start_polling(asked) as poller:
+            asked.post(f"/cluster/nodes/{leaving.get('/cluster')['node']}/drain", None)
 
-    def has_handed_over() -> bool:
-        listed_slots = list_slots(poller, leaving)
-        led_slots = list_led_slots(poller, leaving)
-        assert listed_slots or not led_slots
-        return not led_slots
+            def has_handed_over() -> bool:
+                listed_slots = list_slots(poller, leaving)
+                led_slots = list_led_slots(poller, leaving)
+                assert listed_slots or not led_slots
+                return not led_slots
 
-    eventually(has_handed_over, "the node to lose its slots", 60)
+            eventually(has_handed_over, "the node to lose its slots", 60)
+    finally:
+        cluster.kill()

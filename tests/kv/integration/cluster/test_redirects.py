@@ -97,6 +97,35 @@ def test_subscriber_is_told_when_its_shard_channel_moves_to_another_node(cluster
     assert [value for _, value in words[:2]] == [b"sunsubscribe", channel.encode()]
 
 
+@pytest.mark.full
+def test_subscriber_is_told_when_a_follower_drops_the_replica_of_its_shard_channel(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, groups=1)
+    try:
+        leaving = cluster.followers()[0]
+        with Pending(leaving, ("SSUBSCRIBE", "news")) as subscriber:
+            subscriber.reply()
+            cluster.join()
+            eventually(lambda: len(leaving.get("/cluster")["nodes"]) == 4, "the new node to be a member")
+            leaving.post(f"/cluster/nodes/{leaving.get('/cluster')['node']}/drain", None)
+            _, words = subscriber.reply()
+    finally:
+        cluster.kill()
+    assert [value for _, value in words[:2]] == [b"sunsubscribe", b"news"]
+
+
+def test_stopping_node_redirects_a_client_that_only_publishes(cluster: KvCluster) -> None:
+    leaving = cluster.nodes[3]
+    channel = list_led_keys(leaving)[0]
+    with Pending(leaving, ("SPUBLISH", channel, "news")) as publisher:
+        kind, text = publisher.reply()
+        leaving.process.terminate()
+        while kind != "-":
+            publisher.send(("SPUBLISH", channel, "news"))
+            kind, text = publisher.reply()
+    leaving.stop()
+    assert text.startswith(b"MOVED")
+
+
 def test_wait_returns_a_number_after_a_group_of_the_connection_has_moved(cluster: KvCluster) -> None:
     cluster.nodes[3].stop()
     eventually(lambda: sum(len(list_led_keys(node)) for node in cluster.running) == GROUPS, "new leaders")
