@@ -6,7 +6,6 @@ This is a separate program because it needs its own namespaces; tests start it w
 standard error, and prints the result as JSON. The services' logs are left in DIRECTORY.
 """
 
-import contextlib
 import json
 import os
 import re
@@ -22,7 +21,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -37,9 +36,9 @@ from tests.support import node
 from tests.support.contracts.monitoring import SERVICES
 from tests.support.namespaces import UNSHARE
 from tests.support.processes import children
+from tests.support.resource_usage import Usage, disk_megabytes, measure, medians_by_quarter, quarters
 from tests.support.waiting import eventually
 
-T = TypeVar("T")
 ORDERS_PER_SECOND = 50
 DISCOVERY_SECONDS = 10
 """The time that the gateways and the balancer get to find a restarted instance and to check its health."""
@@ -59,22 +58,7 @@ filling in a run of 30 minutes, and so is the garbage that waits for Python's ne
 """
 VOLUMES = {"buffers": "buffers", "kv-3": "kv-3", "postgres": "postgres/base"}
 """The directories whose size is sampled. PostgreSQL's own log is left out, because max_wal_size bounds it."""
-# in /proc/net/tcp
-TCP_ESTABLISHED = "01"
-TCP_LISTEN = "0A"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-class Usage(msgspec.Struct):
-    """The resources of all processes of one service."""
-
-    megabytes: float
-    """Anonymous and shared memory. Pages that several processes share are counted once."""
-    descriptors: float
-    """Open descriptors, except `clients`."""
-    clients: float
-    """Established connections that the service has accepted. They move to a survivor when other instances are killed.
-    Each is counted in the `descriptors` of the side that opened it."""
 
 
 class Result(msgspec.Struct):
@@ -267,51 +251,6 @@ class Scenario:
             if len(samples) >= 12
         }
         return Result(self.faults, orders, self.problems, usage, disk, steps)
-
-
-def accepted_connections(pid: int) -> set[str]:
-    """Return the established connections to the listening ports of a process's network namespace, as `socket:[N]`."""
-    tables = (Path(f"/proc/{pid}/net", name) for name in ("tcp", "tcp6"))
-    rows = [line.split() for table in tables if table.exists() for line in table.read_text().splitlines()[1:]]
-    sockets = [(row[1].partition(":")[2], row[3], row[9]) for row in rows]
-    listening = {port for port, state, _ in sockets if state == TCP_LISTEN}
-    return {f"socket:[{inode}]" for port, state, inode in sockets if state == TCP_ESTABLISHED and port in listening}
-
-
-def measure(pids: Iterable[int]) -> Usage:
-    usage = Usage(0, 0, 0)
-    for pid in pids:
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            sizes = re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())
-            usage.megabytes += sum(map(int, sizes)) / 1024
-            clients = accepted_connections(pid)
-            for link in Path(f"/proc/{pid}/fd").iterdir():
-                with contextlib.suppress(FileNotFoundError):
-                    if str(link.readlink()) in clients:
-                        usage.clients += 1
-                    else:
-                        usage.descriptors += 1
-    return usage
-
-
-def disk_megabytes(directory: Path) -> float:
-    # du fails if a file disappears while it runs, but it still prints the total.
-    return int(subprocess.run(["du", "-sk", directory], capture_output=True).stdout.split()[0]) / 1024
-
-
-def quarters(samples: list[T]) -> list[list[T]]:
-    return [samples[len(samples) * number // 4 : len(samples) * (number + 1) // 4] for number in range(4)]
-
-
-def medians_by_quarter(samples: list[Usage]) -> list[Usage]:
-    return [
-        Usage(
-            round(statistics.median(each.megabytes for each in quarter), 1),
-            statistics.median(each.descriptors for each in quarter),
-            statistics.median(each.clients for each in quarter),
-        )
-        for quarter in quarters(samples)
-    ]
 
 
 def run_single(scenario: Scenario) -> None:
