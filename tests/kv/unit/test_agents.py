@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from fastcore_services.cli.kv.status import assess_health, format_status
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, PeersMissingError
+from fastcore_services.kv.cluster.grace_period import RECONNECT_SECONDS
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate
 from fastcore_services.kv.cluster.metadata.state import META, Node
 from fastcore_services.kv.cluster.node_record import Record
@@ -279,7 +280,7 @@ def test_partitioned_node_loses_its_replicas_and_gets_replicas_again_after_heali
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
-def test_restarted_node_gets_its_share_of_the_leaders_at_once_when_it_has_applied_its_log(seed):
+def test_restarted_node_gets_its_share_of_the_leaders_at_once_when_it_is_ready_and_clients_have_reconnected(seed):
     world = World(seed, loss=0)
     world.start_cluster(5, groups=64)
     assert world.run(60, lambda: world.is_settled() and is_balanced(world))
@@ -295,6 +296,7 @@ def test_restarted_node_gets_its_share_of_the_leaders_at_once_when_it_has_applie
 
     assert not world.run(9.5, leads_or_is_healthy)
     assert "Node 2 is still applying the log." in status_of(world, 1)
+    assert not world.run(RECONNECT_SECONDS, lambda: any(group.leader == 2 for group in world.groups.values()))
     assert world.run(7, lambda: is_balanced(world))
     world.run(10)
     assert world.transfers <= 13 + 2, "few transfers may be needed besides those to the restarted node"

@@ -31,6 +31,7 @@ from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.kv.apply_monitor import ApplyMonitor
 from fastcore_services.kv.cluster.discovery import DISCOVERY_SECONDS
+from fastcore_services.kv.cluster.grace_period import RECONNECT_SECONDS
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.cluster.startup import client_address, create_runtime, load_identity
 from fastcore_services.kv.config import Flags, Kv
@@ -74,7 +75,7 @@ class KvService:
         self.history: History | None = None
         self.draining = False
         self._are_writes_paused = False
-        self._awaits_polling_clients = False
+        self._is_pacing_drain = False
         self._peer_tls: PeerTlsWatcher | None = None
         self._greenlets: list[Any] = []
 
@@ -235,8 +236,11 @@ class KvService:
         if self.cluster is None:
             self.node.drain()
         elif self.cluster.agent.discovery.is_polled or self.node.stats()["polling_clients"]:
-            self._awaits_polling_clients = True
+            self._is_pacing_drain = True
             self._greenlets.append(background.spawn(self._drain_slowly, self.node, self.cluster))
+        elif self.cluster.agent.find_nodes_in_grace_period() - {self.cluster.agent.me.id}:
+            self._is_pacing_drain = True
+            self._greenlets.append(background.spawn(self._drain_by_plan, self.node, self.cluster))
         else:
             self.cluster.announce_leave()
             self.node.drain()
@@ -253,14 +257,22 @@ class KvService:
         node.drain()
         # A redirect does not make these clients poll, so they keep sending commands here until they do.
         gevent.sleep(min(DISCOVERY_SECONDS, drain_seconds / 3))
-        self._awaits_polling_clients = False
+        self._is_pacing_drain = False
+
+    def _drain_by_plan(self, node: Node, cluster: ClusterRuntime) -> None:
+        """Let the planner move the leaderships, because `node` itself would also pick a node in its grace period."""
+        drain_seconds = self.settings.timeouts.drain / 1000
+        cluster.announce_leave()
+        _wait_until(lambda: not node.stats()["led_groups"], min(RECONNECT_SECONDS, drain_seconds / 5))
+        node.drain()
+        self._is_pacing_drain = False
 
     def drained(self) -> bool:
         """Return whether the node is ready to shut down: its pending writes and leadership transfers have finished.
 
         Idle client connections may still be open.
         """
-        if self._awaits_polling_clients:
+        if self._is_pacing_drain:
             return False
         return self.node is None or self.node.drained
 

@@ -1,4 +1,4 @@
-"""A client that learns the nodes only by polling CLUSTER NODES, as Redisson does, knows each one that it is sent to."""
+"""A node leads only once clients can use it, even those that poll CLUSTER NODES (Redisson) or reconnect late."""
 
 import time
 from collections.abc import Iterator
@@ -17,6 +17,8 @@ GROUPS = 8
 SLOTS = 16384
 POLL_SECONDS = 5.0
 """The default of Redisson's `scanInterval`."""
+BACKOFF_SECONDS_MAX = 3.84
+"""The longest time for which valkey-glide leaves a connection broken."""
 
 
 @pytest.fixture
@@ -86,6 +88,23 @@ def test_returning_node_is_listed_with_slots_for_a_poll_interval_before_it_leads
     eventually(lambda: list_led_slots(poller, returning), "the node to lead")
     assert time.monotonic() - launched > POLL_SECONDS
     eventually(lambda: early_slots <= list_led_slots(poller, returning), "the node to lead the listed slots")
+
+
+@pytest.mark.parametrize("next_node_stops", [False, True])
+def test_restarted_node_leads_only_once_clients_that_back_off_have_reconnected(
+    cluster: KvCluster, next_node_stops: bool
+) -> None:
+    returning = cluster.nodes[3]
+    returning.stop()
+    launched = time.monotonic()
+    returning.start()
+    cluster.wait_until_replicated()
+    if next_node_stops:
+        cluster.nodes[2].process.terminate()
+    with cluster.nodes[1].client(protocol=2) as client:
+        client.response_callbacks.clear()
+        eventually(lambda: list_led_slots(client, returning), "the node to lead")
+    assert time.monotonic() - launched > BACKOFF_SECONDS_MAX
 
 
 def test_stopping_node_stays_for_a_poll_interval(cluster: KvCluster, poller: "redis.Redis") -> None:

@@ -24,6 +24,7 @@ from fastcore_services.kv.cluster.clock_skew import Clocks
 from fastcore_services.kv.cluster.discovery import Discovery
 from fastcore_services.kv.cluster.entry_skipping import EXCLUDED, agreed_skips, describe_pending, pending_skips
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNodes
+from fastcore_services.kv.cluster.grace_period import GracePeriod
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.links import Links
 from fastcore_services.kv.cluster.messages import (
@@ -99,6 +100,8 @@ class Agent:
         self.status_table = StatusTable()
         self.links = Links(host, self.me.id)
         self.discovery = Discovery(host)
+        # In replicated mode, clients do not follow the leader.
+        self._grace_period = GracePeriod(has_restarted=record.joined and not self.me.replicated)
         self.foreign = ForeignNodes(lambda: self._now)
         self.unsaved: Record | None = None
         self.rejection = ""
@@ -357,6 +360,7 @@ class Agent:
             protections=self._protections,
             memory_full=0 < stats["memory_max"] < stats["bytes"] and not stats["evicts"],
             evicts=bool(stats["evicts"]),
+            in_grace_period=self._grace_period.update(bool(stats["applying"]), now),
         )
         self._broadcast_status(status)
         self.discovery.update(self.live_statuses(now), now)
@@ -380,6 +384,10 @@ class Agent:
             and not is_moving(self.cluster)
         )
         return IDLE_INTERVAL if is_stable else BUSY_INTERVAL
+
+    def find_nodes_in_grace_period(self) -> set[int]:
+        """Return the running nodes to which clients may not have reconnected yet, including this one."""
+        return {node for node, status in self.live_statuses(self._now).items() if status.in_grace_period}
 
     def _announce_waiting(self) -> None:
         """Tell the peers that this node has no cluster yet, and offer to form one if its settings say so."""
@@ -458,6 +466,7 @@ class Agent:
             unfit=set(unfit),
             broken_links=self.links.broken,
             full_disks=self.status_table.find_full_disks(self._now),
+            in_grace_period=self.find_nodes_in_grace_period(),
         )
         actions = plan_actions(cluster, seen, self._options)
         skips = agreed_skips(cluster, self.status_table.statuses(self._now))

@@ -77,6 +77,8 @@ class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     """Whether the sender's keys exceed `memory_max`, and none can be evicted."""
     evicts: bool = False
     """Whether the sender has keys that it evicts at its memory limit."""
+    in_grace_period: bool = False
+    """Whether the sender has restarted so recently that clients may not have reconnected; see grace_period.py."""
 
 
 class MetadataUpdate(Struct, frozen=True, tag=2, array_like=True):

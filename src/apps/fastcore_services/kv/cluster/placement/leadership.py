@@ -69,8 +69,8 @@ def _rate_voters(cluster: Cluster, seen: Observations, number: int) -> dict[int,
 
 
 def _find_busy_nodes(seen: Observations, cluster: Cluster) -> set[int]:
-    """Return the nodes that are receiving, loading or applying the data of some group."""
-    busy = set(seen.applying)
+    """Return the nodes that are receiving, loading or applying the data of some group, or waiting for clients."""
+    busy = {*seen.applying, *seen.in_grace_period}
     for number, report in seen.reports.items():
         behind = set(cluster.groups[number].members) - set(report.ready)
         busy |= behind - seen.cut_off_from(report.leader, behind)

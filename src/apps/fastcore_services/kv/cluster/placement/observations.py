@@ -44,6 +44,8 @@ class Observations(NamedTuple):
     """The pairs of live nodes that cannot reach each other."""
     full_disks: Set[int] = frozenset()
     """The nodes whose disks are full, or have been recently."""
+    in_grace_period: Set[int] = frozenset()
+    """The nodes that have restarted so recently that clients may not have reconnected."""
 
     def cut_off_from(self, node: int, others: Iterable[int]) -> set[int]:
         """Return those of the `others` to which `node` has a broken link."""
