@@ -69,15 +69,27 @@ def test_one_address_cannot_take_all_connections(tmp_path: Path, name: str) -> N
         assert_serves_others(name, service)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("attack", ATTACKS)
-@pytest.mark.parametrize("name", ["kv", "tasks"])
-def test_flood_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, attack: str) -> None:
-    with serving(name, tmp_path, 16_384) as service, Abuser() as abuser:
+def assert_withstands(name: str, directory: Path, attack: str, settings: str = "") -> None:
+    with serving(name, directory, 16_384, settings) as service, Abuser() as abuser:
         port, count = (service.control, 550) if b"HTTP" in ATTACKS[attack] else (service.port, 1100)
         for _ in range(10):
             abuser.flood(port, count, ATTACKS[attack])
             assert_serves_others(name, service)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("attack", ATTACKS)
+@pytest.mark.parametrize("name", ["kv", "tasks"])
+def test_flood_stays_within_the_shipped_memory_limit(tmp_path: Path, name: str, attack: str) -> None:
+    assert_withstands(name, tmp_path, attack)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("attack", ATTACKS)
+def test_flood_of_a_sharded_node_stays_within_the_shipped_memory_limit(tmp_path: Path, attack: str) -> None:
+    [port] = free_ports(1)
+    cluster = single_node_cluster(tmp_path / "data", port) + f"peer_secret: {SECRET}"
+    assert_withstands("kv", tmp_path, attack, cluster)
 
 
 @pytest.mark.full
