@@ -54,6 +54,7 @@ READ_ALL: dict[bytes, list[Word]] = {
     b"stream": ["xinfo stream", "FULL", "COUNT", 0],
     b"none": ["get"],
 }
+DATA_GROUP = 1
 READ_LOCALLY: list[Word] = ["CONSISTENCY", "READ", "any"]
 
 
@@ -107,13 +108,27 @@ def dump(port: int, keep_until_ms: int, is_redis: bool = False) -> dict[bytes, t
     }
 
 
+def list_keys(port: int, db: Word, is_redis: bool) -> list[bytes]:
+    """Return the keys that the server stores, even if it is a follower."""
+    if run_pipeline(port, [["CLUSTER", "MYID"]])[0][0] == "-":
+        setup = ["PING"] if is_redis else READ_LOCALLY
+        return [key for _, key in run_pipeline(port, [setup, ["SELECT", db], ["KEYS", "*"]])[2][1]]
+    # KEYS covers only the groups that a sharded node leads. A scan from a group's number reads the local replica.
+    keys = set()
+    cursor = b"%d" % DATA_GROUP
+    while cursor != b"0":
+        (_, cursor), (_, page) = run_pipeline(port, [READ_LOCALLY, ["SCAN", cursor, "COUNT", 1000]])[1][1]
+        keys.update(key for _, key in page)
+    return list(keys)
+
+
 def dump_database(port: int, db: Word, keep_until_ms: int, is_redis: bool) -> dict[bytes, tuple[Any, ...]]:
     """Return the type, value and expiry time of each key that does not expire before `keep_until_ms`."""
 
     def read(commands: list[list[Word]]) -> list[Reply]:
         return run_pipeline(port, [["PING"] if is_redis else READ_LOCALLY, ["SELECT", db], *commands])[2:]
 
-    keys = [key for _, key in read([["KEYS", "*"]])[0][1]]
+    keys = list_keys(port, db, is_redis)
     types = [kind for _, kind in read([["TYPE", key] for key in keys])]
     commands: list[list[Word]] = []
     for key, kind in zip(keys, types, strict=True):
