@@ -39,6 +39,8 @@ SERVICES := gateway tasks realtime kv toolkit common cli deploy
 $(if $(filter-out $(SERVICES),$(SERVICE))$(word 2,$(SERVICE)),$(error SERVICE must be one of: $(SERVICES)))
 TEST_ROOTS = tests/$(or $(SERVICE),*)
 CHAOS_TESTS = $(wildcard $(TEST_ROOTS)/chaos)
+# SERVICE=deploy selects the first of them, and SERVICE=kv the second.
+ENDURANCE_TESTS = $(or $(CHAOS_TESTS),tests/$(SERVICE)) -k 'high-availability or sharded_endurance'
 PEER_TESTS = $(wildcard $(TEST_ROOTS)/peers)
 # The programs with which each SERVICE is compared.
 PEERS_realtime := build/centrifugo-6.9.1/centrifugo
@@ -136,17 +138,17 @@ test-refusals: dev ## disable one access check at a time in a copy of the code, 
 	@tools/system-packages test
 	$(PY) -m tests.refusals --jobs $(TEST_WORKERS) $(CHECKS)
 
-test-endurance: dev ## run the high-availability deployment for 90 minutes under faults, and check it for leaks
+test-endurance: dev ## check for leaks during 90 minutes of faults: the high-availability deployment, then a sharded store
 	@tools/system-packages test
-	FASTCORE_SOAK_SECONDS=$(or $(FASTCORE_SOAK_SECONDS),5400) $(PY) -m pytest -s tests/deploy/chaos -k high-availability
+	FASTCORE_SOAK_SECONDS=$(or $(FASTCORE_SOAK_SECONDS),5400) $(PY) -m pytest -s $(ENDURANCE_TESTS)
 
-test-upgrade: dev ## upgrade that deployment under load, from the revision FROM (default: the latest tag)
+test-upgrade: dev ## upgrade both under load, from the revision FROM (default: the latest tag)
 	@tools/system-packages test
 	rm -rf build/earlier && mkdir -p build/earlier
 	set -o pipefail; git archive $(or $(FROM),$$(git describe --tags --abbrev=0)) | tar -x -C build/earlier
 	@PYTHON=$(CURDIR)/$(PY) build/earlier/tools/system-packages build
 	cd build/earlier && $(CURDIR)/$(PY) setup.py -q build --build-lib lib
-	FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib $(PY) -m pytest -s tests/deploy/chaos -k high-availability
+	FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib $(PY) -m pytest -s $(ENDURANCE_TESTS)
 
 # The fuzz test and the load generator's parser test start sanitized programs, which do not allow another preloaded
 # library. The corpus replay would take a paused server for an idle one.

@@ -13,7 +13,7 @@ import redis
 
 from tests.kv.support.hosts import PASSWORD, SHIM, Machine, build_shim
 from tests.support.ports import free_ports
-from tests.support.processes import kill_tree
+from tests.support.processes import descendants, kill_tree
 
 PATIENCE_SECONDS = 180
 SLOTS = 16384
@@ -57,6 +57,9 @@ class Node:
         if self._process.poll() is None:
             kill_tree(self._process.pid)
         self._process.wait()
+
+    def list_processes(self) -> set[int]:
+        return {self._process.pid, *descendants(self._process.pid)}
 
     def wipe(self) -> None:
         shutil.rmtree(self.data)
