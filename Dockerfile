@@ -1,7 +1,7 @@
 # One image for every service: `docker run IMAGE gateway -c /etc/fastcore/gateway.yaml`.
-# It is meant for linux/amd64 and linux/arm64. `--build-arg PYTHON=3.13` selects another version of Python.
-ARG PYTHON=3.15
-FROM python:${PYTHON}-slim-bookworm AS build
+# It is meant for linux/amd64 and linux/arm64. `--build-arg PYTHON=3.15` selects another version of Python.
+ARG PYTHON=3.14
+FROM python:${PYTHON}-slim-trixie AS build
 WORKDIR /source
 COPY . .
 RUN apt-get update && apt-get install -y --no-install-recommends make && tools/system-packages build
@@ -10,8 +10,8 @@ RUN python tools/requirements build >build.txt && pip install --no-cache-dir -c 
     && pip wheel --no-cache-dir --no-build-isolation --no-deps --wheel-dir dist .
 RUN python -m venv /opt/fastcore && /opt/fastcore/bin/pip install --no-cache-dir -c constraints.txt "$(ls dist/*.whl)[all]"
 
-FROM python:${PYTHON}-slim-bookworm
-RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 liblua5.1-0 lua-bitop \
+FROM python:${PYTHON}-slim-trixie
+RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3t64 libnghttp2-14 libbrotli1 libre2-11 liblua5.1-0 lua-bitop \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --create-home --home-dir /var/lib/fastcore fastcore
 COPY --from=build /opt/fastcore /opt/fastcore

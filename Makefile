@@ -84,7 +84,7 @@ run: build ## build, then start all services with the demos; Ctrl-C stops them
 	@$(PY) -m fastcore_services.demo.download || true
 	@exec $(VENV)/bin/fastcore up
 
-dist: $(VENV)/.installed-dist ## build the sdists and self-contained wheels in dist/ (PYTHONS="python3.12 ..." selects the versions)
+dist: $(VENV)/.installed-dist ## build the sdists and self-contained wheels in dist/ (PYTHONS="python3.15 ..." selects the versions)
 	@PYTHON=$(PY) tools/system-packages build
 	@PYTHONS='$(PYTHONS)' tools/dist $(PY) dist
 
@@ -126,10 +126,10 @@ build/kv-peers/%: tests/kv/peers/go/%/main.go tests/kv/peers/go/go.mod
 	go build -C $(<D) -o $(CURDIR)/$@
 
 build/kv-peers/classes/Traffic.class: $(wildcard tests/kv/peers/java/*.java) build/kv-peers/jars
-	javac -cp 'build/kv-peers/jars/*' -d $(@D) $(filter %.java,$^)
+	javac --release 25 -cp 'build/kv-peers/jars/*' -d $(@D) $(filter %.java,$^)
 
 build/kv-peers/jars: tests/kv/peers/java/pom.xml
-	@command -v mvn >/dev/null || { echo 'The Java clients require Maven and a JDK 17 or newer on PATH; see https://maven.apache.org/install' >&2; exit 1; }
+	@command -v mvn >/dev/null || { echo 'The Java clients require Maven and a JDK 25 or newer on PATH; see https://maven.apache.org/install' >&2; exit 1; }
 	rm -rf $@ $@.partial
 	mvn --batch-mode --quiet --file $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$@.partial
 	mv $@.partial $@
@@ -234,7 +234,7 @@ fuzz-cover: asan-build ## the lines of cext that the server fuzzers reach, by di
 
 build/asan/libfuzzer.so:
 	@tools/system-packages fuzz
-	gcc -shared -o $@ -u LLVMFuzzerRunDriver "$$(find "$$(clang -print-runtime-dir)" -name libclang_rt.fuzzer_no_main.a \
+	gcc -shared -o $@ -u LLVMFuzzerRunDriver "$$(find "$$(clang-22 -print-runtime-dir)" -name libclang_rt.fuzzer_no_main.a \
 	    -o -name "libclang_rt.fuzzer_no_main-$$(uname -m).a")" -l:libstdc++.so.6 -lm
 
 bench: dev $(VENV)/.installed-bench ## run the benchmarks and write build/benchmarks/index.html (BENCH="cache kv" selects some)

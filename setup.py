@@ -40,7 +40,7 @@ JOBS = len(os.sched_getaffinity(0))
 # -g1: line numbers and function names are all that profilers and backtraces need, and compiling takes less time.
 # -fno-omit-frame-pointer: profilers (perf, py-spy --native) need frames more than the loop needs one register.
 CFLAGS = [
-    "-std=gnu11",
+    "-std=gnu23",
     "-D_GNU_SOURCE",
     "-O2",
     "-g1",

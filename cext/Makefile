@@ -19,8 +19,8 @@ BUILD := ../build/cext
 OUT := $(BUILD)/$(VARIANT)
 FUZZ_OUT := ../build/fuzz
 
-# Debian installs clang only under a versioned name, such as clang-16.
-CLANG ?= $(shell compgen -c clang | grep -xE 'clang(-[0-9]+)?' | sort -u | head -1)
+# Debian 12's default clang is too old for C23.
+CLANG ?= $(shell command -v clang-22)
 
 CC_gcc := gcc
 CC_release := gcc
@@ -28,7 +28,7 @@ CC_asan := gcc
 CC_tsan := gcc
 CC_cover := gcc
 CC_unsafe := gcc
-CC_aarch64 := aarch64-linux-gnu-gcc
+CC_aarch64 := $(CLANG) --target=aarch64-linux-gnu
 CC_clang := $(CLANG)
 CC_fuzz := $(CLANG)
 FLAGS_gcc := -O2
@@ -42,7 +42,7 @@ FLAGS_cover := -O0 --coverage
 FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
-COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Wno-unused-parameter -Werror $(FLAGS_$(VARIANT))
+COMPILE = $(CC_$(VARIANT)) -std=gnu23 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Wno-unused-parameter -Werror $(FLAGS_$(VARIANT))
 
 ifeq ($(VARIANT),aarch64)
 SYSROOT := $(abspath ../build/arm64)
@@ -119,7 +119,7 @@ $(OUT)/kv/features/scripting/sandbox.o: $(wildcard kv/features/scripting/*.lua)
 # Without RTTI, the sanitizers need no C++ run-time library, so the C compiler can link every program.
 $(OUT)/%.o: %.cc
 	@mkdir -p $(@D)
-	@$(filter-out -std=%,$(COMPILE)) $(LIBRARY_FLAGS) -std=gnu++17 -fno-rtti -MMD -MP -c $< -o $@
+	@$(filter-out -std=%,$(COMPILE)) $(LIBRARY_FLAGS) -std=gnu++23 -fno-rtti -MMD -MP -c $< -o $@
 
 # setup.py runs this target with Python's compiler and flags. MODULE_SOURCES are the files that Cython generated.
 ifeq ($(VARIANT),python)

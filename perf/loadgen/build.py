@@ -13,7 +13,7 @@ HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 LIBRARY = ROOT / "build/cext/release/libfastcore.a"
 MODULE = ROOT / "build/loadgen" / f"generator{sysconfig.get_config_var('EXT_SUFFIX')}"
-COMPILE = ["gcc", "-std=gnu11", "-D_GNU_SOURCE", "-fPIC", f"-I{HERE}", f"-I{ROOT}/cext/include"]
+COMPILE = ["gcc", "-std=gnu23", "-D_GNU_SOURCE", "-fPIC", f"-I{HERE}", f"-I{ROOT}/cext/include"]
 WARNINGS = ["-Wall", "-Wextra", "-Wno-unused-parameter", "-Werror"]
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from perf.support.loadlib import ROOT
 
-CFLAGS = ["-std=gnu11", "-D_GNU_SOURCE", "-O2", "-fno-omit-frame-pointer"]
+CFLAGS = ["-std=gnu23", "-D_GNU_SOURCE", "-O2", "-fno-omit-frame-pointer"]
 LIBRARIES = ["-lpthread", "-lm", "-lz"]
 
 Program = Callable[..., list[list[str]]]

@@ -108,7 +108,7 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
  * later than their source did, so only the source may expire keys. */
 static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t until;
+    int64_t until = 0;
     if (ks_read_expiry(args[1], MILLISECONDS, /*from_now=*/true, "pauseexpiry", call, &until, out)) {
         k->paused_until_ms = until > (int64_t)call->now_ms ? (uint64_t)until : 0;
         /* If the pause has just ended, the keyspace's time catches up now. */

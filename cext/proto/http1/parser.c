@@ -119,7 +119,7 @@ static int parse_request_line(parser *p, uint32_t target_bytes_max)
     head->method_id = (uint8_t)fc_http_method_id(p->buf + at, end - at);
 
     at = skip_spaces(p, end + 1, FC_HTTP1_LENIENT_REQUEST);
-    size_t query_at;
+    size_t query_at = 0;
     end = target_end(p, at, &query_at);
     if (end - at > target_bytes_max)
         return fc_http1_fail(head, FC_HTTP1_TARGET_TOO_LONG, at + target_bytes_max);

@@ -18,7 +18,7 @@
 #define SIGNED_BYTES 24u
 #define SIGNAL_BYTES (SIGNED_BYTES + PROOF)
 
-static const char MAGIC[8] = "fcbusy1\n";
+[[gnu::nonstring]] static const char MAGIC[8] = "fcbusy1\n";
 
 typedef struct recipient {
     fc_addr addr;

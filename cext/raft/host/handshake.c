@@ -17,7 +17,7 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
-static const char MAGIC[8] = "fcraft3\n";
+[[gnu::nonstring]] static const char MAGIC[8] = "fcraft3\n";
 
 int raft_hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID])
 {

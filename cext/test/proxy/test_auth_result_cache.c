@@ -136,7 +136,7 @@ static void test_cache_returns_only_complete_unexpired_results_of_same_provider(
     unsigned char key[FC_AUTH_KEY_BYTES], other[FC_AUTH_KEY_BYTES];
     struct {
         fc_auth_result v;
-        char text[5];
+        [[gnu::nonstring]] char text[5];
     } value = {.v = {.subject_len = 2, .fields_len = 3}, .text = "me:::"};
     uint64_t buffer[FC_AUTH_RESULT_MAX / 8], wall = fc_wall_ns() / FC_NS_PER_S;
     size_t n = sizeof value.v + 5;

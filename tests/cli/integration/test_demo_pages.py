@@ -1,9 +1,9 @@
 """The chat, editor and analytics demos in real browsers, with the unmodified npm clients."""
 
 import json
-import sys
 import urllib.request
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -198,7 +198,7 @@ def test_editor_merges_offline_edits_after_reconnect(demo: DemoProcess, people: 
         browser.wait_for("Your changes are not being saved")
 
 
-needs_sketches = pytest.mark.skipif(sys.version_info >= (3, 14), reason="datasketches has no wheel for this version")
+needs_sketches = pytest.mark.skipif(not find_spec("datasketches"), reason="datasketches has no wheel")
 
 
 @needs_sketches

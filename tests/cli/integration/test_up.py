@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from importlib.util import find_spec
 from pathlib import Path
 
 import jwt
@@ -144,7 +145,7 @@ def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> 
         browser.open(f"{up.front}/editor")
         browser.wait_for("Write something.")
         browser.wait_for("live")
-        if sys.version_info < (3, 14):  # datasketches has no newer wheels.
+        if find_spec("datasketches"):  # It has no wheel, so it is not installed by default.
             browser.open(f"{up.front}/analytics")
             browser.wait_for("Top pages")
         assert browser.errors == []

@@ -1,15 +1,13 @@
 """The analytics windows match a brute-force model: exactly for small inputs, and within error bounds for large ones."""
 
 import random
-import sys
 from collections import Counter
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-if sys.version_info >= (3, 14):
-    pytest.importorskip("datasketches", reason="it has no wheel for this version of Python")
+pytest.importorskip("datasketches", reason="it has no wheel, so it is not installed by default")
 
 from fastcore_services.demo.windows import Summary, Window, Windows
 

@@ -3,7 +3,6 @@
 import doctest
 import importlib
 import re
-import sys
 import tomllib
 from pathlib import Path
 
@@ -65,8 +64,8 @@ def sessions(document: Path) -> str:
 def test_python_examples_print_the_documented_output(
     document: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if sys.version_info >= (3, 14) and "demo.windows" in sessions(document):
-        pytest.importorskip("datasketches", reason="it has no wheel for this version of Python")
+    if "demo.windows" in sessions(document):
+        pytest.importorskip("datasketches", reason="it has no wheel, so it is not installed by default")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     session = doctest.DocTestParser().get_doctest(sessions(document), {}, document.name, str(document), 0)

@@ -53,7 +53,7 @@ def test_missing_build_tool_is_reported(tmp_path: Path, variable: str, name: str
         ("platform.machine = lambda: 's390x'", "s390x"),
         ("platform.python_implementation = lambda: 'PyPy'", "PyPy"),
         ("sysconfig.get_config_vars()['Py_GIL_DISABLED'] = 1", "free-threaded CPython"),
-        ("sys.version_info = 3, 10, 0", "CPython"),
+        ("sys.version_info = 3, 13, 0", "CPython"),
     ],
 )
 def test_build_on_an_unsupported_platform_stops_with_one_sentence_that_names_the_alternative(

@@ -16,7 +16,7 @@ def read_constraints() -> dict[str, str]:
 
 
 def test_extra_named_all_is_the_union_of_the_feature_extras() -> None:
-    features = EXTRAS.keys() - {"all", "test", "test-full", "dist", "docs", "bench"}
+    features = EXTRAS.keys() - {"all", "analytics", "test", "test-full", "dist", "docs", "bench"}
     assert set(EXTRAS["all"]) == {requirement for name in features for requirement in EXTRAS[name]}
 
 

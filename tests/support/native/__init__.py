@@ -12,7 +12,7 @@ from fastcore import hashing
 from tests.support.processes import ROOT
 
 HERE = Path(__file__).parent
-COMPILE = ["gcc", "-std=gnu11", "-D_GNU_SOURCE", "-fPIC", "-shared", f"-I{ROOT}/cext/include", f"-I{ROOT}/cext"]
+COMPILE = ["gcc", "-std=gnu23", "-D_GNU_SOURCE", "-fPIC", "-shared", f"-I{ROOT}/cext/include", f"-I{ROOT}/cext"]
 BUILD = ROOT / "build"
 LIBRARY = BUILD / "cext/release/libfastcore.a"
 if Path(hashing.__file__).is_relative_to(BUILD / "asan"):  # Under `make asan`, link as `make asan-build` does.

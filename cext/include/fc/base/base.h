@@ -1,6 +1,6 @@
 /* Basic types and macros that all other headers use.
  *
- * The C layer is plain C11 and never includes Python.h. Errors are returned as negative values. Apart from logging
+ * The C layer is plain C23 and never includes Python.h. Errors are returned as negative values. Apart from logging
  * (event.h, logline.h, logstream.h), it has no global mutable state, so each extension module can link its own copy. */
 #pragma once
 
