@@ -48,7 +48,7 @@ class Node:
 
     frame: Frame
     samples: int = 0
-    children: dict[Frame, "Node"] = field(default_factory=dict)
+    children: dict[Frame, Node] = field(default_factory=dict)
 
 
 def call_tree(profile: Profile) -> Node:

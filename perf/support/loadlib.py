@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from perf.loadgen.build import load_generator
 from perf.support import programs
@@ -42,14 +42,10 @@ LOAD_CORE = CORES[1 % len(CORES)]
 START_SECONDS = 20
 # Benchmarks measure this source tree, even if another version is installed.
 SOURCES = {"PYTHONPATH": f"{ROOT}/src:{ROOT}/src/apps:{ROOT}"}
-_T = TypeVar("_T")
 
 
 class Named(Protocol):
     name: str
-
-
-_Named = TypeVar("_Named", bound=Named)
 
 
 def add_only_option(parser: argparse.ArgumentParser, scenarios: Collection[str]) -> None:
@@ -130,7 +126,7 @@ class Service:
     core: int | str = SERVER_CORE
     """A core, or a list of cores in the format of taskset."""
     environ: Mapping[str, str] = field(default_factory=dict)
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
 
     @property
     def url(self) -> str:
@@ -339,12 +335,14 @@ def cost(service: Service, load: Callable[[], Load]) -> Cost:
     return Cost(seen, cpu_seconds(service.pid) - before)
 
 
-def interleave(services: Sequence[_Named], pairs: int, measure: Callable[[_Named], _T]) -> dict[str, list[_T]]:
+def interleave[Subject: Named, T](
+    services: Sequence[Subject], pairs: int, measure: Callable[[Subject], T]
+) -> dict[str, list[T]]:
     """Measure each service `pairs` times, interleaved so that machine noise affects all alike.
 
     Every second round runs in reverse order, so that no service benefits from running first.
     """
-    measured: dict[str, list[_T]] = {service.name: [] for service in services}
+    measured: dict[str, list[T]] = {service.name: [] for service in services}
     for round_number in range(pairs):
         for service in services if round_number % 2 == 0 else reversed(services):
             measured[service.name].append(measure(service))

@@ -10,11 +10,12 @@ File names are relative to the disk's root and at most one directory deep. Metho
 released and are intended for tests and tools. Logs and stores use their own I/O threads.
 """
 
+from collections.abc import Buffer
 from os import PathLike
 from types import TracebackType
 from typing import NamedTuple, Self, final
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 __all__ = ["Disk", "File", "SimDisk", "SimStats"]
 

@@ -4,10 +4,8 @@ Keys and node names are str or bytes. A str is hashed as UTF-8, so "a" and b"a" 
 every machine, in every process and in every version of this package.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Buffer, Iterable, Iterator, Mapping
 from typing import Final, Self, final
-
-from typing_extensions import Buffer
 
 __all__ = [
     "NODES_MAX",

@@ -8,10 +8,10 @@ Input that two implementations could interpret differently is rejected. Each len
 by default. See cext/include/fc/proto/http1.h for the rules.
 """
 
-from collections.abc import Iterator
+from collections.abc import Buffer, Iterator
 from typing import Literal, TypeVar, final, overload
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 __all__ = [
     "Data",

@@ -14,11 +14,11 @@ host loop and closes only that connection.
 """
 
 import socket
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from enum import IntEnum
 from typing import Any, Self
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 from fastcore._internal.tls import ServerContext
 

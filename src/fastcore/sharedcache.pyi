@@ -1,10 +1,8 @@
 """A bytes cache shared between worker processes. See docs/toolkit/sharedcache.md and fc/shm/cache.h."""
 
-from collections.abc import Iterable
+from collections.abc import Buffer, Iterable
 from types import TracebackType
 from typing import Final, NamedTuple, Self, TypeVar, final, overload
-
-from typing_extensions import Buffer
 
 from fastcore.shm import Region
 

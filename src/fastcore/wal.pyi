@@ -11,12 +11,10 @@ writer waits for one sync and concurrent writers wait for at most two. Under gev
 greenlet; otherwise it releases the GIL. See docs/storage/wal.md for the file format.
 """
 
-from collections.abc import Iterable
+from collections.abc import Buffer, Iterable
 from os import PathLike
 from types import TracebackType
 from typing import NamedTuple, Self, final
-
-from typing_extensions import Buffer
 
 from fastcore.disk import Disk
 

@@ -37,7 +37,7 @@ async def serve(port: int) -> None:
                     await asyncio.sleep(SERVICE_SECONDS)
                 writer.write(RESPONSE)
                 await writer.drain()
-            except (OSError, asyncio.IncompleteReadError):
+            except OSError, asyncio.IncompleteReadError:
                 writer.close()
                 return
 
@@ -66,7 +66,7 @@ def gateway(directory: Path, name: str, target: int, adaptive: bool) -> Service:
     return Service(name, [*loadlib.fastcore_command(), "gateway", "-c", str(file)], port, environ=SOURCES)
 
 
-def start_load(service: Service, path: str, rate: int, seconds: float, connections: int) -> "subprocess.Popen[str]":
+def start_load(service: Service, path: str, rate: int, seconds: float, connections: int) -> subprocess.Popen[str]:
     url = f"http://127.0.0.1:{service.port}{path}"
     options = [
         "-c",
@@ -90,7 +90,7 @@ def start_load(service: Service, path: str, rate: int, seconds: float, connectio
     )
 
 
-def report(process: "subprocess.Popen[str]") -> tuple[float, float]:
+def report(process: subprocess.Popen[str]) -> tuple[float, float]:
     """Return the 2xx responses per second, and the p99 of all responses in milliseconds."""
     found = json.loads(process.communicate()[0])
     return found["status_classes"]["2xx"] / found["seconds"], (found["latency_us"] or {"p99": 0})["p99"] / 1000

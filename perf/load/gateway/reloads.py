@@ -114,7 +114,7 @@ class Reloader:
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
-    def __enter__(self) -> "Reloader":
+    def __enter__(self) -> Reloader:
         self._thread.start()
         return self
 

@@ -109,7 +109,7 @@ class Trial:
         subprocess.run(["gcc", "-shared", "-fPIC", "-O1", "-o", self._shim, source], check=True)
         self.nodes = [Node(file, self._shim) for file in write_settings(directory, 3, "sharded")]
 
-    async def run(self, name: str, scenario: Callable[["Trial"], Awaitable[None]]) -> None:
+    async def run(self, name: str, scenario: Callable[[Trial], Awaitable[None]]) -> None:
         try:
             await wait_until(lambda: all(node.is_ready() for node in self.nodes), "the nodes did not become ready")
             await wait_until(

@@ -103,7 +103,7 @@ class Clients:
                 process.kill()
 
     @staticmethod
-    def _start(command: list[str], options: Mapping[str, object]) -> "subprocess.Popen[str]":
+    def _start(command: list[str], options: Mapping[str, object]) -> subprocess.Popen[str]:
         words = [word for name, value in options.items() for word in (f"-{name}", str(value))]
         return subprocess.Popen(
             ["taskset", "-c", str(loadlib.LOAD_CORE), *command, *words],
@@ -114,7 +114,7 @@ class Clients:
         )
 
     @staticmethod
-    def _line(process: "subprocess.Popen[str]") -> dict[str, Any]:
+    def _line(process: subprocess.Popen[str]) -> dict[str, Any]:
         assert process.stdout is not None and process.stderr is not None
         line = process.stdout.readline()
         if not line:
@@ -123,7 +123,7 @@ class Clients:
         return found
 
     @staticmethod
-    def _resume(processes: Sequence["subprocess.Popen[str]"]) -> None:
+    def _resume(processes: Sequence[subprocess.Popen[str]]) -> None:
         for process in processes:
             assert process.stdin is not None
             process.stdin.write("\n")

@@ -11,7 +11,7 @@ from typing import Any, cast
 def _find(module: str, name: str) -> Any:
     try:
         return getattr(importlib.import_module(f"gevent.{module}"), name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         version = importlib.import_module("gevent").__version__
         raise ImportError(f"gevent {version} is not supported, because it lacks gevent.{module}.{name}") from None
 

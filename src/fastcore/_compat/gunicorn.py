@@ -4,16 +4,14 @@ import inspect
 import signal
 import sys
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import gunicorn
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
-Caller = TypeVar("Caller")
 
-
-def find_caller(kind: type[Caller]) -> Caller | None:
+def find_caller[Caller](kind: type[Caller]) -> Caller | None:
     """Return the innermost instance of `kind` that has a method on the call stack."""
     frame = inspect.currentframe()
     while frame is not None:

@@ -1,6 +1,5 @@
+from collections.abc import Buffer
 from typing import Final, NamedTuple, final
-
-from typing_extensions import Buffer
 
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region

@@ -73,9 +73,7 @@ def describe_file_limit() -> str:
 class RejectionReporter:
     """Reports connections that a worker rejected or could not accept or open, in the metrics and in the log."""
 
-    def __init__(
-        self, reactor: "Reactor", metrics: "Metrics", log: Logger, clock: Callable[[], float] = time.monotonic
-    ):
+    def __init__(self, reactor: Reactor, metrics: Metrics, log: Logger, clock: Callable[[], float] = time.monotonic):
         self._reactor = reactor
         self._log = log
         self._clock = clock

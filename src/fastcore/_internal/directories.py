@@ -142,7 +142,7 @@ def _is_empty_log(directory: Path) -> bool:
 def _list_names(directory: Path) -> list[str]:
     try:
         return [entry.name for entry in directory.iterdir() if not entry.is_socket()]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

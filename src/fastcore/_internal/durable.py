@@ -204,7 +204,7 @@ class _NewFile(io.FileIO):
         with _report_errors_as(target, temporary):
             super().__init__(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w")
 
-    def write(self, data: "ReadableBuffer", /) -> int:
+    def write(self, data: ReadableBuffer, /) -> int:
         with _report_errors_as(*self._paths):
             return super().write(data)
 

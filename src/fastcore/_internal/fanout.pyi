@@ -1,8 +1,6 @@
 import socket
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from typing import Any, Final, Literal, Protocol, Self, final
-
-from typing_extensions import Buffer
 
 from fastcore._internal.channels import Channels, Position
 from fastcore.metrics import Histogram

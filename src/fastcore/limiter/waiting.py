@@ -7,9 +7,7 @@ so it can be cancelled, killed or forked at any time.
 import math
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 def _deadline(timeout: float | None) -> float:
@@ -26,7 +24,7 @@ def _retry_delay(result: Any, deadline: float) -> float | None:
     return delay if time.monotonic() + delay < deadline else None
 
 
-def wait_for_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
+def wait_for_quota[Result](hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
     """Call `hit` until it allows the request or cannot do so within `timeout` seconds, and return its last result."""
     deadline = _deadline(timeout)
     while True:
@@ -37,7 +35,7 @@ def wait_for_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeo
         time.sleep(delay)
 
 
-async def await_quota(hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
+async def await_quota[Result](hit: Callable[[Any, int], Result], key: Any, cost: int, timeout: float | None) -> Result:
     """Do the same as `wait_for_quota` under asyncio."""
     import asyncio  # Importing asyncio is slow, and most users of the limiters do not need it.
 

@@ -1,11 +1,11 @@
 """The implementation of `fastcore.lsm`. Import these names from that package."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Buffer, Callable, Iterable
 from os import PathLike
 from types import GenericAlias, TracebackType
-from typing import Any, Generic, Literal, NamedTuple, Self, TypeVar, final, overload
+from typing import Any, Literal, NamedTuple, Self, TypeVar, final, overload
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 from fastcore.disk import Disk
 from fastcore.lsm.backup import Backup
@@ -14,7 +14,6 @@ from fastcore.lsm.plyvel_api import RawIterator
 from fastcore.wal import LogReport
 
 _D = TypeVar("_D")
-_T = TypeVar("_T", covariant=True)
 _Durability = Literal["memory", "written", "flushed"]
 _Compression = Literal["lz4", "zstd"] | None
 
@@ -617,7 +616,7 @@ class WriteBatch:
     ) -> None: ...
 
 @final
-class Iterator(Generic[_T]):
+class Iterator[T]:
     """A bidirectional iterator over a key range, returned by `iterator()`, `scan()` and `iter()`.
 
     As in plyvel, the cursor lies between entries, so `prev()` after `next()` returns the same entry again. A reverse
@@ -626,8 +625,8 @@ class Iterator(Generic[_T]):
     """
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     def __iter__(self) -> Self: ...
-    def __next__(self) -> _T: ...
-    def prev(self) -> _T:
+    def __next__(self) -> T: ...
+    def prev(self) -> T:
         """Step back and return the previous entry. Raises StopIteration if there is none."""
     def seek(self, target: Buffer) -> None:
         """Move the cursor to just before the first key >= `target`, clamped to the iterator's range."""

@@ -140,7 +140,7 @@ def _read_metadata(path: Path, number: int) -> dict[str, Any]:
     try:
         content: dict[str, Any] = json.loads(file.read_text())
         checksum = content.pop("checksum")
-    except (ValueError, KeyError, AttributeError, FileNotFoundError):
+    except ValueError, KeyError, AttributeError, FileNotFoundError:
         checksum = None  # No content has this checksum, so the check below reports the damage.
         content = {}
     if checksum != _checksum(content):

@@ -9,10 +9,8 @@ It is the write buffer of `fastcore.lsm.Store` and can also be used on its own:
 """
 
 import builtins
-from collections.abc import Iterator
+from collections.abc import Buffer, Iterator
 from typing import Self, TypeVar, final, overload
-
-from typing_extensions import Buffer
 
 __all__ = ["Memtable", "MemtableFullError", "MemtableScan"]
 

@@ -13,7 +13,7 @@ from fastcore.disk import Disk
 from fastcore.lsm._lsm import ClosedError, FormatError, Iterator, IteratorInvalidError, LockedError, StoreStats, repair
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
 __all__ = ["RawIterator", "destroy_db", "repair_db"]
 
@@ -112,7 +112,7 @@ class RawIterator:
         self._iterator.seek_to_stop()
         self._read_back(1)
 
-    def seek(self, target: "Buffer") -> None:
+    def seek(self, target: Buffer) -> None:
         """Move to the first key that is greater than or equal to `target`."""
         self._iterator.seek(target)
         self._read_next()

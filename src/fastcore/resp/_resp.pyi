@@ -1,9 +1,9 @@
 """The implementation of `fastcore.resp`. Import these names from that package."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Buffer, Callable, Iterable, Mapping
 from typing import Any, Literal, Self
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 _Argument = bytes | bytearray | memoryview | str | int | float
 

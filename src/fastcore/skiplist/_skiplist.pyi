@@ -2,7 +2,7 @@
 
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from types import GenericAlias, TracebackType
-from typing import Any, Final, Generic, Self, TypeVar, final, overload
+from typing import Any, Final, Self, TypeVar, final, overload
 
 from fastcore.shm import Region
 
@@ -133,7 +133,7 @@ class SkipList(MutableMapping[_K, _V]):
     def __sizeof__(self) -> int: ...
 
 @final
-class SharedSkipList(Generic[_K]):
+class SharedSkipList[K]:
     """A sorted mapping of keys to bytes in shared memory, with one writer process and any number of readers.
 
     Reads return copies and never block, even if the writer dies. The next writer then repairs the list, at about 0.3 us
@@ -177,65 +177,65 @@ class SharedSkipList(Generic[_K]):
         E.g. for t = list[int], t.__origin__ is list and t.__args__ is (int,).
         """
     def __len__(self) -> int: ...
-    def __contains__(self, key: _K, /) -> bool: ...
-    def __getitem__(self, key: _K, /) -> bytes: ...
-    def __setitem__(self, key: _K, value: bytes | bytearray | memoryview, /) -> None: ...
-    def __delitem__(self, key: _K, /) -> None: ...
-    def __iter__(self) -> Iterator[_K]: ...
-    def __reversed__(self) -> Iterator[_K]: ...
+    def __contains__(self, key: K, /) -> bool: ...
+    def __getitem__(self, key: K, /) -> bytes: ...
+    def __setitem__(self, key: K, value: bytes | bytearray | memoryview, /) -> None: ...
+    def __delitem__(self, key: K, /) -> None: ...
+    def __iter__(self) -> Iterator[K]: ...
+    def __reversed__(self) -> Iterator[K]: ...
     @overload
-    def get(self, key: _K, default: None = None) -> bytes | None:
+    def get(self, key: K, default: None = None) -> bytes | None:
         """Return the value for `key`, or `default` if the key is missing."""
     @overload
-    def get(self, key: _K, default: _T) -> bytes | _T: ...
+    def get(self, key: K, default: _T) -> bytes | _T: ...
     @overload
-    def pop(self, key: _K) -> bytes:
+    def pop(self, key: K) -> bytes:
         """Remove `key` and return its value. If it is missing, return `default` if given, or raise KeyError."""
     @overload
-    def pop(self, key: _K, default: _T) -> bytes | _T: ...
-    def update(self, items: Mapping[_K, bytes] | Iterable[tuple[_K, bytes]] = (), /) -> None:
+    def pop(self, key: K, default: _T) -> bytes | _T: ...
+    def update(self, items: Mapping[K, bytes] | Iterable[tuple[K, bytes]] = (), /) -> None:
         """Store all items of a mapping or an iterable of pairs. The update is not atomic."""
-    def pop_min(self) -> tuple[_K, bytes]:
+    def pop_min(self) -> tuple[K, bytes]:
         """Remove and return the (key, value) with the smallest key. Raises KeyError if the list is empty."""
-    def pop_max(self) -> tuple[_K, bytes]:
+    def pop_max(self) -> tuple[K, bytes]:
         """Remove and return the (key, value) with the largest key. Raises KeyError if the list is empty."""
-    def peek_min(self) -> tuple[_K, bytes]:
+    def peek_min(self) -> tuple[K, bytes]:
         """Return the (key, value) with the smallest key. Raises KeyError if the list is empty."""
-    def peek_max(self) -> tuple[_K, bytes]:
+    def peek_max(self) -> tuple[K, bytes]:
         """Return the (key, value) with the largest key. Raises KeyError if the list is empty."""
     def clear(self) -> None:
         """Remove all items."""
-    def floor(self, key: _K) -> tuple[_K, bytes] | None:
+    def floor(self, key: K) -> tuple[K, bytes] | None:
         """Return the last (key, value) whose key is <= `key`, or None."""
-    def ceiling(self, key: _K) -> tuple[_K, bytes] | None:
+    def ceiling(self, key: K) -> tuple[K, bytes] | None:
         """Return the first (key, value) whose key is >= `key`, or None."""
-    def lower(self, key: _K) -> tuple[_K, bytes] | None:
+    def lower(self, key: K) -> tuple[K, bytes] | None:
         """Return the last (key, value) whose key is < `key`, or None."""
-    def higher(self, key: _K) -> tuple[_K, bytes] | None:
+    def higher(self, key: K) -> tuple[K, bytes] | None:
         """Return the first (key, value) whose key is > `key`, or None."""
     def range(
         self,
-        lo: _K | None = None,
-        hi: _K | None = None,
+        lo: K | None = None,
+        hi: K | None = None,
         *,
         inclusive: tuple[bool, bool] = (True, True),
         reverse: bool = False,
-    ) -> Iterator[tuple[_K, bytes]]:
+    ) -> Iterator[tuple[K, bytes]]:
         """Iterate over the (key, value) pairs between `lo` and `hi`. See `SkipList.range` for the arguments."""
     def irange(
         self,
-        lo: _K | None = None,
-        hi: _K | None = None,
+        lo: K | None = None,
+        hi: K | None = None,
         *,
         inclusive: tuple[bool, bool] = (True, True),
         reverse: bool = False,
-    ) -> Iterator[_K]:
+    ) -> Iterator[K]:
         """Iterate over the keys between `lo` and `hi`. See `SkipList.range` for the arguments."""
-    def keys(self) -> Iterator[_K]:
+    def keys(self) -> Iterator[K]:
         """Iterate over the keys in ascending order."""
     def values(self) -> Iterator[bytes]:
         """Iterate over the values in key order."""
-    def items(self) -> Iterator[tuple[_K, bytes]]:
+    def items(self) -> Iterator[tuple[K, bytes]]:
         """Iterate over the (key, value) pairs in key order."""
     @property
     def writer_pid(self) -> int | None:

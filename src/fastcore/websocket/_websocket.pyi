@@ -1,10 +1,10 @@
 """The implementation of `fastcore.websocket`. Import these names from that package."""
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Buffer, Iterable
 from typing import ClassVar, Literal, final
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 from fastcore.websocket.handshake import (
     Deflate,

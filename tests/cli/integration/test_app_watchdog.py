@@ -78,7 +78,7 @@ class Server:
             try:
                 connection.request("GET", path)
                 return connection.getresponse().read()
-            except (ConnectionError, http.client.IncompleteRead):
+            except ConnectionError, http.client.IncompleteRead:
                 return None
 
     def outlast_timeout(self) -> None:

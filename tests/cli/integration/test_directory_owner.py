@@ -28,7 +28,7 @@ def home() -> Iterator[Path]:
         yield directory
 
 
-def run(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
+def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "fastcore_services.cli.main", *arguments]
     return subprocess.run(
         command, capture_output=True, text=True, preexec_fn=prepare_master, cwd="/", check=False, timeout=SECONDS

@@ -340,7 +340,7 @@ def test_non_root_workers_bind_unix_sockets_and_refuse_api_config_changes_that_n
     command = [sys.executable, "-c", "import fastcore_services"]
     try:
         subprocess.run(command, user="nobody", cwd="/", check=True, capture_output=True)
-    except (PermissionError, subprocess.CalledProcessError):
+    except PermissionError, subprocess.CalledProcessError:
         pytest.skip("needs root, and an installation that the user nobody can read")
     port, control, kv_control = free_ports(3)
     with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as servers:

@@ -154,7 +154,7 @@ def check_postgres(data: Path) -> None:
         _check_document(RealtimeProcess(data.parent, f"collab: {{store: '{url}'}}\n", workers=1))
 
 
-def _write_keys(client: "redis.Redis", prefix: str) -> None:
+def _write_keys(client: redis.Redis, prefix: str) -> None:
     """Write each type in its compact and in its large encoding."""
     for size in 3, 600:
         key = f"{prefix}:{size}"

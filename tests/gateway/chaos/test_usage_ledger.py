@@ -77,7 +77,7 @@ class Ledger:
                 gateway = random.choice(self.gateways)
                 try:
                     status = status_with(gateway, f"key-of-{name}")
-                except (OSError, EndOfStreamError):
+                except OSError, EndOfStreamError:
                     self.unanswered += 1
                     continue
             self.statuses[status] += 1

@@ -121,7 +121,7 @@ class Client(threading.Thread):
                 try:
                     status = getattr(self, kind)(wire)
                     self.seen[kind, str(status)] += bool(status)
-                except (ConnectionError, EndOfStreamError):
+                except ConnectionError, EndOfStreamError:
                     self.lost[kind] += 1
                     kind = "left"
                 wire.discard_read()

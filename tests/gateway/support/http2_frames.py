@@ -198,10 +198,10 @@ class Client:
         try:
             while True:
                 self._read()
-        except (EndOfStreamError, ConnectionError):
+        except EndOfStreamError, ConnectionError:
             return True
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *_: object) -> None:

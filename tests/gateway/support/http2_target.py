@@ -19,7 +19,7 @@ from tests.support.upstream import RawUpstream
 class ReceivedRequest:
     """A fully received request, with methods to respond to it."""
 
-    session: "Session"
+    session: Session
     stream: int
     fields: list[tuple[str, str]]
     body: bytes = b""

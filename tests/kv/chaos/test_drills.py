@@ -192,7 +192,7 @@ def test_subscribers_miss_nothing_when_the_leader_is_killed(
         try:
             while (text := subscriber.reply()[1][2][1]) != b"end":
                 numbers.append(int(text))
-        except (AssertionError, ConnectionError):  # The server has closed the connection.
+        except AssertionError, ConnectionError:  # The server has closed the connection.
             return numbers, False
         return numbers, True
 

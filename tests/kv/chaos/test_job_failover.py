@@ -14,7 +14,7 @@ FAULTS = 2
 
 
 @pytest.fixture(scope="module")
-def trials(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, "Future[Result]"]]:
+def trials(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Future[Result]]]:
     """Start one trial for each library. They mostly wait and have their own namespaces, so they run concurrently."""
     require_namespaces()
     with ThreadPoolExecutor(len(LIBRARIES)) as pool:
@@ -27,7 +27,7 @@ def trials(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, "Futu
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_no_acknowledged_job_is_lost_while_the_leader_is_killed_and_partitioned(
-    library: str, trials: dict[str, "Future[Result]"], report: Report
+    library: str, trials: dict[str, Future[Result]], report: Report
 ) -> None:
     result = trials[library].result()
     print(result)

@@ -87,7 +87,7 @@ class RetryingConnection:
         while True:
             try:
                 connection = self._connected()
-            except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
+            except redis.ConnectionError, redis.TimeoutError, redis.ResponseError:
                 self._switch_node()
             else:
                 try:
@@ -107,11 +107,11 @@ class RetryingConnection:
                     self._switch_node()
                 except redis.BusyLoadingError:
                     self._switch_node()
-                except (redis.ConnectionError, redis.TimeoutError):
+                except redis.ConnectionError, redis.TimeoutError:
                     self._switch_node()
                     raise UnknownOutcomeError from None
 
-    def _connected(self) -> "redis.Connection":
+    def _connected(self) -> redis.Connection:
         if self._connection is None:
             connection = redis.Connection(
                 self._ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=self._timeout
@@ -134,7 +134,7 @@ class RetryingConnection:
             self._connection = None
 
 
-def _send(connection: "redis.Connection", *command: Any) -> Any:
+def _send(connection: redis.Connection, *command: Any) -> Any:
     connection.send_command(*command)
     return connection.read_response()
 

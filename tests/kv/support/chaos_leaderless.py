@@ -69,7 +69,7 @@ class LeaderlessWriter(threading.Thread):
             reply = self._client.execute_command(*command)
         except redis.BusyLoadingError:
             return False
-        except (redis.ConnectionError, redis.TimeoutError):
+        except redis.ConnectionError, redis.TimeoutError:
             return None
         except redis.ResponseError as error:
             if isinstance(error, redis.exceptions.ClusterDownError) or str(error).startswith(REJECTIONS):

@@ -195,7 +195,7 @@ class RedirectingClient:
             except redis.exceptions.TryAgainError:
                 if self._switch_on_tryagain:
                     self._switch_node()
-            except (redis.exceptions.ClusterDownError, redis.BusyLoadingError):
+            except redis.exceptions.ClusterDownError, redis.BusyLoadingError:
                 self._switch_node()
             except redis.ConnectionError as error:
                 self._switch_node()

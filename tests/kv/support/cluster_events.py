@@ -153,7 +153,7 @@ def delay_syncs_of_one_node(cluster: Cluster) -> None:
 # --- large requests ---
 
 
-def connect_to_cluster(cluster: Cluster) -> "redis.RedisCluster":
+def connect_to_cluster(cluster: Cluster) -> redis.RedisCluster:
     """Return a client that follows redirects, but reports every error."""
     node = cluster.nodes[0]
     never = redis.retry.Retry(redis.backoff.NoBackoff(), 0)

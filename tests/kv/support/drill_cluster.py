@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import redis
 
@@ -81,7 +81,7 @@ class Node:
         finally:
             self._sync_delay.unlink()
 
-    def client(self) -> "redis.Redis":
+    def client(self) -> redis.Redis:
         return redis.Redis(
             self.ip, self.port, password=self.password, protocol=2, socket_timeout=PATIENCE_SECONDS, retry=None
         )
@@ -94,10 +94,7 @@ class Move(NamedTuple):
     target: Node
 
 
-N = TypeVar("N", bound=Node)
-
-
-class DrillCluster(abc.ABC, Generic[N]):
+class DrillCluster[N: Node](abc.ABC):
     """A cluster with default settings. Each change returns when the cluster is healthy again."""
 
     name: str

@@ -28,7 +28,7 @@ SLOW_SECONDS = 2.5
 INCREMENT = "return redis.call('incr', KEYS[1])"
 
 
-def connect(port: int) -> "redis.Redis":
+def connect(port: int) -> redis.Redis:
     return redis.Redis(port=port, protocol=2, socket_timeout=PATIENCE_SECONDS, retry=None)
 
 
@@ -42,7 +42,7 @@ def slow_disk(directory: Path, sync_ms: int) -> dict[str, str]:
     return {"LD_PRELOAD": str(library), "FASTCORE_SYNC_MS": str(sync_ms)}
 
 
-def make_slow_union(client: "redis.Redis", seconds: float) -> list[object]:
+def make_slow_union(client: redis.Redis, seconds: float) -> list[object]:
     """Return the arguments of a ZUNION that takes about `seconds`, and store the set that it combines with itself."""
     client.zadd("z", {str(number): number for number in range(50_000)})
     for trial in (10, 100):  # The larger trial takes too long under the sanitizers.
@@ -122,7 +122,7 @@ class Caller(threading.Thread):
                 client.ping()
                 self._call(client)
 
-    def _call(self, client: "redis.Redis") -> None:
+    def _call(self, client: redis.Redis) -> None:
         for command in itertools.cycle([("INCR", self.key), ("GET", self.key), ("EVAL", INCREMENT, 1, self.key)]):
             if self.stop.wait(0.002):
                 return

@@ -73,7 +73,7 @@ class Machine:
             _run("ip", "-n", self.name, "link", "set", device, "up")
 
     @contextlib.contextmanager
-    def drop_packets_to(self, others: Iterable["Machine"]) -> Iterator[None]:
+    def drop_packets_to(self, others: Iterable[Machine]) -> Iterator[None]:
         """Drop all packets from this machine to `others`, by mapping their addresses to an unused MAC address."""
         ips = [other.ip for other in others if other is not self]
         self._neighbours(f"replace {ip} lladdr {UNUSED_MAC} nud permanent dev eth0" for ip in ips)
@@ -215,7 +215,7 @@ class Host(Machine):
     def control(self) -> ControlClient:
         return ControlClient(argparse.Namespace(config=str(self.file), tls=False, ca=None, cert=None))
 
-    def client(self, seconds: float) -> "redis.Redis":
+    def client(self, seconds: float) -> redis.Redis:
         return redis.Redis(self.ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=seconds, retry=None)
 
     def leads(self, key: str) -> bool:

@@ -49,7 +49,7 @@ class KvProcess(ServiceProcess):
     def count_leader_changes(self) -> int:
         return int(self.get("/metrics").split("\nfastcore_kv_leader_changes_total ")[1].split()[0])
 
-    def client(self, protocol: int = 3, **options: Any) -> "redis.Redis":
+    def client(self, protocol: int = 3, **options: Any) -> redis.Redis:
         """Return a redis-py client with retries disabled, so that the test sees every failure."""
         return redis.Redis(
             port=self.port,

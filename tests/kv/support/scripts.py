@@ -52,7 +52,7 @@ class Pending:
         return str(text.decode())
 
 
-def wait_until_busy(client: "redis.Redis") -> None:
+def wait_until_busy(client: redis.Redis) -> None:
     def is_busy() -> bool:
         try:
             client.ping()

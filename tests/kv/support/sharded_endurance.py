@@ -47,7 +47,7 @@ def start_on_build(cluster: ShardedCluster, build: str) -> None:
 # --- turnover ---
 
 
-def visit(client: "redis.RedisCluster", name: str) -> None:
+def visit(client: redis.RedisCluster, name: str) -> None:
     """Use a key, a stream and a channel that are never used again."""
     client.set(name, CACHED_VALUE, ex=2)
     client.eval("redis.call('xadd', KEYS[1], '*', 'a', 1) redis.call('expire', KEYS[1], 2)", 1, f"{name}:events")

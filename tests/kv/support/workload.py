@@ -27,7 +27,7 @@ READS: dict[bytes, tuple[Any, ...]] = {
 }
 
 
-def connect(port: int) -> "contextlib.closing[Connection]":
+def connect(port: int) -> contextlib.closing[Connection]:
     return contextlib.closing(Connection(("127.0.0.1", port), "", None))
 
 

@@ -61,7 +61,7 @@ class Observer:
         with contextlib.suppress(AssertionError):
             eventually(lambda: self.view() == expected, seconds=seconds)
         view = self.view()
-        wrong = sum(map(operator.ne, view, expected))
+        wrong = sum(map(operator.ne, view, expected, strict=False))
         report(FaultCounts("realtime", f"presence, {self._name}", 1, len(view), wrong, 0))
         assert view == expected
 

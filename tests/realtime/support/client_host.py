@@ -40,14 +40,14 @@ class ClientHost:
         self._process.wait(SECONDS)
         self._reader.join(SECONDS)
 
-    def client(self, url: str, **options: Any) -> "RemoteClient":
+    def client(self, url: str, **options: Any) -> RemoteClient:
         """Return a connected client. Options are those of `new Centrifuge`; getToken and getData may be callables."""
         client = self.idle_client(url, **options)
         client.call("connect")
         client.wait("connected")
         return client
 
-    def idle_client(self, url: str, **options: Any) -> "RemoteClient":
+    def idle_client(self, url: str, **options: Any) -> RemoteClient:
         number = next(self._numbers)
         self.send(client=number, make={"url": url, "options": self._with_callbacks(number, "", options)})
         return RemoteClient(self, number)
@@ -144,12 +144,12 @@ class RemoteClient:
         """Return the payloads of the next `n` publications."""
         return [self.wait("publication")["data"] for _ in range(n)]
 
-    def idle_subscription(self, channel: str, **options: Any) -> "RemoteClient":
+    def idle_subscription(self, channel: str, **options: Any) -> RemoteClient:
         """Create a subscription without subscribing. The result has the same interface as a client."""
         self._clients.subscription(self._number, channel, options)
         return RemoteClient(self._clients, self._number, channel)
 
-    def subscribe(self, channel: str, **options: Any) -> "RemoteClient":
+    def subscribe(self, channel: str, **options: Any) -> RemoteClient:
         subscription = self.idle_subscription(channel, **options)
         subscription.call("subscribe")
         subscription.wait("subscribed")

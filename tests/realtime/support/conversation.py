@@ -37,12 +37,12 @@ class Conversation:
     def close(self) -> None:
         self._stack.close()
 
-    def open(self, **headers: str) -> "Connection":
+    def open(self, **headers: str) -> Connection:
         """Open a WebSocket connection without sending a command."""
         url = f"ws://127.0.0.1:{self.port}/connection/websocket"
         return Connection(self._stack.enter_context(connect(url, additional_headers=headers, open_timeout=SECONDS)))
 
-    def connect(self, user: str, **claims: Any) -> "Connection":
+    def connect(self, user: str, **claims: Any) -> Connection:
         """Connect with a token. An empty `user` is anonymous."""
         connection = self.open()
         reply = connection.command("connect", token=signed(sub=user, **claims))

@@ -135,7 +135,7 @@ class Publisher(threading.Thread):
         self._stopping = threading.Event()
         self._interval = 1 / per_second
 
-    def __enter__(self) -> "Publisher":
+    def __enter__(self) -> Publisher:
         self.start()
         return self
 

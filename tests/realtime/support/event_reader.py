@@ -122,7 +122,7 @@ class EventReader:
         self.response.close()
         self._connection.close()
 
-    def __enter__(self) -> "EventReader":
+    def __enter__(self) -> EventReader:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -100,10 +100,10 @@ class RealtimeProcess(ServiceProcess):
         with urllib.request.urlopen(sent, timeout=SECONDS) as reply:  # noqa: S310
             return json.loads(reply.read())
 
-    def connect(self, **request: Any) -> "Client":
+    def connect(self, **request: Any) -> Client:
         return Client(self.url, request)
 
-    def connect_to_each_worker(self, count: int, **request: Any) -> list["Client"]:
+    def connect_to_each_worker(self, count: int, **request: Any) -> list[Client]:
         """Return `count` clients per worker. On a busy machine, one worker can accept many connections in a row."""
         clients: list[Client] = []
 
@@ -176,7 +176,7 @@ class Client:
     def close(self) -> None:
         self._stack.close()
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *_: object) -> None:

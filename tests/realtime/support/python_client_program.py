@@ -18,7 +18,7 @@ DURATIONS = ("timeout", "maxServerPingDelay", "minReconnectDelay", "maxReconnect
 NUMBERS = itertools.count(1)
 clients: dict[int, Any] = {}
 protobuf_clients: set[int] = set()
-callbacks: dict[int, "asyncio.Future[Any]"] = {}
+callbacks: dict[int, asyncio.Future[Any]] = {}
 
 
 def write(**line: Any) -> None:

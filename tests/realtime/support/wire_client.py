@@ -137,14 +137,14 @@ class WireClient:
     def close(self) -> None:
         self._stack.close()
 
-    def __enter__(self) -> "WireClient":
+    def __enter__(self) -> WireClient:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
 
-def _connection(port: int) -> "contextlib.closing[http.client.HTTPConnection]":
+def _connection(port: int) -> contextlib.closing[http.client.HTTPConnection]:
     return contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS))
 
 

@@ -82,7 +82,7 @@ class Editor:
         assert self._process.stdin is not None
         self._process.stdin.close()
 
-    def __enter__(self) -> "Editor":
+    def __enter__(self) -> Editor:
         return self
 
     def __exit__(self, *_: object) -> None:

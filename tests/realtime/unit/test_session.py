@@ -70,7 +70,7 @@ class Engine:
             self.has_failed = True
             raise EngineError("injected failure")
 
-    def subscribe(self, client: "Client", channel: str, options: Any, since: Position | None, limit: int) -> Cursor:
+    def subscribe(self, client: Client, channel: str, options: Any, since: Position | None, limit: int) -> Cursor:
         self._yield_or_fail()
         if client.closing:
             raise ConnectionError

@@ -55,7 +55,7 @@ def output(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[StalledOu
 def start(tmp_path: Path) -> Iterator[Start]:
     with contextlib.ExitStack() as stack:
 
-        def start_program(code: str, output: Any, before: str = "") -> "subprocess.Popen[bytes]":
+        def start_program(code: str, output: Any, before: str = "") -> subprocess.Popen[bytes]:
             command = [sys.executable, "-c", f"{before}\n{PRELUDE}{textwrap.dedent(code)}"]
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output, cwd=tmp_path)
             stack.enter_context(process)

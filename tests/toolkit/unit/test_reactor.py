@@ -29,7 +29,7 @@ class GeventHost:
     def __init__(self) -> None:
         self.errors: list[BaseException] = []
 
-    def run(self, scenario: Callable[["GeventHost"], Any]) -> None:
+    def run(self, scenario: Callable[[GeventHost], Any]) -> None:
         hub = gevent.get_hub()
         plain = hub.handle_error
         hub.handle_error = lambda context, kind, value, tb: self.errors.append(value)
@@ -51,7 +51,7 @@ class AsyncioHost:
     def __init__(self) -> None:
         self.errors: list[BaseException] = []
 
-    def run(self, scenario: Callable[["AsyncioHost"], Any]) -> None:
+    def run(self, scenario: Callable[[AsyncioHost], Any]) -> None:
         async def main() -> None:
             loop = asyncio.get_running_loop()
             loop.set_exception_handler(lambda loop, context: self.errors.append(context["exception"]))
@@ -78,7 +78,7 @@ def host(request: pytest.FixtureRequest) -> Any:
 class Recorder(Protocol):
     """A protocol that records its callbacks."""
 
-    protocols: list["Recorder"]
+    protocols: list[Recorder]
 
     def __init__(self) -> None:
         self.data = bytearray()

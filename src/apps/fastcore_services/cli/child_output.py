@@ -111,7 +111,7 @@ def _add_field(name: str, line: bytes) -> bytes:
     text = line.decode(errors="replace")
     try:
         record = _decode_object(text)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return msgspec.json.encode({"service": name, "message": text})
     field = "fastcore_service" if "service" in record else "service"  # The child's own `service` field is kept.
     return msgspec.json.encode({field: name, **record})

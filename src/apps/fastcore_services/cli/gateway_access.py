@@ -6,7 +6,6 @@ referenced files and its `user`.
 
 import argparse
 import os
-from typing import TypeVar
 
 from pydantic import ConfigDict, Field, SecretStr
 
@@ -54,9 +53,6 @@ class _Store(_Subset):
     store: SecretStr | None = Field(None, min_length=1)
 
 
-Subset = TypeVar("Subset", bound=_Subset)
-
-
 def add_gateway_flags(parser: argparse.ArgumentParser, config_help: str = CONFIG_HELP) -> None:
     """Add the flags that select a gateway's control plane."""
     add_control_flags(parser, config_help, f"the control plane's address ({DEFAULT_CONTROL})")
@@ -91,7 +87,7 @@ def find_store(arguments: argparse.Namespace) -> SecretStr | None:
     return store
 
 
-def _load(model: type[Subset], file: str | None, arguments: argparse.Namespace) -> Loaded[Subset]:
+def _load[Subset: _Subset](model: type[Subset], file: str | None, arguments: argparse.Namespace) -> Loaded[Subset]:
     def drop_other_settings(document: Document) -> None:
         if isinstance(document.data, dict):
             document.data = {key: value for key, value in document.data.items() if key in model.model_fields}
@@ -102,7 +98,7 @@ def _load(model: type[Subset], file: str | None, arguments: argparse.Namespace) 
     )
 
 
-def _settings_of(loaded: Loaded[Subset]) -> Subset:
+def _settings_of[Subset: _Subset](loaded: Loaded[Subset]) -> Subset:
     if loaded.settings is None:
         raise InvalidSettingsError.of(loaded.problems)
     return loaded.settings

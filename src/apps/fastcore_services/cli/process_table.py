@@ -56,7 +56,7 @@ def read(directory: Path) -> list[Row]:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:  # A running `fastcore up` holds the lock.
                 return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=dict[str, list[Row]])["processes"]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         pass
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}", NO_PERMISSION) from None

@@ -67,7 +67,7 @@ class Supervisor:
         # HUP means a reload, unless it comes from a closing terminal. Under nohup, even that does not stop anything.
         self._stops_on_hangup = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
 
-    def __enter__(self) -> "Supervisor":
+    def __enter__(self) -> Supervisor:
         # The handlers do nothing. Python writes the number of each signal to the pipe, which ends `_pause`.
         self._signals, self._signal_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._original_writer = signal.set_wakeup_fd(self._signal_writer)

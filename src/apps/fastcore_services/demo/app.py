@@ -13,7 +13,7 @@ from fastcore_services.demo.diagnostics import Bytes, Echo, Slow
 from fastcore_services.demo.settings import Settings
 
 
-def create_app(settings: Settings) -> "falcon.App[Any, Any]":
+def create_app(settings: Settings) -> falcon.App[Any, Any]:
     """Return the demo application."""
     app: falcon.App[Any, Any] = falcon.App()
     problems.install(app)

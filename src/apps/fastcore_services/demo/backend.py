@@ -46,7 +46,7 @@ class Backend:
         try:
             claims = jwt.decode((req.auth or "").removeprefix("Bearer "), self._secret(), ["HS256"])
             return claims["sub"], claims["info"]["name"]
-        except (jwt.InvalidTokenError, KeyError, TypeError):
+        except jwt.InvalidTokenError, KeyError, TypeError:
             raise falcon.HTTPUnauthorized(
                 description="a valid bearer token is required; get one with POST /people"
             ) from None

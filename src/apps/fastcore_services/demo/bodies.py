@@ -1,14 +1,12 @@
 """Decoding and validation of JSON request bodies."""
 
-from typing import Any, TypeVar
+from typing import Any
 
 import falcon
 import msgspec
 
-T = TypeVar("T")
 
-
-def read(req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
+def read[T](req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
     """Decode the JSON request body into the type `kind`.
 
     Raises an HTTP error if the body is invalid (400), exceeds `max_bytes` (413) or is not application/json (415).

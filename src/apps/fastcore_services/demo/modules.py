@@ -57,7 +57,7 @@ def is_current(directory: Path) -> bool:
     """Return whether `directory` has all pinned packages, with the pinned versions and checksums."""
     try:
         return read(directory) == pinned()
-    except (OSError, ValueError, LookupError):
+    except OSError, ValueError, LookupError:
         return False
 
 

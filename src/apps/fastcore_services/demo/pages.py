@@ -95,7 +95,7 @@ class StaticFiles:
         resp.cache_control = ["no-cache"]
 
 
-def add_routes(app: "falcon.App[Any, Any]", settings: Settings) -> None:
+def add_routes(app: falcon.App[Any, Any], settings: Settings) -> None:
     """Register the routes of the pages and their static files."""
     app.add_route("/", Home())
     app.add_route("/page/{name}", StaticFiles())

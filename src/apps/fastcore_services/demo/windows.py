@@ -34,7 +34,7 @@ class Summary:
         self._users.update(user)
         self._values.update(value)
 
-    def merge(self, other: "Summary") -> None:
+    def merge(self, other: Summary) -> None:
         """Add the events of `other` to this summary."""
         self.count += other.count
         self._keys.merge(other._keys)

@@ -117,7 +117,7 @@ class WebhookClient:
     def call(
         self,
         name: str,
-        session: "Session",
+        session: Session,
         parse: Callable[[Fields], Result],
         request: PayloadRequest = NO_PAYLOAD,
         /,

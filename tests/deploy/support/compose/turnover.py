@@ -48,7 +48,7 @@ class Turnover:
             try:
                 step(number)
                 self.counts[name] += 1
-            except (OSError, AssertionError, KeyError, http.client.HTTPException, WebSocketException, redis.RedisError):
+            except OSError, AssertionError, KeyError, http.client.HTTPException, WebSocketException, redis.RedisError:
                 self.counts[f"{name} failed"] += 1
 
     def _visit(self, number: int) -> None:

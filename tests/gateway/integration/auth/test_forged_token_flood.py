@@ -51,7 +51,7 @@ def send(client: h2.Client, path: str, requests: list[Request]) -> list[int]:
     heads = [h2.request("/open")]
     heads += [h2.request(path, ("authorization", f"Bearer {t.decode()}"), ("x-forwarded-for", a)) for a, t in requests]
     streams = [client.new_stream() for _ in heads]
-    client.wire.send(b"".join(map(client.head, streams, heads)))
+    client.wire.send(b"".join(map(client.head, streams, heads, strict=False)))
     return streams[1:]
 
 

@@ -359,7 +359,7 @@ def test_worker_killed_during_cache_fill_does_not_block_next_request(
 def try_get(gateway: Gateway, path: str) -> bytes | None:
     try:
         return fetch(gateway, path).body
-    except (OSError, AssertionError):  # The replacement worker has not started yet.
+    except OSError, AssertionError:  # The replacement worker has not started yet.
         return None
 
 

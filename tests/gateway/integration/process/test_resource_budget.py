@@ -232,7 +232,7 @@ def announce(wire: Wire, length: int) -> int:
 def test_uploads_are_admitted_by_their_declared_length(start: Start, stack: contextlib.ExitStack) -> None:
     gateway = start("buffering: {total_disk_bytes: 40MB}")
     wires = [stack.enter_context(gateway.connect(ABUSER)) for _ in range(4)]
-    assert list(map(announce, wires, [12 * MB] * 3 + [100 * MB + 1])) == [100, 100, 503, 413]
+    assert list(map(announce, wires, [12 * MB] * 3 + [100 * MB + 1], strict=False)) == [100, 100, 503, 413]
     check_others_are_served(gateway)
     for wire in wires[:2] * 12:
         wire.send(TEXT)

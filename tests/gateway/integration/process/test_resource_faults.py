@@ -95,7 +95,7 @@ def test_descriptor_exhaustion_gives_503_and_gateway_recovers(start_gateway: Sta
     eventually(lambda: gateway.metrics()["connections"] == 0)
 
 
-def run_gateway(file: Path) -> "subprocess.CompletedProcess[str]":
+def run_gateway(file: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(file)],
         capture_output=True,

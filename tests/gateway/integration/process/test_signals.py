@@ -43,7 +43,7 @@ class Load:
         ]
 
     @staticmethod
-    def _start(url: str, *options: str) -> "subprocess.Popen[str]":
+    def _start(url: str, *options: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [sys.executable, "-m", "perf.loadgen", url, "-d", "3600", "--json", *options],
             stdout=subprocess.PIPE,

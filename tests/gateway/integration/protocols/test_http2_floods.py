@@ -118,7 +118,7 @@ def test_client_that_floods_http2_frames_is_disconnected_before_it_uses_much_cpu
             for frame in itertools.islice(frames(client, kind), FRAMES):
                 client.wire.send(frame)
                 sent += 1
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass
         else:
             raise AssertionError("the gateway did not disconnect the flooding client")

@@ -148,7 +148,7 @@ def test_malformed_response_is_rejected_and_closes_upstream_connection(
                 target.finish()
             try:
                 response = client.read_response()
-            except (EndOfStreamError, ConnectionResetError, AssertionError):
+            except EndOfStreamError, ConnectionResetError, AssertionError:
                 assert case.where == "body", bytes(client.received)
                 assert not client.received.endswith(b"0\r\n\r\n")
             else:

@@ -20,13 +20,13 @@ def kv(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory)
 
 
 @pytest.fixture(params=[2, 3])
-def client(kv: KvProcess, request: pytest.FixtureRequest) -> Iterator["redis.Redis"]:
+def client(kv: KvProcess, request: pytest.FixtureRequest) -> Iterator[redis.Redis]:
     with kv.client(request.param) as client:
         client.flushall()
         yield client
 
 
-def test_pipeline_replies_are_in_request_order(client: "redis.Redis") -> None:
+def test_pipeline_replies_are_in_request_order(client: redis.Redis) -> None:
     """A read sees the earlier writes of its pipeline, but not the later ones."""
     pipe = client.pipeline(transaction=False)
     for number in range(2000):
@@ -36,7 +36,7 @@ def test_pipeline_replies_are_in_request_order(client: "redis.Redis") -> None:
     assert pipe.execute() == [x for number in range(2000) for x in (True, str(number), str(number))]
 
 
-def test_watch_prevents_lost_updates_between_concurrent_transactions(kv: KvProcess, client: "redis.Redis") -> None:
+def test_watch_prevents_lost_updates_between_concurrent_transactions(kv: KvProcess, client: redis.Redis) -> None:
     def increment(_: int) -> None:
         with kv.client() as connection:
             for _ in range(25):
@@ -50,7 +50,7 @@ def test_watch_prevents_lost_updates_between_concurrent_transactions(kv: KvProce
     assert client.get("n") == "100"
 
 
-def test_channel_and_pattern_subscribers_receive_published_messages(client: "redis.Redis") -> None:
+def test_channel_and_pattern_subscribers_receive_published_messages(client: redis.Redis) -> None:
     with client.pubsub(ignore_subscribe_messages=True) as first, client.pubsub() as second:
         first.subscribe("news")
         second.psubscribe("n*")
@@ -65,7 +65,7 @@ def test_channel_and_pattern_subscribers_receive_published_messages(client: "red
     eventually(lambda: client.pubsub_channels() == [], "the subscriptions to end")
 
 
-def test_blpop_serves_blocked_clients_in_arrival_order(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_serves_blocked_clients_in_arrival_order(kv: KvProcess, client: redis.Redis) -> None:
     found: list[tuple[int, object]] = []
 
     def wait(number: int) -> None:
@@ -92,7 +92,7 @@ def test_blpop_serves_blocked_clients_in_arrival_order(kv: KvProcess, client: "r
     assert client.lrange("q", 0, -1) == ["f"]
 
 
-def test_xadd_wakes_all_clients_blocked_in_xread(kv: KvProcess, client: "redis.Redis") -> None:
+def test_xadd_wakes_all_clients_blocked_in_xread(kv: KvProcess, client: redis.Redis) -> None:
     client.xadd("s", {"n": 1})
     assert not client.xread({"s": "$"}, block=10)
     with kv.client() as other, ThreadPoolExecutor(2) as pool:
@@ -103,7 +103,7 @@ def test_xadd_wakes_all_clients_blocked_in_xread(kv: KvProcess, client: "redis.R
         assert all(added in str(future.result()) for future in waiting)
 
 
-def test_blpop_stays_blocked_when_its_key_is_created_with_a_non_list_type(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_stays_blocked_when_its_key_is_created_with_a_non_list_type(kv: KvProcess, client: redis.Redis) -> None:
     with kv.client() as first, kv.client() as second, ThreadPoolExecutor(2) as pool:
         list_item = pool.submit(first.blpop, ["a", "b"], SECONDS)
         eventually(lambda: client.info()["blocked_clients"] == 1, "the client to block")
@@ -117,7 +117,7 @@ def test_blpop_stays_blocked_when_its_key_is_created_with_a_non_list_type(kv: Kv
         assert list(list_item.result()) == ["b", "i"]
 
 
-def test_client_pause_write_delays_writes_but_not_reads(kv: KvProcess, client: "redis.Redis") -> None:
+def test_client_pause_write_delays_writes_but_not_reads(kv: KvProcess, client: redis.Redis) -> None:
     client.set("k", 1)
     client.client_pause(int(SECONDS * 1000), all=False)
     with kv.client() as other, ThreadPoolExecutor(1) as pool:
@@ -132,7 +132,7 @@ def test_client_pause_write_delays_writes_but_not_reads(kv: KvProcess, client: "
     [("WRITE", b"DEL k", True), ("ALL", b"EXISTS k", True), ("WRITE", b"EXISTS k", False)],
 )
 def test_client_pause_applies_to_exec_of_commands_queued_before_the_pause(
-    kv: KvProcess, client: "redis.Redis", mode: str, command: bytes, delayed: bool
+    kv: KvProcess, client: redis.Redis, mode: str, command: bytes, delayed: bool
 ) -> None:
     with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock, sock.makefile("rb") as replies:
         sock.sendall(b"CLIENT ID\r\nMULTI\r\n" + command + b"\r\n")
@@ -149,7 +149,7 @@ def test_client_pause_applies_to_exec_of_commands_queued_before_the_pause(
         assert [replies.readline() for _ in range(3)] == [b"*2\r\n", b":0\r\n", b"+PONG\r\n"]
 
 
-def test_commands_and_errors_are_counted(client: "redis.Redis") -> None:
+def test_commands_and_errors_are_counted(client: redis.Redis) -> None:
     client.config_resetstat()
     client.set("k", "x")
     for command in (("INCR", "k"), ("LPUSH", "k", "x"), ("INCR",), ("NOSUCH",)):
@@ -162,7 +162,7 @@ def test_commands_and_errors_are_counted(client: "redis.Redis") -> None:
     assert errors == {"errorstat_ERR": {"count": 3}, "errorstat_WRONGTYPE": {"count": 1}}
 
 
-def test_blocking_command_ends_on_timeout_or_client_unblock(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blocking_command_ends_on_timeout_or_client_unblock(kv: KvProcess, client: redis.Redis) -> None:
     assert client.blpop("nothing", timeout=0.05) is None
     assert client.bzpopmin("nothing", timeout=0.05) is None
     with kv.client() as other, ThreadPoolExecutor(1) as pool:
@@ -174,7 +174,7 @@ def test_blocking_command_ends_on_timeout_or_client_unblock(kv: KvProcess, clien
             waiting.result()
 
 
-def test_blpop_skips_disconnected_client(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_skips_disconnected_client(kv: KvProcess, client: redis.Redis) -> None:
     disconnected = kv.client()
     connection = disconnected.connection_pool.get_connection()
     connection.send_command("BLPOP", "q", 0)
@@ -187,7 +187,7 @@ def test_blpop_skips_disconnected_client(kv: KvProcess, client: "redis.Redis") -
 
 
 def test_redis_py_can_list_and_kill_clients_and_query_server_and_command_metadata(
-    kv: KvProcess, client: "redis.Redis"
+    kv: KvProcess, client: redis.Redis
 ) -> None:
     client.client_setname("me")
     (info,) = [entry for entry in client.client_list() if entry["name"] == "me"]
@@ -201,7 +201,7 @@ def test_redis_py_can_list_and_kill_clients_and_query_server_and_command_metadat
     assert {"get", "exec", "publish"} <= set(client.command())
 
 
-def test_subscriber_that_does_not_read_is_disconnected(kv: KvProcess, client: "redis.Redis") -> None:
+def test_subscriber_that_does_not_read_is_disconnected(kv: KvProcess, client: redis.Redis) -> None:
     with kv.client() as lazy:
         subscriber = lazy.pubsub()
         subscriber.subscribe("flood")
@@ -210,7 +210,7 @@ def test_subscriber_that_does_not_read_is_disconnected(kv: KvProcess, client: "r
         subscriber.close()
 
 
-def test_redis_py_lock_can_only_be_released_by_its_owner(client: "redis.Redis") -> None:
+def test_redis_py_lock_can_only_be_released_by_its_owner(client: redis.Redis) -> None:
     lock, other = (client.lock("lock", timeout=SECONDS, blocking=False) for _ in range(2))
     assert lock.acquire() and not other.acquire()
     assert lock.extend(SECONDS) and SECONDS < client.ttl("lock") <= 2 * SECONDS

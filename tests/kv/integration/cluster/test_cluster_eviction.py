@@ -17,7 +17,7 @@ SETTINGS = f"limits: {{memory: {LIMIT}}}\neviction: {{policy: allkeys-lru}}\n"
 VALUE = "v" * 1000
 
 
-def fill(client: "redis.Redis | redis.RedisCluster", prefix: str, count: int) -> None:
+def fill(client: redis.Redis | redis.RedisCluster, prefix: str, count: int) -> None:
     pipeline = client.pipeline(transaction=False)
     for i in range(count):
         pipeline.set(f"{prefix}{i}", VALUE)

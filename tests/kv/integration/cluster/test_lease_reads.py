@@ -75,7 +75,7 @@ def scenario(tmp_path: Path, election: str) -> Iterator[Scenario]:
         yield Scenario(tmp_path, election, stack)
 
 
-def connect(node: KvProcess) -> "redis.Connection":
+def connect(node: KvProcess) -> redis.Connection:
     connection = redis.Connection(port=node.port, socket_timeout=SECONDS, decode_responses=True)
     connection.send_command("CONSISTENCY", "READ", "lease")
     assert connection.read_response() == "OK"

@@ -31,7 +31,7 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
         cluster.kill()
 
 
-def start_polling(node: KvProcess) -> "redis.Redis":
+def start_polling(node: KvProcess) -> redis.Redis:
     """Return a client that has asked `node` for the nodes, and stays connected."""
     client = node.client(protocol=2)
     client.response_callbacks.clear()
@@ -40,12 +40,12 @@ def start_polling(node: KvProcess) -> "redis.Redis":
 
 
 @pytest.fixture
-def poller(cluster: KvCluster) -> Iterator["redis.Redis"]:
+def poller(cluster: KvCluster) -> Iterator[redis.Redis]:
     with start_polling(cluster.nodes[1]) as client:
         yield client
 
 
-def list_slots(poller: "redis.Redis", node: KvProcess) -> set[int]:
+def list_slots(poller: redis.Redis, node: KvProcess) -> set[int]:
     """Return the slots of `node` according to CLUSTER NODES, which must list each slot once."""
     slots: dict[str, list[int]] = {}
     for line in poller.execute_command("CLUSTER", "NODES").splitlines():
@@ -59,7 +59,7 @@ def list_slots(poller: "redis.Redis", node: KvProcess) -> set[int]:
     return set(slots.get(f"127.0.0.1:{node.port}", ()))
 
 
-def list_led_slots(poller: "redis.Redis", node: KvProcess) -> set[int]:
+def list_led_slots(poller: redis.Redis, node: KvProcess) -> set[int]:
     """Return the slots of `node` according to CLUSTER SLOTS."""
     slots: set[int] = set()
     for first, last, (_, port, *_) in poller.execute_command("CLUSTER", "SLOTS"):
@@ -70,7 +70,7 @@ def list_led_slots(poller: "redis.Redis", node: KvProcess) -> set[int]:
 
 @pytest.mark.parametrize("next_node_stops", [False, True])
 def test_returning_node_is_listed_with_slots_for_a_poll_interval_before_it_leads(
-    cluster: KvCluster, poller: "redis.Redis", next_node_stops: bool
+    cluster: KvCluster, poller: redis.Redis, next_node_stops: bool
 ) -> None:
     returning = cluster.nodes[3]
     returning.stop()
@@ -107,7 +107,7 @@ def test_restarted_node_leads_only_once_clients_that_back_off_have_reconnected(
     assert time.monotonic() - launched > BACKOFF_SECONDS_MAX
 
 
-def test_stopping_node_stays_for_a_poll_interval(cluster: KvCluster, poller: "redis.Redis") -> None:
+def test_stopping_node_stays_for_a_poll_interval(cluster: KvCluster, poller: redis.Redis) -> None:
     leaving = cluster.nodes[1]
     terminated = time.monotonic()
     leaving.process.terminate()

@@ -29,13 +29,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 
 @pytest.fixture
-def client(cluster: KvCluster) -> "Iterator[RedisCluster]":
+def client(cluster: KvCluster) -> Iterator[RedisCluster]:
     with RedisCluster(host="127.0.0.1", port=cluster.nodes[1].port, decode_responses=True) as client:
         client.flushall()
         yield client
 
 
-def test_keyspace_wide_commands_cover_each_key_once_across_nodes(client: "RedisCluster") -> None:
+def test_keyspace_wide_commands_cover_each_key_once_across_nodes(client: RedisCluster) -> None:
     for number in range(KEYS):
         client.set(f"k{number}", number)
     client.set("other", "one")
@@ -60,7 +60,7 @@ def test_flush_with_invalid_options_is_a_syntax_error(cluster: KvCluster, name: 
         assert client.execute_command(name, "SYNC") and client.execute_command(name, "async")
 
 
-def count(client: "RedisCluster") -> int:
+def count(client: RedisCluster) -> int:
     """Return the sum of DBSIZE over all primaries. By default redis-py queries only one node."""
     return sum(client.dbsize(target_nodes=node) for node in client.get_primaries())
 
@@ -91,7 +91,7 @@ def test_pipelined_replies_from_different_shards_are_in_request_order(cluster: K
 
 
 @pytest.mark.full
-def test_long_pipeline_that_spans_several_shards_returns_replies_in_request_order(client: "RedisCluster") -> None:
+def test_long_pipeline_that_spans_several_shards_returns_replies_in_request_order(client: RedisCluster) -> None:
     """Most replies are ready out of order. The cost of reordering one must not grow with the length of the pipeline."""
     node = client.get_primaries()[0]
     names = [name for name in (f"long{number}" for number in range(100_000)) if client.get_node_from_key(name) == node]
@@ -107,7 +107,7 @@ def test_long_pipeline_that_spans_several_shards_returns_replies_in_request_orde
     assert all(isinstance(reply, redis.exceptions.MovedError) or reply is None for reply in wrong)
 
 
-def test_multi_key_commands_and_scripts_are_limited_to_one_slot(cluster: KvCluster, client: "RedisCluster") -> None:
+def test_multi_key_commands_and_scripts_are_limited_to_one_slot(cluster: KvCluster, client: RedisCluster) -> None:
     with cluster.nodes[1].client() as plain:
         for command in (["MSET", "a", 1, "b", 2], ["SUNIONSTORE", "a", "b", "c"], ["WATCH", "a", "b"]):
             with pytest.raises(redis.exceptions.ClusterCrossSlotError):
@@ -123,7 +123,7 @@ def test_multi_key_commands_and_scripts_are_limited_to_one_slot(cluster: KvClust
         client.eval("return redis.call('get', 'b')", 1, "{a}1")
 
 
-def test_write_retried_with_the_same_idempotency_token_is_executed_only_once(client: "RedisCluster") -> None:
+def test_write_retried_with_the_same_idempotency_token_is_executed_only_once(client: RedisCluster) -> None:
     for _ in range(3):
         assert client.execute_command("ONCE", "order 17", 60_000, "INCRBY", "stock", -2) == -2
     assert client.execute_command("ONCE", "order 18", 60_000, "INCRBY", "stock", -2) == -4
@@ -133,7 +133,7 @@ def test_write_retried_with_the_same_idempotency_token_is_executed_only_once(cli
 
 
 def test_follower_serves_reads_only_if_the_client_selects_a_weaker_consistency_level(
-    cluster: KvCluster, client: "RedisCluster"
+    cluster: KvCluster, client: RedisCluster
 ) -> None:
     node = client.get_node_from_key("k")
     leader = next(member for member in cluster.nodes.values() if member.port == node.port)
@@ -155,7 +155,7 @@ def test_follower_serves_reads_only_if_the_client_selects_a_weaker_consistency_l
             on_leader.execute_command("CONSISTENCY", "READ", "quickly")
 
 
-def test_rpush_wakes_a_blocked_client_in_a_sharded_cluster(cluster: KvCluster, client: "RedisCluster") -> None:
+def test_rpush_wakes_a_blocked_client_in_a_sharded_cluster(cluster: KvCluster, client: RedisCluster) -> None:
     served: list[tuple[str, str]] = []
     waiter = threading.Thread(target=lambda: served.append(client.blpop(["queue"], SECONDS)), daemon=True)
     waiter.start()

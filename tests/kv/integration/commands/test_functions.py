@@ -28,7 +28,7 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
 
 
 @pytest.fixture
-def client(kv: KvProcess) -> Iterator["redis.Redis"]:
+def client(kv: KvProcess) -> Iterator[redis.Redis]:
     with kv.client() as connection:
         connection.function_flush()
         connection.flushall()
@@ -121,7 +121,7 @@ def test_function_dump_payloads_are_interchangeable_with_redis(kv: KvProcess, re
     ("existing", "policy", "error"),
     [("b", "APPEND", "Library b already exists"), ("other", "REPLACE", "Function b already exists")],
 )
-def test_failed_function_restore_changes_nothing(client: "redis.Redis", existing: str, policy: str, error: str) -> None:
+def test_failed_function_restore_changes_nothing(client: redis.Redis, existing: str, policy: str, error: str) -> None:
     for name in "abc":
         client.function_load(library(name, name, "return 'restored'"))
     payload = client.function_dump()
@@ -144,20 +144,20 @@ def test_failed_function_restore_changes_nothing(client: "redis.Redis", existing
         ("redis.register_function{1}", "is not a string"),
     ],
 )
-def test_hostile_library_is_rejected_and_the_old_one_stays(client: "redis.Redis", code: str, error: str) -> None:
+def test_hostile_library_is_rejected_and_the_old_one_stays(client: redis.Redis, code: str, error: str) -> None:
     client.function_load(library("l", "f", "return 'old'"))
     with pytest.raises(redis.ResponseError, match=error):
         client.function_load(f"{library('l', 'f', 'return 1')} {code}", replace=True)
     assert client.fcall("f", 0) == "old"
 
 
-def test_function_cannot_register_another_function(client: "redis.Redis") -> None:
+def test_function_cannot_register_another_function(client: redis.Redis) -> None:
     client.function_load("#!lua name=l\nlocal add = redis.register_function add('f', function() add('g', type) end)")
     with pytest.raises(redis.ResponseError, match="only be called on FUNCTION LOAD"):
         client.fcall("f", 0)
 
 
-def test_function_kill_undoes_the_transaction_that_loaded_the_function(kv: KvProcess, client: "redis.Redis") -> None:
+def test_function_kill_undoes_the_transaction_that_loaded_the_function(kv: KvProcess, client: redis.Redis) -> None:
     client.function_load(library("l", "f", "return 'old'"))
     endless = library("l", "f", "redis.call('set', 'k', 1) while true do end")
     with Pending(kv, ("MULTI",), ("FUNCTION", "LOAD", "REPLACE", endless), ("FCALL", "f", 0, "x"), ("EXEC",)) as sent:
@@ -174,7 +174,7 @@ def test_function_kill_undoes_the_transaction_that_loaded_the_function(kv: KvPro
     assert client.fcall("f", 0) == "old" and not client.exists("k")
 
 
-def test_libraries_survive_a_crash_in_the_snapshot_and_in_the_log(kv: KvProcess, client: "redis.Redis") -> None:
+def test_libraries_survive_a_crash_in_the_snapshot_and_in_the_log(kv: KvProcess, client: redis.Redis) -> None:
     client.function_load(library("saved", "f", "return redis.call('incr', 'n')"))
     client.function_load(library("deleted", "g", "return 1"))
     client.save()

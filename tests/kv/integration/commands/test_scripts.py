@@ -77,7 +77,7 @@ SCRIPTS = [
 ]
 
 
-def outcome(client: "redis.Redis", script: str) -> object:
+def outcome(client: redis.Redis, script: str) -> object:
     """Return the script's result, or its error without the script hash and line number that Redis appends."""
     try:
         return client.eval(script, 1, "k", "v", "w")
@@ -93,20 +93,20 @@ def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
 
 
 @pytest.fixture
-def client(kv: KvProcess) -> Iterator["redis.Redis"]:
+def client(kv: KvProcess) -> Iterator[redis.Redis]:
     with kv.client() as connection:
         connection.flushall()
         yield connection
 
 
 @pytest.fixture(scope="module")
-def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator["redis.Redis"]:
+def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[redis.Redis]:
     server = RedisServer(tmp_path_factory.mktemp("redis"))
     yield server.client(decode_responses=True)
     server.close()
 
 
-def test_script_results_match_redis(client: "redis.Redis", real: "redis.Redis") -> None:
+def test_script_results_match_redis(client: redis.Redis, real: redis.Redis) -> None:
     for script in SCRIPTS:
         actual = outcome(client, script)
         expected = outcome(real, script)
@@ -116,14 +116,14 @@ def test_script_results_match_redis(client: "redis.Redis", real: "redis.Redis") 
             assert actual == expected, script
 
 
-def test_lua_numbers_become_the_same_arguments_as_in_recent_versions_of_redis(client: "redis.Redis") -> None:
+def test_lua_numbers_become_the_same_arguments_as_in_recent_versions_of_redis(client: redis.Redis) -> None:
     script = "local t = {} for i, v in ipairs{0.1, math.ceil(-0.2), 1e17, 1e300} do t[i] = redis.call('echo', v) end"
     assert client.eval(script + " return t", 0) == ["0.1", "0", "100000000000000000", "1e+300"]
 
 
 @pytest.mark.parametrize("number", ["1798194185171391", "2^53", "-100000000000000", "0.1", "1/3", "1e300"])
 def test_lua_numbers_passed_to_redis_call_lose_no_precision(
-    client: "redis.Redis", real: "redis.Redis", number: str
+    client: redis.Redis, real: redis.Redis, number: str
 ) -> None:
     script = f"""
         redis.call('del', 'z', 'c')
@@ -138,7 +138,7 @@ def test_lua_numbers_passed_to_redis_call_lose_no_precision(
 
 
 def test_lua_string_pattern_functions_return_the_same_results_as_in_redis(
-    client: "redis.Redis", real: "redis.Redis"
+    client: redis.Redis, real: redis.Redis
 ) -> None:
     script = """
         local function show(...)
@@ -224,7 +224,7 @@ def test_scripts_run_in_pipelines_and_transactions(kv: KvProcess) -> None:
             client.evalsha(add.sha, 1, "sum", 1)
 
 
-def test_a_script_publishes_to_shard_channels(kv: KvProcess, client: "redis.Redis") -> None:
+def test_a_script_publishes_to_shard_channels(kv: KvProcess, client: redis.Redis) -> None:
     with Pending(kv, ("SSUBSCRIBE", "news"), ("PSUBSCRIBE", "n*")) as subscriber:
         subscriber.reply(), subscriber.reply()
         script = "return {redis.call('SPUBLISH', 'news', 'shard'), redis.call('spublish', 'none', 'x')}"
@@ -234,7 +234,7 @@ def test_a_script_publishes_to_shard_channels(kv: KvProcess, client: "redis.Redi
         assert subscriber.reply()[1][-1] == ("$", b"last")
 
 
-def test_a_transaction_can_load_the_script_that_it_calls(kv: KvProcess, client: "redis.Redis") -> None:
+def test_a_transaction_can_load_the_script_that_it_calls(kv: KvProcess, client: redis.Redis) -> None:
     script = "return redis.call('incr', 'loaded')"
     name = client.script_load(script)
     client.script_flush()
@@ -244,7 +244,7 @@ def test_a_transaction_can_load_the_script_that_it_calls(kv: KvProcess, client: 
     assert missing[1].startswith(b"NOSCRIPT") and (called, read) == ((":", 1), ("$", b"1"))
 
 
-def test_replies_stay_in_order_when_a_pipeline_needs_several_log_entries(kv: KvProcess, client: "redis.Redis") -> None:
+def test_replies_stay_in_order_when_a_pipeline_needs_several_log_entries(kv: KvProcess, client: redis.Redis) -> None:
     script = "redis.call('set', 'large', ('x'):rep(400000)) return redis.call('incr', 'n')"
     with client.pipeline(transaction=False) as pipe:
         for _ in range(20):
@@ -253,7 +253,7 @@ def test_replies_stay_in_order_when_a_pipeline_needs_several_log_entries(kv: KvP
     assert replies == [reply for n in range(1, 41, 2) for reply in (n, n + 1, True, str(n + 1))]
 
 
-def test_watch_is_triggered_only_by_a_script_that_changes_the_key(kv: KvProcess, client: "redis.Redis") -> None:
+def test_watch_is_triggered_only_by_a_script_that_changes_the_key(kv: KvProcess, client: redis.Redis) -> None:
     client.set("watched", 1)
     transaction = ("MULTI",), ("EVAL", "return redis.call('incr', 'n')", 0), ("EXEC",)
     for script, expected in [
@@ -268,14 +268,14 @@ def test_watch_is_triggered_only_by_a_script_that_changes_the_key(kv: KvProcess,
     assert client.get("n") == "1"
 
 
-def test_blocked_client_gets_only_elements_left_after_a_script_ends(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blocked_client_gets_only_elements_left_after_a_script_ends(kv: KvProcess, client: redis.Redis) -> None:
     with Pending(kv, ("BLPOP", "queue", 0)) as blocked:
         eventually(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
         assert client.eval("redis.call('rpush', 'queue', 'a', 'b') return redis.call('lpop', 'queue')", 0) == "a"
         assert blocked.reply() == ("*", [("$", b"queue"), ("$", b"b")])
 
 
-def test_blpop_woken_by_a_script_is_durable_once_acknowledged(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_woken_by_a_script_is_durable_once_acknowledged(kv: KvProcess, client: redis.Redis) -> None:
     with Pending(kv, ("BLPOP", "jobs", 0)) as blocked:
         eventually(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
         client.eval("redis.call('rpush', 'jobs', 'a', 'b')", 0)
@@ -286,7 +286,7 @@ def test_blpop_woken_by_a_script_is_durable_once_acknowledged(kv: KvProcess, cli
         assert again.lrange("jobs", 0, -1) == ["b"]
 
 
-def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") -> None:
+def test_a_script_does_not_see_keys_expire_while_it_runs(client: redis.Redis) -> None:
     script = """
         local function now() local time = redis.call('time') return time[1] * 1000 + time[2] / 1000 end
         local start = now()
@@ -302,13 +302,13 @@ def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") 
     "write", [("INCR", "n"), ("EVAL", "return redis.call('incr', 'n')", 0)], ids=["plain", "script"]
 )
 def test_write_that_needs_no_fsync_is_acknowledged_while_a_snapshot_is_pending(
-    kv: KvProcess, client: "redis.Redis", write: tuple[str | int, ...]
+    kv: KvProcess, client: redis.Redis, write: tuple[str | int, ...]
 ) -> None:
     with Pending(kv, ("CONSISTENCY", "WRITE", "quorum"), ("BGSAVE",), write) as sent:
         assert [sent.reply() for _ in range(3)][-1] == (":", 1)
 
 
-def test_evalsha_retried_with_the_same_idempotency_token_runs_only_once(kv: KvProcess, client: "redis.Redis") -> None:
+def test_evalsha_retried_with_the_same_idempotency_token_runs_only_once(kv: KvProcess, client: redis.Redis) -> None:
     script = "return redis.call('incr', 'once')"
     once = "ONCE", "token", 600_000, "EVALSHA", client.script_load(script), 0
     client.script_flush()
@@ -349,14 +349,14 @@ def test_evalsha_retried_with_the_same_idempotency_token_runs_only_once(kv: KvPr
         "os.clock = nil",
     ],
 )
-def test_a_script_cannot_leave_state_for_the_next_script(client: "redis.Redis", script: str) -> None:
+def test_a_script_cannot_leave_state_for_the_next_script(client: redis.Redis, script: str) -> None:
     with pytest.raises(redis.ResponseError):
         client.execute_command("EVAL_RO", script, 0)
     assert client.eval("return {#math, #redis, ('abc'):len(), tostring(math.pi > 3)}", 0) == [0, 0, 3, "true"]
 
 
 @pytest.mark.parametrize("name", ["io", "debug", "require", "dofile", "getfenv", "setfenv", "newproxy", "package"])
-def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", name: str) -> None:
+def test_functions_that_escape_the_sandbox_are_absent(client: redis.Redis, name: str) -> None:
     with pytest.raises(redis.ResponseError, match="nonexistent global"):
         client.eval(f"return {name}", 0)
 
@@ -397,7 +397,7 @@ NESTED_SORTS = """
     ],
 )
 def test_malicious_script_gets_an_error_and_later_scripts_still_run(
-    client: "redis.Redis", script: str, error: str
+    client: redis.Redis, script: str, error: str
 ) -> None:
     with pytest.raises(redis.ResponseError, match=error):
         client.eval(script, 0)
@@ -411,7 +411,7 @@ def test_malicious_script_gets_an_error_and_later_scripts_still_run(
         ("while true do redis.pcall('publish', 'c', ('x'):rep(1000)) end", "limits.request"),
     ],
 )
-def test_a_script_that_exceeds_a_limit_has_no_effect(client: "redis.Redis", script: str, setting: str) -> None:
+def test_a_script_that_exceeds_a_limit_has_no_effect(client: redis.Redis, script: str, setting: str) -> None:
     with pytest.raises(redis.ResponseError, match=f"{setting}.*no effect"):
         client.eval("redis.call('set', 'written', 1) " + script, 0)
     assert client.dbsize() == 0
@@ -445,7 +445,7 @@ ENDLESS = [
 
 
 @pytest.mark.parametrize("script", ENDLESS)
-def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, client: "redis.Redis", script: str) -> None:
+def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, client: redis.Redis, script: str) -> None:
     client.rpush("q", *range(10_000))
     with Pending(kv, ("EVAL", "redis.call('lpop', 'q') redis.call('set', 'written', 1) " + script, 0)) as running:
         wait_until_busy(client)
@@ -461,7 +461,7 @@ def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, clien
 
 
 def test_script_kill_stops_the_conversion_of_a_reply_with_many_similar_strings(
-    kv: KvProcess, client: "redis.Redis"
+    kv: KvProcess, client: redis.Redis
 ) -> None:
     """Lua does not hash the first bytes of these strings, so converting them takes quadratic time."""
     for first in range(0, 30_000, 5000):
@@ -472,7 +472,7 @@ def test_script_kill_stops_the_conversion_of_a_reply_with_many_similar_strings(
         assert running.error().startswith("ERR Script killed")
 
 
-def test_script_kill_keeps_the_cached_scripts(kv: KvProcess, client: "redis.Redis") -> None:
+def test_script_kill_keeps_the_cached_scripts(kv: KvProcess, client: redis.Redis) -> None:
     name = client.script_load("return 7")
     with Pending(kv, ("EVAL", "while true do local t = {} end", 0)) as running:
         wait_until_busy(client)
@@ -482,7 +482,7 @@ def test_script_kill_keeps_the_cached_scripts(kv: KvProcess, client: "redis.Redi
 
 
 def test_script_kill_aborts_the_enclosing_transaction_but_not_other_pipelined_commands(
-    kv: KvProcess, client: "redis.Redis"
+    kv: KvProcess, client: redis.Redis
 ) -> None:
     loop = "EVAL", "redis.call('publish', 'news', 'killed') while true do end", 0
     with Pending(kv, ("SUBSCRIBE", "news")) as subscriber:
@@ -501,7 +501,7 @@ def test_script_kill_aborts_the_enclosing_transaction_but_not_other_pipelined_co
 
 
 def test_exec_aborts_the_transaction_while_the_server_is_busy_with_another_clients_script(
-    kv: KvProcess, client: "redis.Redis"
+    kv: KvProcess, client: redis.Redis
 ) -> None:
     with Pending(kv, ("MULTI",), ("INCR", "n")) as other:
         other.reply(), other.reply()
@@ -516,7 +516,7 @@ def test_exec_aborts_the_transaction_while_the_server_is_busy_with_another_clien
 
 
 def test_other_clients_wait_for_a_script_that_runs_shorter_than_busy_reply_threshold(
-    kv: KvProcess, client: "redis.Redis"
+    kv: KvProcess, client: redis.Redis
 ) -> None:
     script = "redis.call('set', 'k', 'during') for i = 1, 2e7 do end redis.call('set', 'k', 'after')"
     client.config_set("busy-reply-threshold", 600_000)
@@ -527,7 +527,7 @@ def test_other_clients_wait_for_a_script_that_runs_shorter_than_busy_reply_thres
         client.config_set("busy-reply-threshold", 100)
 
 
-def test_a_crash_during_a_script_leaves_the_earlier_data_intact(kv: KvProcess, client: "redis.Redis") -> None:
+def test_a_crash_during_a_script_leaves_the_earlier_data_intact(kv: KvProcess, client: redis.Redis) -> None:
     client.rpush("q", *range(10_000))
     with Pending(kv, ("EVAL", "redis.call('lpop', 'q') while #redis.call('lrange','q',0,-1)>0 do end", 0)):
         wait_until_busy(client)
@@ -673,7 +673,7 @@ def test_server_at_the_memory_limit_runs_scripts_that_add_no_data(tmp_path: Path
 
 
 def test_script_with_an_idempotency_token_does_not_change_the_resp_version_of_later_scripts(
-    kv: KvProcess, client: "redis.Redis"
+    kv: KvProcess, client: redis.Redis
 ) -> None:
     script = "EVAL", "return nil", 0
     with Pending(kv, ("HELLO", 3), ("MULTI",), ("ONCE", "nil", 60_000, *script), script, ("EXEC",)) as sent:

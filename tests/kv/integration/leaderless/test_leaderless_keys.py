@@ -128,7 +128,7 @@ def test_writes_on_both_sides_of_a_partition_are_merged(cluster: KvCluster) -> N
     assert three.sadd("tags:a", "blue") == 1
     run_only(cluster, 1, 2, 3)
 
-    def read_all(client: "redis.Redis") -> Any:
+    def read_all(client: redis.Redis) -> Any:
         values = client.execute_command("SIBLINGS", "cart:7")[1:]
         return client.get("views:page"), sorted(values), client.smembers("tags:a"), client.get("last:deleted")
 

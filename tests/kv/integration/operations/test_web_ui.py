@@ -56,7 +56,7 @@ def run_slow_script(client: redis.Redis) -> None:
         nonlocal iterations
         try:
             client.eval(BUSY, 0, HOSTILE, iterations)
-        except (MovedError, TryAgainError, ClusterDownError):  # The node does not lead a group yet.
+        except MovedError, TryAgainError, ClusterDownError:  # The node does not lead a group yet.
             return False
         iterations *= 2
         return BUSY in str(client.slowlog_get())

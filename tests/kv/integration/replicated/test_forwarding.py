@@ -45,7 +45,7 @@ def connect() -> Iterator[Connect]:
     """Opens a connection of its own to a client's node, on which sending and receiving are separate steps."""
     with contextlib.ExitStack() as stack:
 
-        def open_connection(client: "redis.Redis") -> Any:
+        def open_connection(client: redis.Redis) -> Any:
             port = client.get_connection_kwargs()["port"]
             connection = redis.Connection(port=port, protocol=2, decode_responses=True, socket_timeout=SECONDS)
             stack.callback(connection.disconnect)
@@ -54,7 +54,7 @@ def connect() -> Iterator[Connect]:
         yield open_connection
 
 
-def block(node: "redis.Redis", connection: Any, *command: Any) -> Any:
+def block(node: redis.Redis, connection: Any, *command: Any) -> Any:
     before = node.info("clients")["blocked_clients"]
     connection.send_command(*command)
     eventually(lambda: node.info("clients")["blocked_clients"] > before, "a blocked client")
@@ -163,7 +163,7 @@ def test_library_loaded_on_any_node_replaces_its_functions_on_all_nodes(nodes: N
 def test_endless_script_through_a_follower_makes_all_nodes_busy_until_any_kills_it(
     nodes: Nodes, connect: Connect
 ) -> None:
-    def is_busy(node: "redis.Redis") -> bool:
+    def is_busy(node: redis.Redis) -> bool:
         try:
             node.exists("k")
         except redis.ResponseError as error:

@@ -33,7 +33,7 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
     cluster.stop()
 
 
-def fastcore(*arguments: Any) -> "subprocess.CompletedProcess[str]":
+def fastcore(*arguments: Any) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "fastcore_services.cli.main", "kv", *map(str, arguments)],
         capture_output=True,
@@ -73,7 +73,7 @@ def check(client: Any) -> None:
     assert client.strlen("long") == 3_000_000
 
 
-def cluster_client(cluster: KvCluster) -> "redis.RedisCluster":
+def cluster_client(cluster: KvCluster) -> redis.RedisCluster:
     return redis.RedisCluster("127.0.0.1", cluster.nodes[1].port, decode_responses=True)
 
 

@@ -28,7 +28,7 @@ class InterruptionError(Exception):
     pass
 
 
-def connect(node: KvProcess) -> "contextlib.closing[StoreClient]":
+def connect(node: KvProcess) -> contextlib.closing[StoreClient]:
     return contextlib.closing(StoreClient(("127.0.0.1", node.port)))
 
 

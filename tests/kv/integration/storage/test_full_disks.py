@@ -35,7 +35,7 @@ def disk(tmp_path: Path) -> Iterator[SmallDisk]:
         yield small
 
 
-def write_until_full(client: "redis.Redis") -> None:
+def write_until_full(client: redis.Redis) -> None:
     with pytest.raises(redis.ResponseError, match="disk is full"):
         for number in range(10_000):
             client.set(str(number), VALUE)

@@ -87,7 +87,7 @@ def read_all(reader: Any, pieces: list[bytes]) -> tuple[list[Any], bool]:
         while True:
             try:
                 reply = reader.gets()
-            except (resp.ProtocolError, hiredis.ProtocolError):
+            except resp.ProtocolError, hiredis.ProtocolError:
                 return found, True
             if reply is NOTHING:
                 break
@@ -104,9 +104,13 @@ def strictly_equal(a: Any, b: Any) -> bool:
     if isinstance(a, list) and isinstance(b, list):
         pushes = (resp.PushNotification, hiredis.PushNotification, model.Push)
         same_kind = isinstance(a, pushes) == isinstance(b, pushes)
-        return same_kind and len(a) == len(b) and all(map(strictly_equal, a, b))
+        return same_kind and len(a) == len(b) and all(map(strictly_equal, a, b, strict=False))
     if isinstance(a, dict) and isinstance(b, dict):
-        return len(a) == len(b) and all(map(strictly_equal, a, b)) and all(map(strictly_equal, a.values(), b.values()))
+        return (
+            len(a) == len(b)
+            and all(map(strictly_equal, a, b, strict=False))
+            and all(map(strictly_equal, a.values(), b.values(), strict=False))
+        )
     if isinstance(a, float) and isinstance(b, float):
         return (math.isnan(a) and math.isnan(b)) or (a == b and math.copysign(1, a) == math.copysign(1, b))
     return type(a) is type(b) and a == b
@@ -177,7 +181,7 @@ random_tokens = st.lists(
 def test_reader_rejects_the_same_invalid_replies_as_the_reference_model(data: bytes, offsets: list[int]) -> None:
     try:
         expected, broken = model.replies(data)
-    except (TypeError, RecursionError):  # An unhashable map key is not a protocol error.
+    except TypeError, RecursionError:  # An unhashable map key is not a protocol error.
         return
     whole = make_reader()
     pieces = make_reader()

@@ -274,7 +274,7 @@ def parse_with_websockets(stream: bytes, *, mask: bool, extensions=()) -> tuple[
             next(parsing)
         except StopIteration as done:
             frame = done.value
-        except (WebsocketsError, PayloadTooBig):
+        except WebsocketsError, PayloadTooBig:
             return events, True
         else:
             return events, False  # the stream ends inside a frame

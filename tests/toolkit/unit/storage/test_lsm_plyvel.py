@@ -45,7 +45,7 @@ Pair = tuple[Any, Any]
 def outcome(target: Any, action: Callable[[Any], Any]) -> Any:
     try:
         return action(target)
-    except (lsm.IteratorInvalidError, plyvel.IteratorInvalidError):
+    except lsm.IteratorInvalidError, plyvel.IteratorInvalidError:
         return "invalid"
     except StopIteration:
         return "exhausted"

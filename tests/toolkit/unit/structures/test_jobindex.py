@@ -544,7 +544,7 @@ def test_operations_do_not_leak_memory():
                     index.drop(queue)
                 else:
                     index.add(id, queue, priority=999)
-            except (JobIndexFullError, ValueError, IndexError):
+            except JobIndexFullError, ValueError, IndexError:
                 pass
         index.clear()
 

@@ -14,7 +14,7 @@ EXAMPLES = """\
   fastcore api-key alice --from-stdin        print the config entry for an existing key"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = command(subparsers, "api-key", SUMMARIES["api-key"], EXAMPLES)
     parser.add_argument("subject", help="user or service that owns the key")
     parser.add_argument("--scope", action="append", default=[], help="scope to grant; may be repeated")

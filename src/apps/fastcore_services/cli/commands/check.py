@@ -24,7 +24,7 @@ EXAMPLES = """\
   fastcore check --schema > gateway.schema.json    for editors: # yaml-language-server: $schema=gateway.schema.json"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `check` command."""
     parser = command(subparsers, "check", SUMMARIES["check"], EXAMPLES)
     parser.add_argument(

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def command(
-    subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]",
+    subparsers: argparse._SubParsersAction[argparse.ArgumentParser],
     name: str,
     summary: str,
     examples: str,
@@ -51,7 +51,7 @@ def add_listen_flag(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def flags(arguments: argparse.Namespace, *extra: str) -> "Flags":
+def flags(arguments: argparse.Namespace, *extra: str) -> Flags:
     """Return the settings given on the command line, as {setting path: (flag name, value)}.
 
     This covers --workers, --listen, --control and the flags named in `extra`.

@@ -31,7 +31,7 @@ environment:
 To use the demos offline, download their npm packages once: python -m fastcore_services.demo.download"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `demo` command."""
     parser = command(subparsers, "demo", SUMMARIES["demo"], EXAMPLES)
     parser.add_argument("--listen", metavar="ADDRESS", default="127.0.0.1:9100", help="host:port (127.0.0.1:9100)")

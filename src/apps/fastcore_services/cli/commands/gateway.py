@@ -27,7 +27,7 @@ EXAMPLES = """\
   kill -USR2 <pid>  upgrade: start a new master alongside the old one"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = command(subparsers, "gateway", SUMMARIES["gateway"], EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)

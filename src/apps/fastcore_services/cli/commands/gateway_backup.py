@@ -37,7 +37,7 @@ does not exist; 69 the store is unavailable; 77 permission denied; 78 invalid se
 _SUMMARY = {"versions": "version", "consumers": "consumer", "revocations": "revocation", "usage": "usage row"}
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `backup` and `restore` subcommands."""
     for name, summary, examples, run in (
         ("backup", "Back up the gateways' store to a file.", BACKUP, back_up),

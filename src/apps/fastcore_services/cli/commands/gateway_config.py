@@ -47,7 +47,7 @@ gateway or its store is unavailable"""
 Gateways = list[dict[str, Any]]
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the subcommands."""
     summary = "Store a config file as a new version, and wait until all gateways serve it."
     parser = command(subparsers, "apply", summary, APPLY, CHANGE_STATUSES)

@@ -52,7 +52,7 @@ LOAD_EXAMPLES = """\
   {"name": "initech", "plan": "free"}"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `consumers` subcommand."""
     parent = command(subparsers, "consumers", "Manage the consumers and API keys of a running gateway.", EXAMPLES)
     actions = parent.add_subparsers(metavar="ACTION", dest="action", required=True)

@@ -23,7 +23,7 @@ EXAMPLES = """\
   fastcore gateway explain -c gateway.yaml POST /admin/ -H 'X-Version: 2' --client 10.1.2.3"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `explain` subcommand."""
     summary = "Show the route, policies, cache key and forwarded request for a URL, without sending anything."
     parser = command(subparsers, "explain", summary, EXAMPLES)

@@ -23,7 +23,7 @@ exit status: 0 ok; 1 the old state cannot be read, or a consumer's plan is missi
 store is unavailable; 78 invalid settings"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `import` subcommand."""
     summary = "Copy the consumers, revocations and quota usage of a version 0.1 gateway into the store."
     parser = command(subparsers, "import", summary, EXAMPLES, EXIT_STATUSES)

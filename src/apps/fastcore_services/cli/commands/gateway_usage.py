@@ -30,7 +30,7 @@ place of the control_token. The output is complete only if the exit status is 0.
 Rows = Iterable[dict[str, Any]]
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `usage` subcommand."""
     parser = command(subparsers, "usage", "Print the consumers' units and requests per day or month.", EXAMPLES)
     parser.add_argument(

@@ -38,7 +38,7 @@ EXAMPLES = """\
   kill -TERM <pid>                         stop after syncing all acknowledged writes"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `kv` subcommand."""
     parser = command(subparsers, "kv", SUMMARIES["kv"], EXAMPLES)
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (${CONFIG_VARIABLE})")

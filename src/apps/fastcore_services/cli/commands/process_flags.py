@@ -77,7 +77,7 @@ def _parse_umask(text: str) -> int:
     return mask
 
 
-def process_flags(arguments: argparse.Namespace) -> "Flags":
+def process_flags(arguments: argparse.Namespace) -> Flags:
     """Return the settings that the process options override, as {setting path: (flag name, value)}."""
     given: dict[tuple[str | int, ...], tuple[str, object]] = {}
     for name, flag in SETTINGS.items():

@@ -20,7 +20,7 @@ EXAMPLES = """\
   kill -TERM <pid>                                     disconnect clients gradually, then exit"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = command(subparsers, "realtime", SUMMARIES["realtime"], EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)

@@ -26,7 +26,7 @@ A document that already exists in the database is merged with the copy, so you c
 each node's directory. The documents also remain in the directory."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `migrate` subcommand."""
     parser = command(subparsers, "migrate", "Copy local Yjs documents to PostgreSQL.", EXAMPLES)
     parser.add_argument("directory", metavar="DIR", help="the previous value of collab.directory")

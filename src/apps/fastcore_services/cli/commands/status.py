@@ -19,7 +19,7 @@ EXIT_STATUSES = "exit status: 0 all processes are ready; 1 some are not; 69 `fas
 HEADINGS = "NAME", "STATE", "READY", "PID", "ADDRESS", "UPTIME", "RESTARTS", "LAST EXIT", "COMMAND"
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `status` command."""
     parser = command(subparsers, "status", SUMMARIES["status"], EXAMPLES, EXIT_STATUSES)
     parser.add_argument("--var", metavar="DIR", default="var", help="the directory of `fastcore up` (default: var)")

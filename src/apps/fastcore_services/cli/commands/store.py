@@ -45,7 +45,7 @@ next steps:
   or recover the undamaged data:           cp -a {dir} {dir}.before && fastcore store repair {dir}"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `store` command and its actions."""
     parser = command(subparsers, "store", SUMMARIES["store"], EXAMPLES, EXIT_STATUSES)
     actions = parser.add_subparsers(metavar="ACTION", required=True)
@@ -59,7 +59,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def _action(
-    actions: "argparse._SubParsersAction[argparse.ArgumentParser]",
+    actions: argparse._SubParsersAction[argparse.ArgumentParser],
     name: str,
     summary: str,
     examples: str,
@@ -95,7 +95,7 @@ def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Na
         ) from None
 
 
-def _open(arguments: argparse.Namespace) -> "Store":
+def _open(arguments: argparse.Namespace) -> Store:
     from fastcore.lsm import Store
 
     if not Path(arguments.dir).is_dir():
@@ -115,7 +115,7 @@ def _count(n: int, noun: str) -> str:
 # --- verify ----------------------------------------------------------------------------------------------------------
 
 
-def _add_verify(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_verify(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = """\
   fastcore store verify /var/lib/app/store
   fastcore store verify /var/lib/app/store --json | jq '.problems[]'
@@ -139,7 +139,7 @@ def _verify(arguments: argparse.Namespace) -> int:
     return OK if report.ok else FAILED
 
 
-def _print_check(directory: str, report: "CheckReport") -> None:
+def _print_check(directory: str, report: CheckReport) -> None:
     """Print the problems that `verify` has found, a summary, and the next steps if the store is damaged."""
     harmful = [problem for problem in report.problems if problem.kind != "leftover"]
     leftovers = len(report.problems) - len(harmful)
@@ -181,7 +181,7 @@ def _advise_kv_repair(directory: str) -> str:
 # --- repair ----------------------------------------------------------------------------------------------------------
 
 
-def _add_repair(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_repair(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = """\
   cp -a /var/lib/app/store /var/lib/app/store.before    copy it first, because a repair cannot be undone
   fastcore store repair /var/lib/app/store
@@ -220,7 +220,7 @@ def _repair(arguments: argparse.Namespace) -> int:
     return FAILED if report.losses else OK
 
 
-def _print_repair(directory: str, report: "RepairReport") -> None:
+def _print_repair(directory: str, report: RepairReport) -> None:
     """Print the data that a repair has lost, and a summary of what it has done."""
     if not report.changed:
         print(f"{directory}: nothing is damaged, nothing was changed")
@@ -262,7 +262,7 @@ def _format_range(keyspace: str | None, first: bytes | None, last: bytes | None)
 # --- stats -----------------------------------------------------------------------------------------------------------
 
 
-def _add_stats(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_stats(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = """\
   fastcore store stats /var/lib/app/store
   fastcore store stats /var/lib/app/store --json | jq '.keyspaces.default.levels'"""
@@ -292,7 +292,7 @@ def _as_dict(value: object) -> object:
     return value
 
 
-def _table(stats: "StoreStats") -> str:
+def _table(stats: StoreStats) -> str:
     """Format the statistics as a table of the keyspaces' levels, followed by the log and the manifest."""
     rows: list[tuple[str, ...]] = [("keyspace", "level", "tables", "bytes", "entries", "deletions")]
     for name, keyspace in sorted(stats.keyspaces.items()):
@@ -308,7 +308,7 @@ def _table(stats: "StoreStats") -> str:
     return "\n".join(lines)
 
 
-def _keyspace_rows(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]]:
+def _keyspace_rows(name: str, keyspace: KeyspaceStats) -> list[tuple[str, ...]]:
     """Return the table's rows for a keyspace: one for its memtable, and one for each level that has tables."""
     rows: list[tuple[str, ...]] = []
     if keyspace.memtable_entries:
@@ -323,7 +323,7 @@ def _keyspace_rows(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]
 # --- dump ------------------------------------------------------------------------------------------------------------
 
 
-def _add_dump(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_dump(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = r"""  fastcore store dump /var/lib/app/store --prefix user/ --limit 10
   fastcore store dump /var/lib/app/store --keyspace sessions --from a --to b
   fastcore store dump /var/lib/app/store --prefix '\x00\x01'      a binary prefix, escaped as in the text format
@@ -375,7 +375,7 @@ def _dump(arguments: argparse.Namespace) -> int:
 # --- checkpoint, backup, restore -------------------------------------------------------------------------------------
 
 
-def _add_checkpoint(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_checkpoint(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = """\
   fastcore store checkpoint /var/lib/app/store /var/lib/app/yesterday
 
@@ -392,7 +392,7 @@ def _checkpoint(arguments: argparse.Namespace) -> int:
     return OK
 
 
-def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_backup(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = """\
   fastcore store backup /var/lib/app/store /mnt/backups/app            create an incremental backup
   fastcore store backup /var/lib/app/store /mnt/backups/app --keep 7   also remove all but the newest seven
@@ -439,7 +439,7 @@ def _backup(arguments: argparse.Namespace) -> int:
     return OK
 
 
-def _add_restore(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_restore(actions: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     examples = """\
   fastcore store restore /mnt/backups/app /var/lib/app/store             restore the newest backup
   fastcore store restore /mnt/backups/app /var/lib/app/store --number 12

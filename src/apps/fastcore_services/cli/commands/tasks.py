@@ -27,7 +27,7 @@ EXAMPLES = """\
   kill -TERM <pid>                                 stop; acknowledged jobs are already on disk"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = command(subparsers, "tasks", SUMMARIES["tasks"], EXAMPLES)
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (env: {CONFIG_VARIABLE})")
     parser.add_argument("--data", metavar="DIR", help="data directory of the embedded store (default: var/tasks)")

@@ -40,7 +40,7 @@ The application and the worker get FASTCORE_TASKS_URL, FASTCORE_KV_URL, FASTCORE
 FASTCORE_REALTIME_API_KEY and FASTCORE_REALTIME_TOKEN_SECRET."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `up` command."""
     parser = command(subparsers, "up", SUMMARIES["up"], EXAMPLES)
     own = parser.add_argument_group("your own commands, for development")

@@ -6,5 +6,5 @@ from fastcore_client._shared import worker_command
 from fastcore_services.cli.commands import SUMMARIES
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     worker_command.add(subparsers, SUMMARIES["worker"])

@@ -33,7 +33,7 @@ The target must be running and empty. It may be a standalone node or a cluster o
 fits into a sharded cluster. The backup is verified first. If a restore is interrupted, run the same command again."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `backup` and `restore` subcommands."""
     parser = command(subparsers, "backup", "Back up all keys of a running store to a directory.", BACKUP)
     parser.add_argument("--verify", action="store_true", help="verify an existing backup instead of creating one")
@@ -119,7 +119,7 @@ def _parse_address(text: str, default_port: int) -> tuple[str, int]:
     return text.strip(" []"), default_port
 
 
-def connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
+def connect(arguments: argparse.Namespace) -> closing[StoreClient]:
     """Connect to the store that the flags of `add_connection_flags` describe. Raises CommandError or ReplyError."""
     from fastcore_services.kv.transfer.client import StoreClient
 

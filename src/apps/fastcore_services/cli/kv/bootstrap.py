@@ -17,7 +17,7 @@ a startup script: after all disks are lost, it would silently create an empty cl
 and `fastcore kv cluster` are already bootstrapped, and a standalone node needs no bootstrap."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `bootstrap` subcommand."""
     parser = command(subparsers, "bootstrap", "Create a new cluster from the nodes in `peers`.", EXAMPLES)
     add_node_flags(parser)

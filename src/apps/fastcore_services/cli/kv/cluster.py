@@ -39,7 +39,7 @@ EXAMPLES = """\
   fastcore kv cluster --mode sharded           for Redis Cluster clients"""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `cluster` subcommand."""
     parser = command(subparsers, "cluster", "Run a cluster of several nodes on this machine.", EXAMPLES)
     parser.add_argument("--nodes", type=int, metavar="N", help="number of nodes in a new cluster (3)")

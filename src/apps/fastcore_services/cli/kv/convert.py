@@ -42,7 +42,7 @@ to {setup.CONFIG_FILE} in --dir. If they already have `peers`, with only this no
 converted. If the command is interrupted, run it again. See docs/kv/replicated.md."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `convert` subcommand."""
     parser = command(subparsers, "convert", "Make a standalone node the first node of a replicated cluster.", EXAMPLES)
     # SUPPRESS keeps the values of the same flags before the subcommand, as in `fastcore kv --data DIR convert`.

@@ -48,7 +48,7 @@ CANNOT_RESUME = (
 ACCEPTED = "the copy is accepted as it is, and its keys expire; start the application with the store's address"
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `import` subcommand."""
     parser = command(subparsers, "import", "Import the data of a Redis or of another store.", EXAMPLES)
     parser.add_argument(
@@ -144,7 +144,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _check_source(
-    arguments: argparse.Namespace, source: "RedisSource", servers: "list[Address]", store: "StoreClient"
+    arguments: argparse.Namespace, source: RedisSource, servers: list[Address], store: StoreClient
 ) -> None:
     """Raise CommandError if `source` cannot be imported into `store`, and warn about what will not work there."""
     from fastcore_services.kv.transfer import sharding
@@ -171,7 +171,7 @@ def _check_source(
             raise CommandError(f"{error}\n{NOTHING_IMPORTED}") from None
 
 
-def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directory: Path) -> int:
+def _follow(source: RedisSource, store: StoreClient, source_id: str, directory: Path) -> int:
     """Import a snapshot of `source` and then its later writes, until SIGINT or SIGTERM. Return the exit status."""
     from fastcore_services.kv.transfer.follow import PAUSE_MS, Follower
 
@@ -217,12 +217,12 @@ def _accept(arguments: argparse.Namespace) -> int:
     return OK
 
 
-def _check_target(store: "StoreClient") -> None:
+def _check_target(store: StoreClient) -> None:
     if not store.is_fastcore():
         raise CommandError("the target is not a fastcore node; --host and --port must name the new store")
 
 
-def _advise_without_source(store: "StoreClient") -> str:
+def _advise_without_source(store: StoreClient) -> str:
     """Return a further line for the error that the source is unreachable, if the store has an unfinished import."""
     from fastcore_services.kv.transfer.writer import read_marker
 
@@ -244,7 +244,7 @@ def _open_file(arguments: argparse.Namespace, stack: ExitStack) -> IO[bytes]:
         raise CommandError(f"cannot open {path}: {error.strerror}", NO_INPUT) from None
 
 
-def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
+def _parse_url(arguments: argparse.Namespace) -> RedisSource:
     """Return the Redis that the source URL and the --source-* flags describe. Raises CommandError."""
     from fastcore_services.kv.transfer.source import RedisSource
 
@@ -265,7 +265,7 @@ def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
     return RedisSource((url.hostname, url.port or 6379), unquote(url.username or ""), password, tls)
 
 
-def _check_url_database(arguments: argparse.Namespace, source: "RedisSource") -> None:
+def _check_url_database(arguments: argparse.Namespace, source: RedisSource) -> None:
     """Raise CommandError if it matters whether a URL that ends with a database means only that one."""
     db = urlsplit(arguments.source).path.lstrip("/")
     if not db or arguments.db:
@@ -292,7 +292,7 @@ def _make_work_directory(arguments: argparse.Namespace) -> Path:
     return directory
 
 
-def _download(source: "RedisSource", server: "Address", scan: bool, file: IO[bytes]) -> IO[bytes]:
+def _download(source: RedisSource, server: Address, scan: bool, file: IO[bytes]) -> IO[bytes]:
     """Write the data of `server` to `file` in RDB format. With `scan`, or if it refuses SYNC, read it key by key."""
     from fastcore.resp import ReplyError
 
@@ -330,7 +330,7 @@ def _print_later_writes(before: int | None, after: int | None) -> None:
 
 
 @contextmanager
-def _translate_source_errors(source: "RedisSource", advice: str = "") -> Iterator[None]:
+def _translate_source_errors(source: RedisSource, advice: str = "") -> Iterator[None]:
     """Convert errors to a CommandError. `advice` is appended if the source cannot be reached."""
     from fastcore.resp import RespError
 

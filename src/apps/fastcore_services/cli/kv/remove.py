@@ -23,7 +23,7 @@ that is down is marked as failed immediately. After Ctrl-C the node continues dr
 the removal. In replicated mode, removing a node lowers the number of replicas."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `remove` subcommand."""
     parser = command(
         subparsers, "remove", "Move a node's data to other nodes and remove it from the cluster.", EXAMPLES

@@ -23,7 +23,7 @@ The node must be stopped. Replaced files are kept in repair-backup-N in the data
 run it again. See docs/kv/repair.md."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `repair` subcommand."""
     parser = command(subparsers, "repair", "Repair the data directory of a stopped node.", EXAMPLES)
     # --config and --data may also precede the subcommand, as in `fastcore kv --data DIR repair`. Use SUPPRESS, because

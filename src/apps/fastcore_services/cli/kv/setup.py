@@ -56,7 +56,7 @@ Copy *.secret from the directory of a running node first. If {PEERS_SECRET} is m
 The node takes the cluster's mode. Once started, it receives the keys; see `fastcore kv status --watch`."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `init` and `join` subcommands."""
     parser = command(subparsers, "init", "Prepare the first node of a cluster that others will join.", INIT)
     parser.add_argument("--host", default="127.0.0.1", help="address for other nodes and clients (127.0.0.1)")

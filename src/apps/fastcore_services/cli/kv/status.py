@@ -33,7 +33,7 @@ no leader), and 69 if the node does not respond. Warnings, such as that the loss
 change it."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `status` subcommand."""
     parser = command(subparsers, "status", "Show the nodes of a cluster and whether it is healthy.", EXAMPLES)
     add_node_flags(parser)

@@ -31,7 +31,7 @@ Results = dict[int, tuple[int, dict[int, str]]]
 """The replicas' checksums, as {Raft group number: (log index at which they were computed, {node ID: checksum})}."""
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `verify` subcommand."""
     parser = command(subparsers, "verify", "Check that all replicas hold the same data.", EXAMPLES)
     add_node_flags(parser)

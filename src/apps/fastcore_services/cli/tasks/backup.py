@@ -41,7 +41,7 @@ that have finished since the backup run again, with fencing tokens that are high
 SNAPSHOT_SECONDS = 300.0  # Time for the broker to flush its memory to disk before it responds.
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `backup` and `restore` subcommands."""
     parser = command(subparsers, "backup", "Back up the embedded store of a running broker.", BACKUP)
     parser.add_argument("dir", metavar="DIR", help="directory of this broker's backups; created if it does not exist")

@@ -26,7 +26,7 @@ directory, so that no job runs from both stores. Use --unlock only if the copy i
 SEGMENT_BYTES = 1 << 20  # Small, because opening a store allocates log segments and little is written here.
 
 
-def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Register the `migrate` subcommand."""
     parser = command(subparsers, "migrate", "Move a stopped embedded broker's contents to PostgreSQL.", EXAMPLES)
     add_data_flags(parser, "data directory of the embedded store (default: var/tasks)")

@@ -97,7 +97,7 @@ class Files:
 def _is_modified(path: Path) -> bool:
     try:
         return path.read_bytes() != path.with_suffix(ORIGINAL_SUFFIX).read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}", NO_PERMISSION) from None

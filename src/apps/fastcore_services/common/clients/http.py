@@ -101,7 +101,7 @@ class Connection(io.RawIOBase):
             encoded = [(name.encode(), value.encode("latin-1").strip(b" \t")) for name, value in (*headers, *framing)]
             events = h11.Request(method=method, target=target, headers=encoded), h11.Data(body), h11.EndOfMessage()
             data = b"".join(self._parser.send(event) or b"" for event in events)
-        except (h11.LocalProtocolError, UnicodeEncodeError):
+        except h11.LocalProtocolError, UnicodeEncodeError:
             # The messages of h11 can quote a header, which may hold a secret.
             raise ValueError("the request's target or one of its headers has an invalid character") from None
         self._socket.sendall(data)
@@ -243,11 +243,11 @@ class ConnectionPool:
         headers = [("Host", self._authority), *headers]
         # With False, the timeout silently leaves the block, and the line after it raises. A TimeoutError raised inside
         # create_connection would only make it try the host's next address.
-        with gevent.Timeout(timeout, False):  # type: ignore[arg-type]
+        with gevent.Timeout(timeout, False):
             if (connection := self._take_idle()) is not None:
                 try:
                     return self._exchange(connection, method, headers, body, bytes_max)
-                except (ConnectionError, ssl.SSLEOFError):
+                except ConnectionError, ssl.SSLEOFError:
                     # The server may have closed the idle connection. Retry on a new one, if repeating is safe.
                     if not self._is_idempotent:
                         raise

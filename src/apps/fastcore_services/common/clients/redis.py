@@ -187,7 +187,7 @@ class Client:
         try:
             # With False, the timeout silently leaves the block, and the line after it raises. An ordinary exception
             # would be caught by redis-py's cluster client, which would keep waiting.
-            with gevent.Timeout(deadline, False):  # type: ignore[arg-type]
+            with gevent.Timeout(deadline, False):
                 return function(self._connect(), *arguments)
             raise TimeoutError(f"no reply within {deadline} s")
         except Exception as error:

@@ -43,7 +43,7 @@ class _Location(NamedTuple):
     annotation: Any = None
     sections: tuple[tuple[MaskableModel, int], ...] = ()
 
-    def child(self, key: str | int) -> "_Location | None":
+    def child(self, key: str | int) -> _Location | None:
         """Return the location of the field, item or member `key`, or None if it is absent or has its default."""
         value = self.value
         path = (*self.path, key)
@@ -56,7 +56,7 @@ class _Location(NamedTuple):
         # An item of a list or mapping belongs to the same setting as its container.
         return self._replace(value=value[key], path=path) if key in self._keys() else None
 
-    def strings(self) -> "Iterator[_Location]":
+    def strings(self) -> Iterator[_Location]:
         """Yield the location of each string at or below this one."""
         if isinstance(self.value, str):
             yield self

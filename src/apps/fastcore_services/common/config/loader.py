@@ -12,7 +12,7 @@ import difflib
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar, Union, get_args, get_origin
+from typing import Any, Union, get_args, get_origin
 
 import msgspec
 from pydantic import BaseModel, ValidationError
@@ -24,8 +24,6 @@ from fastcore_services.common.config.otel_environment import tracing_defaults
 from fastcore_services.common.config.references import Expanded, Expander, is_file_reference
 from fastcore_services.common.config.yaml_source import Document, Path, Problem, dotted
 
-Model = TypeVar("Model", bound=masking.MaskableModel)
-
 SHOWN_MAX = 100  # Maximum number of errors shown per file. A broken template can produce thousands.
 
 
@@ -36,7 +34,7 @@ class InvalidSettingsError(Exception):
     """`Loaded.versions`, if the settings are watched."""
 
     @classmethod
-    def of(cls, problems: list[Problem]) -> "InvalidSettingsError":
+    def of(cls, problems: list[Problem]) -> InvalidSettingsError:
         """Return an error whose message lists `problems`."""
         lines = [str(problem) for problem in problems[:SHOWN_MAX]]
         if len(problems) > SHOWN_MAX:
@@ -56,7 +54,7 @@ class Layout:
 
 
 @dataclass(slots=True)
-class Loaded(Generic[Model]):
+class Loaded[Model: masking.MaskableModel]:
     """The result of loading settings. `data` holds the merged raw values, even if they are invalid."""
 
     model: type[Model]
@@ -128,12 +126,12 @@ def _value_at(data: Any, path: Path) -> Any:
             return None
         try:
             data = data[step]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             return None
     return data
 
 
-def load(
+def load[Model: masking.MaskableModel](
     model: type[Model],
     prefix: str,
     *,
@@ -196,7 +194,7 @@ def load(
     return loaded
 
 
-def _create_settings(loaded: Loaded[Model], *, has_references: bool) -> None:
+def _create_settings[Model: masking.MaskableModel](loaded: Loaded[Model], *, has_references: bool) -> None:
     """Validate `loaded.data`, and mask the values that references have inserted, in the settings and in errors."""
     model = loaded.model
     scalars = leaves(loaded.data) if has_references else ()
@@ -226,7 +224,7 @@ def _is_public(model: type[BaseModel], path: Path) -> bool:
     return model_at(model, path[:-1]) is not None and inserted_values.is_public(dotted(path))
 
 
-def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
+def _validate[Model: masking.MaskableModel](loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
     """Validate `loaded.data`. An expanded string becomes a number or boolean only if its setting rejects the string.
 
     A password of "12345" therefore stays a string, while `compress: ${COMPRESS}` can be true.

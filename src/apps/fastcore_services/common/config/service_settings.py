@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 from pydantic import Field, SecretStr
 
@@ -57,11 +57,10 @@ class ProcessSettings(Section):
     """Send metrics to [statsd](../statsd.md), in addition to serving them at `/metrics`."""
 
 
-Model = TypeVar("Model", bound=Section)
 Flags = Mapping[Path, tuple[str, Any]]
 
 
-class ServiceSettings(Generic[Model]):
+class ServiceSettings[Model: Section]:
     """The settings loader of one service.
 
     Args:

@@ -110,7 +110,7 @@ class ClientTls(Section):
     ciphers: str | None = None
     """TLS 1.2 cipher suites in OpenSSL's format."""
 
-    def ssl_context(self) -> "ssl.SSLContext":
+    def ssl_context(self) -> ssl.SSLContext:
         """Return an `ssl.SSLContext` with these client settings.
 
         A context cannot hold the `server_name` setting, so the caller must pass it as `server_hostname` when it

@@ -55,7 +55,7 @@ def create_control_app(
     data_plane: DataPlaneAuth | None = None,
     degraded: Callable[[], list[str]] = list,
     scoped_tokens: Sequence[ScopedToken] = (),
-) -> "falcon.App[Any, Any]":
+) -> falcon.App[Any, Any]:
     """Return the Falcon application for a service's control plane.
 
     Args:

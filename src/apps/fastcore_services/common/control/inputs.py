@@ -1,12 +1,10 @@
 """Reads the query parameters and JSON bodies of requests, by the same types that the OpenAPI document shows."""
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import falcon
 import msgspec
-
-T = TypeVar("T")
 
 
 class Parameter(NamedTuple):
@@ -80,7 +78,7 @@ def read_body(req: falcon.Request) -> bytes:
     return body
 
 
-def decode_body(req: falcon.Request, kind: type[T], *, strict: bool = True) -> T:
+def decode_body[T](req: falcon.Request, kind: type[T], *, strict: bool = True) -> T:
     """Decode the JSON body as `kind`. Raise 400 with the path of the invalid field if that fails."""
     try:
         return msgspec.json.decode(read_body(req), type=kind, strict=strict)

@@ -134,7 +134,7 @@ def by_path(endpoints: Sequence[Endpoint]) -> dict[str, list[Endpoint]]:
     return groups
 
 
-def add_routes(app: "falcon.App[Any, Any]", endpoints: Sequence[Endpoint]) -> None:
+def add_routes(app: falcon.App[Any, Any], endpoints: Sequence[Endpoint]) -> None:
     """Register `endpoints` as routes of `app`."""
     for path, methods in by_path(endpoints).items():
         app.add_route(path, _Resource(methods))

@@ -13,7 +13,7 @@ from fastcore_services.common.process.process_log import RequestLogContext
 log = logging.getLogger("fastcore.control")
 
 
-def install(app: "falcon.App[Any, Any]") -> None:
+def install(app: falcon.App[Any, Any]) -> None:
     """Make `app` return errors as application/problem+json.
 
     An unexpected exception is logged with the request's ID, and the client receives a generic 500.

@@ -7,7 +7,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 import falcon
 import gevent
@@ -21,7 +21,6 @@ WINDOW_SECONDS = 10
 """The rates and percentiles of a shorter step cover this much time. At a few events per second, they would be noise."""
 LABELS_MAX = 100  # Maximum number of labels, such as queue names, that get their own series. Each uses about 100 KB.
 
-Sample = TypeVar("Sample")
 Rows = tuple[Sequence[float], Mapping[str, Sequence[float]]]
 """The metric values of one sampling interval, as (overall values, values per label such as a queue name). NaN marks a
 missing value.
@@ -76,7 +75,7 @@ class TimeSeries:
         return columns
 
 
-class Recorder(ABC, Generic[Sample]):
+class Recorder[Sample](ABC):
     """A base class that samples a service's metrics every second, for the charts of its web console.
 
     It keeps three time series, which cover the last 5 minutes, hour and day. `clock` returns the Unix time.

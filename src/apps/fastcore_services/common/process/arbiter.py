@@ -68,17 +68,17 @@ class _ReplacingPidfile(Pidfile):  # type: ignore[misc]
 class ServiceArbiter(Arbiter):  # type: ignore[misc]
     """gunicorn's master. A reload either takes effect or leaves the previous settings serving."""
 
-    app: "ServiceApplication"
+    app: ServiceApplication
     LISTENERS: list[Any]
     num_workers: int
     pidfile: Any
 
-    def __init__(self, app: "ServiceApplication"):
+    def __init__(self, app: ServiceApplication):
         self._pending: PendingReload | None = None
         self._draining: set[int] = set()
         super().__init__(app)
 
-    def setup(self, app: "ServiceApplication") -> None:
+    def setup(self, app: ServiceApplication) -> None:
         """Apply the gunicorn options and log settings of `app.plan`. This runs at start-up, on reload and on
         rollback.
         """

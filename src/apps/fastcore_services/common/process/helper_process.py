@@ -49,7 +49,7 @@ class HelperProcess(subprocess.Popen):  # type: ignore[type-arg]
                 record = json.loads(line)
                 text = "\n".join(record[key] for key in ("message", "exception") if key in record)
                 logging.getLogger(record["logger"]).log(logging.getLevelNamesMapping()[record["level"]], "%s", text)
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 # The line is not a JSON log record. It may be plain text from a C library.
                 process_log.log.error("%s", line.decode(errors="replace").rstrip())
 

@@ -33,7 +33,7 @@ class LogSettings:
     format: LogFormat
 
     @classmethod
-    def of(cls, settings: ProcessSettings) -> "LogSettings":
+    def of(cls, settings: ProcessSettings) -> LogSettings:
         level = settings.log_level if "log_level" in settings.model_fields_set else None
         return cls(level, settings.log_format)
 

@@ -32,7 +32,7 @@ class Account:
     home: str
 
     @classmethod
-    def look_up(cls, user: str, group: str | None) -> "Account":
+    def look_up(cls, user: str, group: str | None) -> Account:
         """Look up names or numbers. `group` defaults to the user's own. Raises ValueError if either does not exist."""
         try:
             entry = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
@@ -43,7 +43,7 @@ class Account:
             if group is not None:
                 group_entry = grp.getgrgid(int(group)) if group.isdecimal() else grp.getgrnam(group)
                 gid = group_entry.gr_gid
-        except (KeyError, OverflowError):
+        except KeyError, OverflowError:
             raise ValueError(f"the group {group!r} does not exist") from None
         groups = tuple(os.getgrouplist(entry.pw_name, gid))
         return cls(entry.pw_name, entry.pw_uid, gid, groups, entry.pw_dir)

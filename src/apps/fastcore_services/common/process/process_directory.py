@@ -29,7 +29,7 @@ def is_alive(pid: int) -> bool:
     """Return whether a process is running. Zombies count as dead, because a container may never reap them."""
     try:
         state = process_stat(pid)[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return state not in "ZX"
 

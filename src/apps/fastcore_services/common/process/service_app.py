@@ -1,14 +1,12 @@
 """The object that gunicorn loads for a service: the control plane's WSGI callable, with a reference to the service."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 DIRECTORY_IN_USE = "data: %s: another process is using this directory; stop it or choose another directory"
 
-Service = TypeVar("Service")
 
-
-class ServiceApp(Generic[Service]):
+class ServiceApp[Service]:
     """The WSGI application of a service's control plane, which is built on the first request.
 
     The attribute `fastcore_service` holds the service, for the gunicorn worker to start.

@@ -3,12 +3,13 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Generic, Literal
+from typing import Literal
 
 from fastcore_client._shared.units import Address
+from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.referenced_files import syncing_reads
-from fastcore_services.common.config.service_settings import Flags, Model
+from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.process.plan import Plan
 from fastcore_services.common.process.privileges import Account
 from fastcore_services.common.process.resource_limits import require_file_limit
@@ -33,7 +34,7 @@ class Launch:
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceDescriptor(Generic[Model]):
+class ServiceDescriptor[Model: Section]:
     """How to configure and run one service."""
 
     name: str

@@ -11,7 +11,7 @@ from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
-from fastcore_services.common.config.service_settings import Flags, Model
+from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.user import check_installation
 from fastcore_services.common.process.plan import Plan, values_of
@@ -28,7 +28,7 @@ from fastcore_services.common.runtime.file_watch import MasterWatch
 UNPRIVILEGED_PORT_START = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
-def load_plan(
+def load_plan[Model: Section](
     load_settings: Callable[[str | None, Flags | None], Loaded[Model]],
     make_plan: Callable[[Launch, Model], Plan],
     launch: Launch,

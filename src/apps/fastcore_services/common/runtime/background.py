@@ -31,12 +31,12 @@ _crash_loops: TLRUCache[str, None] = TLRUCache(math.inf, lambda name, _, now: no
 """The names of the loops that keep failing. A name expires once its loop is stable again."""
 
 
-def spawn(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
+def spawn(loop: Callable[..., object], *args: Any) -> gevent.Greenlet[..., None]:
     """Run `loop(*args)` in a new greenlet, and restart it whenever it raises an exception."""
     return gevent.spawn(run_restarting, loop, *args)
 
 
-def spawn_critical(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
+def spawn_critical(loop: Callable[..., object], *args: Any) -> gevent.Greenlet[..., None]:
     """Run `loop(*args)` in a new greenlet, and exit the process if it raises an exception."""
     return gevent.spawn(run_critical, loop, *args)
 
@@ -80,7 +80,7 @@ def run_critical(loop: Callable[..., object], *args: Any) -> None:
         _exit_after_failure(loop.__qualname__, error)
 
 
-def exit_if_failed(task: "asyncio.Task[Any]") -> None:
+def exit_if_failed(task: asyncio.Task[Any]) -> None:
     """End the process if `task` has raised. Use it as the done callback of a critical asyncio task."""
     if task.cancelled():
         return

@@ -35,7 +35,7 @@ class StatsdExporter:
         refresh: Updates the metrics that are computed on demand, as a request for /metrics does.
     """
 
-    def __init__(self, service: str, settings: Statsd | None, worker: "FastcoreWorker", refresh: Callable[[], None]):
+    def __init__(self, service: str, settings: Statsd | None, worker: FastcoreWorker, refresh: Callable[[], None]):
         self._greenlet: gevent.Greenlet[..., None] | None = None
         if settings is None:
             if STATE_SECTION in worker.region.sections():  # A reload has disabled statsd.

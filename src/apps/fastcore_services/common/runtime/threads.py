@@ -1,21 +1,17 @@
 """Runs blocking calls, such as disk I/O, in a thread so that other greenlets can continue."""
 
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 import gevent
 from gevent.threadpool import ThreadPool
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def in_thread[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call `function` in gevent's thread pool, and return its result or raise its exception."""
     return in_thread_of(gevent.get_hub().threadpool, function, *args, **kwargs)
 
 
-def in_thread_of(pool: ThreadPool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def in_thread_of[**P, T](pool: ThreadPool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call `function` in `pool`, and return its result or raise its exception.
 
     Unlike `pool.apply`, this does not log the exception.

@@ -3,15 +3,12 @@
 import itertools
 import time
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 import gevent
 
 SLICE_SECONDS = 0.002
 STEPS_PER_CLOCK_READ = 64
 PACED_ITEMS = 16
-
-Item = TypeVar("Item")
 
 
 def yield_to_loop() -> None:
@@ -65,7 +62,7 @@ def checkpoint() -> None:
         _slice_end = time.monotonic() + SLICE_SECONDS
 
 
-def in_chunks(items: list[Item], size: int) -> Iterator[list[Item]]:
+def in_chunks[Item](items: list[Item], size: int) -> Iterator[list[Item]]:
     """Split `items` into chunks of `size`, and let the event loop run between them whenever a time slice is used up."""
     time_slice = TimeSlice()
     for begin in range(0, len(items), size):
@@ -75,6 +72,6 @@ def in_chunks(items: list[Item], size: int) -> Iterator[list[Item]]:
         time_slice.charge(began)
 
 
-def paced(items: list[Item]) -> Iterable[Item]:
+def paced[Item](items: list[Item]) -> Iterable[Item]:
     """Iterate over `items`, and let the event loop run after every few of them if a time slice is used up."""
     return items if len(items) <= PACED_ITEMS else itertools.chain.from_iterable(in_chunks(items, PACED_ITEMS))

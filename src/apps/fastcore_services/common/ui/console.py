@@ -46,7 +46,7 @@ class Console:
             schema=list[ConsoleInstance],
         )
 
-    def add_routes(self, app: "falcon.App[Any, Any]") -> None:
+    def add_routes(self, app: falcon.App[Any, Any]) -> None:
         """Register the static files and the forwarding of every instance with `app`."""
         if not self._instances:
             return

@@ -42,7 +42,7 @@ class Certificate:
     renew_at: float
 
     @classmethod
-    def parse(cls, pem: bytes) -> "Certificate":
+    def parse(cls, pem: bytes) -> Certificate:
         """Parse a key and its chain. Raises ValueError if a listener could not use them."""
         ServerContext([(pem, pem)])  # This only validates. The same text holds the chain and the key.
         leaf = x509.load_pem_x509_certificate(pem)
@@ -83,7 +83,7 @@ class Storage:
             pem = read(str(self._directory / f"{domain}.pem"))
             if domain not in self.last_valid or self.last_valid[domain].pem != pem:
                 self.last_valid[domain] = Certificate.parse(pem)
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
         return self.last_valid[domain]
 

@@ -29,7 +29,7 @@ def cost_class(hashed: str) -> str:
     """Return a name that is equal for hashes that take equally long. Raises ValueError for an unsupported hash."""
     try:
         parsed = _SCHEMES.identify(hashed, resolve=True, required=True).from_string(hashed)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         parsed = None
     if parsed is None or not parsed.checksum:
         raise ValueError(

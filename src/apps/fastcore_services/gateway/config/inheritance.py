@@ -34,7 +34,7 @@ class Policies:
     values: dict[str, Any] = field(default_factory=dict)
     origins: dict[Path, Path] = field(default_factory=dict)
 
-    def nested(self, own: dict[str, Any], at: Path) -> "Policies":
+    def nested(self, own: dict[str, Any], at: Path) -> Policies:
         """Return these policies, overridden by the `own` ones of the group or route that is written at `at`."""
         combined = Policies(dict(self.values), dict(self.origins))
         # An empty value, as in a forgotten `auth:`, must not switch a policy off.

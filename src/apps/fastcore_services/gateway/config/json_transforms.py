@@ -25,7 +25,7 @@ def _pointer(value: str) -> str:
 def _json_value(value: Any) -> Any:
     try:
         json.dumps(value, allow_nan=False)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError(
             "the value to set must be a JSON value, which excludes dates and NaN; quote it to set a string"
         ) from None

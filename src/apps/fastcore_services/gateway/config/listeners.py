@@ -60,7 +60,7 @@ class HttpsRedirect(Section):
 HttpsRedirectOrSwitch = Annotated[HttpsRedirect | Literal[False], OrFalse, TrueAsDefaults]
 
 
-def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:
+def https_redirect_of(settings: Gateway) -> tuple[int, int] | None:
     """Return the status and the port of the redirect to HTTPS, or None if it is disabled."""
     redirect = settings.https_redirect
     if not redirect:
@@ -73,7 +73,7 @@ def https_redirect_of(settings: "Gateway") -> tuple[int, int] | None:
     return redirect.status, HTTPS_PORT
 
 
-def schemes_by_listener(settings: "Gateway") -> set[tuple[str | None, str]]:
+def schemes_by_listener(settings: Gateway) -> set[tuple[str | None, str]]:
     """Return each (listener name, scheme) with which a request can arrive."""
     pairs = {(listener.name, "https" if listener.behind_tls else "http") for listener in settings.listen}
     pairs |= {(listener.name, "https") for listener in settings.tls.listen}
@@ -83,7 +83,7 @@ def schemes_by_listener(settings: "Gateway") -> set[tuple[str | None, str]]:
     return pairs
 
 
-def check_listeners(settings: "Gateway") -> Iterator[Finding]:
+def check_listeners(settings: Gateway) -> Iterator[Finding]:
     """Yield the errors in the listeners, in the routes' references to them, and in `https_redirect`."""
     for at, listeners in ((("listen",), settings.listen), (("tls", "listen"), settings.tls.listen)):
         for index, listener in enumerate(listeners):

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import ValidationError
 
@@ -33,8 +33,6 @@ from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.store import check_store
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
-
-Kind = TypeVar("Kind", bound=Section)
 
 PREFIX = "FASTCORE_GATEWAY_"
 
@@ -195,7 +193,7 @@ def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[Any, Kind]:
+def _valid_sections[Kind: Section](kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[Any, Kind]:
     """Parse each (key, raw section) as `kind`, and return those that are valid by key."""
     sections = {}
     for key, raw in items:

@@ -333,7 +333,7 @@ class Mirror(Section):
 
 
 class Route(Section):
-    routes: "tuple[Route, ...]" = ()
+    routes: tuple[Route, ...] = ()
     """Makes this entry a [group](groups.md) of these routes. They inherit its conditions and policies. Its access
     checks apply to its whole `path` or `host`."""
     include: str | None = None

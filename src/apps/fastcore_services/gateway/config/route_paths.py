@@ -63,13 +63,13 @@ class RoutePaths:
                 return False
         return True
 
-    def encloses(self, other: "RoutePaths") -> bool:
+    def encloses(self, other: RoutePaths) -> bool:
         """Return whether all paths of `other` seem to be among these."""
         if other.regex and self.route.path:
             return self.contains(other.literal or "/")
         return all(map(self.contains, other.samples))
 
-    def may_enter(self, other: "RoutePaths") -> bool:
+    def may_enter(self, other: RoutePaths) -> bool:
         """Return False only if none of these paths starts with the literal segments of `other`."""
         other_literals = other.prefixes[-1]
         if self.route.regex:
@@ -80,7 +80,7 @@ class RoutePaths:
         # None stands for a parameter, which matches any segment.
         return all(own in (None, segment) for own, segment in zip(self.segments, other_literals, strict=False))
 
-    def common(self, other: "RoutePaths") -> Iterator[str]:
+    def common(self, other: RoutePaths) -> Iterator[str]:
         """Yield example paths that both routes match.
 
         This guesses likely paths and keeps those that match, so finding none does not prove that there is none.
@@ -116,7 +116,7 @@ def _may_start_with(pattern: str, start: str) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _compile(pattern: str) -> "regex.Pattern[str] | None":
+def _compile(pattern: str) -> regex.Pattern[str] | None:
     """Return None for the rare syntax that only RE2 has."""
     try:
         return regex.compile(pattern, regex.DOTALL)

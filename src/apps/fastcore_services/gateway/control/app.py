@@ -89,7 +89,7 @@ class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
         ...
 
 
-def create_app(service: Service, rollouts: Rollouts) -> "falcon.App[Any, Any]":
+def create_app(service: Service, rollouts: Rollouts) -> falcon.App[Any, Any]:
     """Create the control plane's WSGI application."""
     return create_control_app(
         "gateway",
@@ -128,7 +128,7 @@ def _supervised_processes() -> list[dict[str, Any]]:
         file = Path(os.environ["FASTCORE_UP_PROCESSES"])
         table = json.loads(file.read_bytes())
         return list(table["processes"])
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         return []
 
 

@@ -47,7 +47,7 @@ class Pipeline:
 
     seconds: float
     steps: list[Step]
-    fallback: "Pipeline | None"
+    fallback: Pipeline | None
     """The pipeline to run on the unmodified request or response if one of `steps` fails. None means no fallback."""
     editor: JsonEditor | None = None
     """The editor of the JSON transform, if that is the only step."""

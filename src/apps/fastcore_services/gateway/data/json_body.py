@@ -81,7 +81,7 @@ class JsonEditor:
         transform = self._response_transform if is_response else self._request_transform
         try:
             edited = transform.apply_inline(body)
-        except (ValueError, MemoryError):
+        except ValueError, MemoryError:
             return None
         if edited is None:
             return None

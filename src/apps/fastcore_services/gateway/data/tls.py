@@ -22,7 +22,7 @@ class ListenerTls(TlsWatcher):
         region: Region,
         metrics: Metrics,
         prefix: str,
-        acme: "AcmeManager | None",
+        acme: AcmeManager | None,
     ):
         self._acme = acme
         self._metrics = metrics

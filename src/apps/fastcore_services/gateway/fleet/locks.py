@@ -45,7 +45,7 @@ class RegionLock:
         while True:
             try:
                 fcntl.lockf(self._region.fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, self._byte)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 if time.monotonic() >= deadline:
                     return False
                 gevent.sleep(POLL_SECONDS)

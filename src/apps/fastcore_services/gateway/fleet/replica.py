@@ -15,7 +15,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
-from typing import Concatenate, NamedTuple, ParamSpec, TypeVar
+from typing import Concatenate, NamedTuple
 
 import gevent.lock
 
@@ -47,9 +47,6 @@ CREATE TRIGGER IF NOT EXISTS removed AFTER DELETE ON consumers BEGIN
 END;
 """
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 class Access(NamedTuple):
     """What decides a consumer's access. `groups` and `scopes` are separated by spaces."""
@@ -68,15 +65,15 @@ class KeyAccess(NamedTuple):
     expires: float | None
 
 
-def _transaction(method: Callable[Concatenate["Replica", P], T]) -> Callable[Concatenate["Replica", P], T]:
+def _transaction[**P, T](method: Callable[Concatenate[Replica, P], T]) -> Callable[Concatenate[Replica, P], T]:
     """Run a method in a thread, as one transaction."""
 
-    def transact(replica: "Replica", /, *arguments: P.args, **keywords: P.kwargs) -> T:
+    def transact(replica: Replica, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         with replica._writer:
             return method(replica, *arguments, **keywords)
 
     @functools.wraps(method)
-    def call(replica: "Replica", /, *arguments: P.args, **keywords: P.kwargs) -> T:
+    def call(replica: Replica, /, *arguments: P.args, **keywords: P.kwargs) -> T:
         with replica._writing:
             return in_thread(transact, replica, *arguments, **keywords)
 

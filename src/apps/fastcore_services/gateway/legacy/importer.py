@@ -131,14 +131,14 @@ def _read_redis_at_start(state: OldState, database: Database, settings: Gateway)
         return ""
 
 
-def _read_redis(state: OldState, client: "Client", prefix: str, seconds: float) -> str:
+def _read_redis(state: OldState, client: Client, prefix: str, seconds: float) -> str:
     sources_before = len(state.sources)
     state.read_redis(client, prefix, seconds)
     return FOUND if len(state.sources) > sources_before else EMPTY
 
 
 @contextlib.contextmanager
-def _connect(settings: RedisConnection, seconds: float) -> Iterator["Client"]:
+def _connect(settings: RedisConnection, seconds: float) -> Iterator[Client]:
     # Imported lazily because the redis package is optional.
     from fastcore_services.common.clients.redis import Client, Deployment
 

@@ -124,7 +124,7 @@ class QuotaFile:
         return quota.count_units(self._entries.get(fingerprint or 1, []))
 
 
-def read_shared_units(client: "Client", prefix: str, quota: Quota, consumers: Sequence[Record]) -> list[int]:
+def read_shared_units(client: Client, prefix: str, quota: Quota, consumers: Sequence[Record]) -> list[int]:
     """Return the units of each consumer according to Redis. Raises CannotImportError."""
     scope = hashlib.sha256(quota.scope).hexdigest()[:16]
     commands: list[tuple[object, ...]] = []

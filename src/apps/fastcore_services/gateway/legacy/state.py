@@ -124,7 +124,7 @@ class OldState:
             except ValueError as error:
                 self.skipped.append(f"{path}:{number}: invalid revocation: {error}")
 
-    def read_redis(self, client: "Client", prefix: str, seconds: float) -> None:
+    def read_redis(self, client: Client, prefix: str, seconds: float) -> None:
         """Read the two logs. Each reply may take `seconds`."""
         with reading("Redis"):
             for packed in self._read_log(client, f"{prefix}:{{consumers}}:log", seconds):
@@ -135,7 +135,7 @@ class OldState:
                 else:
                     self.skipped.append("an invalid revocation in Redis")
 
-    def _read_log(self, client: "Client", key: str, seconds: float) -> Iterator[bytes]:
+    def _read_log(self, client: Client, key: str, seconds: float) -> Iterator[bytes]:
         """Yield the members of a sorted set, except the empty one with which each log begins.
 
         The scores are unique, and a member that changes moves to the end. Paging by score thus misses nothing while old

@@ -27,7 +27,7 @@ BATCH = 1000  # Consumers per transaction.
 class UsageImport:
     """Copies usage from `file` and, for shared quotas, from the keys with `prefix` in `redis`."""
 
-    def __init__(self, database: Database, file: QuotaFile, redis: "Client | None", prefix: str):
+    def __init__(self, database: Database, file: QuotaFile, redis: Client | None, prefix: str):
         self._database = database
         self._file = file
         self._redis = redis
@@ -72,7 +72,9 @@ class UsageImport:
         counts = [self._file.units_of(quota, consumer) for consumer in consumers]
         if quota.limit.shared and self._redis:
             # The file then has what this machine knew of the shared count. That is more if Redis has lost its data.
-            counts = list(map(max, counts, read_shared_units(self._redis, self._prefix, quota, consumers)))
+            counts = list(
+                map(max, counts, read_shared_units(self._redis, self._prefix, quota, consumers), strict=False)
+            )
         return {consumer.id: units for consumer, units in zip(consumers, counts, strict=True) if units}
 
     def _take_excess(self, session: Session, period: str, quota: Quota, counts: Mapping[str, int]) -> dict[str, int]:

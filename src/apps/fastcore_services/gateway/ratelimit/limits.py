@@ -53,7 +53,7 @@ class RouteLimits:
         region: Region,
         metrics: Metrics,
         prefix: str,
-        previous: "RouteLimits | None" = None,
+        previous: RouteLimits | None = None,
     ):
         self._settings = settings
         self._region = region
@@ -91,7 +91,7 @@ class RouteLimits:
         self._concurrent = any(limit.concurrent for limit in settings.rate_limits.values())
         self.reclaim()
 
-    def with_settings(self, settings: Gateway) -> "RouteLimits":
+    def with_settings(self, settings: Gateway) -> RouteLimits:
         """Return the rate limits to use once the configuration has changed to `settings`.
 
         Requests that are already in flight still count against the limits that admitted them.

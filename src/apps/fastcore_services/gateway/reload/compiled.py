@@ -63,7 +63,7 @@ class Compiled:
     versions: dict[str, str] = field(default_factory=dict)
     origins: bytes = b""
 
-    def with_version(self, version: Version) -> "Compiled":
+    def with_version(self, version: Version) -> Compiled:
         return replace(self, version=version)
 
     def files(self, file: str) -> dict[str, bytes]:

@@ -83,7 +83,7 @@ class SharedDirectory:
         self._temp_ids = itertools.count()
         self._is_loaded = False
 
-    def __reduce__(self) -> tuple[type["SharedDirectory"], tuple[Path]]:
+    def __reduce__(self) -> tuple[type[SharedDirectory], tuple[Path]]:
         return SharedDirectory, (self.path,)
 
     # --- Configurations from the config file ---
@@ -124,7 +124,7 @@ class SharedDirectory:
         try:
             data = (self.path / f"{number:d}.settings").read_bytes()
             compiled: Compiled = pickle.loads(data)  # noqa: S301
-        except (FileNotFoundError, ImportError, AttributeError, EOFError, pickle.UnpicklingError):
+        except FileNotFoundError, ImportError, AttributeError, EOFError, pickle.UnpicklingError:
             # The file is missing or damaged, or its classes have changed.
             raise KeyError(number) from None
         return compiled
@@ -137,7 +137,7 @@ class SharedDirectory:
         """Return what `record_versions` has recorded."""
         try:
             return dict(json.loads((self.path / SEEN).read_bytes()))
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return {}
 
     def record_refusal(self, reason: str) -> None:
@@ -170,7 +170,7 @@ class SharedDirectory:
         """Return what `record_audited` has recorded, or 0."""
         try:
             return int((self.path / AUDITED).read_bytes())
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return 0
 
     # --- Proposals ---

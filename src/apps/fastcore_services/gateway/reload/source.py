@@ -29,7 +29,7 @@ class ConfigSource:
     launch_id: str
     """Differs after each HUP, so that new workers read the secrets of a stored configuration again."""
 
-    def newest(self) -> "ConfigSource":
+    def newest(self) -> ConfigSource:
         """Return a copy with the active configuration, so that a respawned worker does not start with a stale one."""
         entry = self.directory.current()
         if entry is None or entry.number == self.entry.number:

@@ -15,7 +15,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Iterator
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import gevent
 import gevent.event
@@ -41,7 +41,6 @@ TTL_SECONDS_MAX = 86_400
 DIGEST_BYTES = 32
 ALL_TICKETS = 2**64 - 1  # No ticket is higher, so resuming up to this one resumes every waiting request.
 
-T = TypeVar("T")
 Seconds = Annotated[float, Field(ge=0, le=2**33)]
 
 
@@ -83,7 +82,7 @@ def decode(key: bytes, value: bytes) -> Entry:
     return _ENTRY.validate_python(msgpack.unpackb(packed, use_list=False))
 
 
-def _take_batch(queue: deque[T]) -> list[T]:
+def _take_batch[T](queue: deque[T]) -> list[T]:
     """Remove and return the first BATCH items of `queue`, or all if it has fewer."""
     count = min(BATCH, len(queue))
     return [queue.popleft() for _ in range(count)]

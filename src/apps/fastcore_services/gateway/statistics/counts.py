@@ -99,7 +99,7 @@ class RouteCounts:
         """Return the sum of the counts of several routes."""
         total = self.zero
         for counts in routes:
-            total = list(map(operator.add, total, counts))
+            total = list(map(operator.add, total, counts, strict=False))
             checkpoint()
         return total
 

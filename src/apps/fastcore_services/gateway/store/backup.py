@@ -200,7 +200,7 @@ def _read_steps(file: BinaryIO) -> Iterator[list[bytes]]:
 def _check_format(first_line: bytes) -> None:
     try:
         header = msgspec.json.decode(first_line, type=dict)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         header = {}
     if header.get("format") != FORMAT:
         raise RestoreError("the file was not written by `fastcore gateway backup`")

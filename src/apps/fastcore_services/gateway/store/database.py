@@ -7,7 +7,7 @@ database fails. Methods yield to the event loop while they wait.
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -16,7 +16,6 @@ CHUNK_ROWS = 5000
 TIMEOUT_SECONDS = 10
 
 Row = tuple[Any, ...]
-T = TypeVar("T")
 
 
 class Session(Protocol):
@@ -72,7 +71,7 @@ def run_for_rows(session: Session, statement: str, rows: Iterable[Sequence[objec
     return results
 
 
-def chunks(items: Iterable[T], size: int) -> Iterator[list[T]]:
+def chunks[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     """Yield lists of up to `size` items."""
     iterator = iter(items)
     while chunk := list(itertools.islice(iterator, size)):

@@ -34,7 +34,7 @@ class Batch(msgspec.Struct, array_like=True, frozen=True):
         return msgspec.msgpack.encode(self)
 
     @classmethod
-    def decode(cls, payload: bytes) -> "Batch":
+    def decode(cls, payload: bytes) -> Batch:
         return msgspec.msgpack.decode(payload, type=cls)
 
 

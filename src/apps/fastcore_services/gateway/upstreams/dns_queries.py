@@ -28,7 +28,7 @@ class TtlReader:
         kind = "AAAA" if all(":" in address for address in addresses) else "A"
         try:
             answer = dns.resolver.Resolver().resolve(self._host, kind, search=True, lifetime=TIMEOUT_SECONDS)
-        except (dns.exception.DNSException, OSError, ValueError):
+        except dns.exception.DNSException, OSError, ValueError:
             # The name may come from /etc/hosts, so leave the DNS server alone for a while.
             self._paused_until = time.monotonic() + PAUSE_SECONDS
             return 0
@@ -52,6 +52,6 @@ def is_refused(host: str) -> bool:
     except dns.resolver.NoNameservers as failure:
         # Each failed attempt ends with the server's response, which is None if the server did not reply.
         return any(response is not None for *_, response in failure.kwargs["errors"])
-    except (dns.exception.DNSException, OSError, ValueError):
+    except dns.exception.DNSException, OSError, ValueError:
         pass
     return False

@@ -103,7 +103,7 @@ def _query(
     """Return the answer, or None if the name has no such records. Raises NoReplyError or ErrorReplyError."""
     try:
         return client.resolve(name, kind, tcp=tcp, search=True)
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+    except dns.resolver.NXDOMAIN, dns.resolver.NoAnswer:
         return None
     except (dns.resolver.NoNameservers, dns.resolver.LifetimeTimeout) as failure:
         # Each failed attempt ends with its cause and the server's response, which is None if it did not reply.
@@ -164,7 +164,7 @@ def _query_host(client: dns.resolver.Resolver, name: dns.name.Name) -> HostAnswe
     for kind in ADDRESS_TYPES:
         try:
             answer = _query(client, name, kind, tcp=False)
-        except (NoReplyError, ErrorReplyError):
+        except NoReplyError, ErrorReplyError:
             if not ips:
                 raise
             break  # Some servers fail on queries for IPv6 addresses (RFC 4074).

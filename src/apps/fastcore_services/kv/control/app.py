@@ -28,7 +28,7 @@ STARTUP_PATHS = frozenset({"/cluster", "/cluster/bootstrap", "/diagnostics"})
 """Endpoints that are needed before there is a leader. They expose no client data and change no existing cluster."""
 
 
-def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
+def create_app(service: ServiceState) -> falcon.App[Any, Any]:
     """Create the control plane's Falcon application for `service`."""
     return create_control_app(
         "kv",

@@ -99,7 +99,7 @@ class Diagnosis:
     def _read_record(self) -> Record | None:
         try:
             return node_record.decode((self.path / node_record.NAME).read_bytes())
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             self.damage.append(f"{node_record.NAME} is missing or damaged")
             return None
 

@@ -46,7 +46,7 @@ def fetch_kinds(store: StoreClient) -> dict[str, str]:
         try:
             with contextlib.closing(store.connect(address, PROBE_SECONDS)) as node:
                 found = _decode_kinds(node.execute("BACKUP", "SPACES"))
-        except (OSError, ReplyError):
+        except OSError, ReplyError:
             continue
         if found != expected:
             difference = f"{address[0]}:{address[1]} lists {found}, but another node lists {expected}"

@@ -101,7 +101,7 @@ def read_manifest(directory: Path) -> Backup:
         content = json.loads(file.read_text())
         is_intact = content.pop("checksum") == _checksum(content)
         backup = msgspec.convert(content, Backup)
-    except (ValueError, KeyError, AttributeError):  # msgspec's errors are subclasses of ValueError.
+    except ValueError, KeyError, AttributeError:  # msgspec's errors are subclasses of ValueError.
         is_intact = False
     if not is_intact:
         raise _damaged(file, "the backup manifest is damaged")

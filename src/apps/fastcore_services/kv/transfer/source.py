@@ -45,7 +45,7 @@ class RedisSource:
         """The addresses at which the same keys can be read."""
         return (self.address, *self.replicas)
 
-    def identify(self) -> "RedisSource":
+    def identify(self) -> RedisSource:
         """Return this source with `is_fastcore` and `replicas`, as the server reports them."""
         with self.connect(self.address) as server:
             info = server.read_info("server")
@@ -111,7 +111,7 @@ class RedisSource:
                     for name, _, flags, *_ in server.execute("COMMAND"):
                         if b"write" in flags:
                             total += calls.get(name.decode(), 0)
-        except (OSError, ReplyError):
+        except OSError, ReplyError:
             return None
         return total
 
@@ -127,7 +127,7 @@ class RedisSource:
     def open_connection(self, address: Address, timeout: float | None = None) -> Connection:
         return Connection(address, self.password, self.tls, timeout, self.username)
 
-    def connect(self, address: Address, timeout: float | None = None) -> "closing[Connection]":
+    def connect(self, address: Address, timeout: float | None = None) -> closing[Connection]:
         return closing(self.open_connection(address, timeout))
 
 

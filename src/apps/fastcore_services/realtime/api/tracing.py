@@ -122,7 +122,7 @@ class ApiTracer:
 def _channel(body: bytes) -> str:
     try:
         return msgspec.json.decode(body, type=_Request).channel[:CHANNEL_MAX]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 

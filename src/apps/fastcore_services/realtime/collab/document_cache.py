@@ -67,7 +67,7 @@ class _Write(NamedTuple):
     is_allowed: Callable[[], bool]
     stored_max: int
     """Up to this stored size, the updates are known to fit into the document once it is compacted. -1 if unknown."""
-    result: "AsyncResult[Exception | None]"
+    result: AsyncResult[Exception | None]
 
 
 class _Entry:

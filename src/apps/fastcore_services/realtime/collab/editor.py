@@ -89,7 +89,7 @@ class Editor:
         "room",
     )
 
-    def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit, address: str, connected_at: int, key: int):
+    def __init__(self, rooms: RoomManager, room: Room, permit: Permit, address: str, connected_at: int, key: int):
         self.address = address
         self.key = key
         self.connected_at = connected_at

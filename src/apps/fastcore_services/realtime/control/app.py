@@ -28,7 +28,7 @@ STATISTICS = (
 )
 
 
-def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
+def create_app(service: ServiceState) -> falcon.App[Any, Any]:
     """Create the WSGI app that serves health checks, metrics, the admin API and the web console for `service`."""
     workers = Workers(service)
     plane = Plane(service, workers)

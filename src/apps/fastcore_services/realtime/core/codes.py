@@ -13,7 +13,7 @@ class ErrorCode(NamedTuple):
     message: str
     temporary: bool = False
 
-    def because(self, cause: object) -> "ErrorCode":
+    def because(self, cause: object) -> ErrorCode:
         """Return this error with `cause` in its message, which the client or the caller sees."""
         return self._replace(message=f"{self.message}: {cause}")
 
@@ -45,7 +45,7 @@ class CloseReason(NamedTuple):
         return 3500 <= self.code < 4000 or 4500 <= self.code < 5000
 
     @classmethod
-    def requested(cls, code: int, reason: str) -> "CloseReason":
+    def requested(cls, code: int, reason: str) -> CloseReason:
         """Return what the application has asked for. A code that RFC 6455, section 7.4, forbids becomes 3503."""
         is_for_applications = 3000 <= code <= 4999
         is_standard = 1000 <= code <= 1014 and code not in (1004, 1005, 1006)

@@ -1,12 +1,10 @@
 """Lets sessions share equal values, such as a channel's name, which keeps idle connections small."""
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeVar
-
-Value = TypeVar("Value", int, str)
+from typing import TYPE_CHECKING
 
 
-def interned(value: Value) -> Value:
+def interned[Value: (int, str)](value: Value) -> Value:
     """Return an equal object from a recent call, if there is one.
 
     `sys.intern` is unsuitable for values that clients choose, because Python 3.12 never frees its strings.

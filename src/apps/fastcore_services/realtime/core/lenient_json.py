@@ -9,14 +9,13 @@ import itertools
 import logging
 import re
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import Raw, inspect
 
 log = logging.getLogger("fastcore.realtime")
 
-T = TypeVar("T")
 
 UNLIMITED = itertools.repeat(1)
 EMPTY = (b"", b"null", b"[]")  # PHP encodes an empty object as [].
@@ -36,7 +35,7 @@ def log_ignored(what: str) -> None:
     log.warning("%s has no effect, and is ignored", what)
 
 
-def decode(decoder: msgspec.json.Decoder[T], data: bytes | Raw, budget: Iterator[int] = UNLIMITED) -> T:
+def decode[T](decoder: msgspec.json.Decoder[T], data: bytes | Raw, budget: Iterator[int] = UNLIMITED) -> T:
     """Decode one JSON object. Each object that is rewritten takes an item of `budget`.
 
     Raises ValueError or RecursionError.
@@ -50,7 +49,7 @@ def decode(decoder: msgspec.json.Decoder[T], data: bytes | Raw, budget: Iterator
         return decoder.decode(msgspec.json.encode(normalized))
 
 
-def decode_lines(decoder: msgspec.json.Decoder[T], data: Any, budget: Iterator[int] = UNLIMITED) -> list[T]:
+def decode_lines[T](decoder: msgspec.json.Decoder[T], data: Any, budget: Iterator[int] = UNLIMITED) -> list[T]:
     """Decode a sequence of JSON objects, as `decode` does."""
     try:
         return decoder.decode_lines(data)
@@ -87,7 +86,7 @@ def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
     return fields
 
 
-def lowercase_names(fields: dict[str, T]) -> dict[str, T]:
+def lowercase_names[T](fields: dict[str, T]) -> dict[str, T]:
     """Return `fields` with lower-case names. Of several spellings, the one that is already in lower case wins."""
     if "".join(fields).islower():
         return fields

@@ -44,7 +44,7 @@ class FilterNode(Struct, frozen=True, omit_defaults=True):
     cmp: str = ""
     val: str = ""
     vals: list[str] = []
-    nodes: "list[FilterNode]" = []
+    nodes: list[FilterNode] = []
 
 
 class SubscribeRequest(PayloadRequest, frozen=True):

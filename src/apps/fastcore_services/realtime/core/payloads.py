@@ -24,7 +24,7 @@ def from_bytes(payload: bytes) -> tuple[bytes, bool]:
     try:
         payload.decode()  # The parser does not verify the UTF-8 of a value that it only skips.
         _skip(payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return b'"%s"' % base64.b64encode(payload), True
     return payload, False
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
 
-def connect(session: "Session", request: ConnectRequest) -> bytes:
+def connect(session: Session, request: ConnectRequest) -> bytes:
     """Authenticate the client, create its server-side subscriptions, and return the encoded result."""
     node = session.node
     if request.name == "python":
@@ -78,7 +78,7 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     )
 
 
-def _emulated_headers(session: "Session", request: ConnectRequest) -> dict[str, str]:
+def _emulated_headers(session: Session, request: ConnectRequest) -> dict[str, str]:
     """Validate and return the `headers` of a connect command, which browsers use because they cannot set real ones."""
     allowed_spellings = {name.lower(): name.title() for name in session.node.settings.webhooks.client_emulated_headers}
     ignored = [name for name in request.headers if name.lower() not in allowed_spellings]
@@ -95,7 +95,7 @@ def _emulated_headers(session: "Session", request: ConnectRequest) -> dict[str, 
     return {name: value.strip() for name, value in headers.items()}
 
 
-def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
+def _authenticate(session: Session, request: ConnectRequest) -> Identity:
     """Identify the client by its token, or else through the connect webhook, or else as anonymous."""
     node = session.node
     if request.token:
@@ -116,12 +116,12 @@ def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
     return node.webhooks.call("connect", session, parse, request, session.received_at, **fields)
 
 
-def _require_anonymous_access(session: "Session", cause: str) -> None:
+def _require_anonymous_access(session: Session, cause: str) -> None:
     if not session.node.settings.anonymous:
         raise DisconnectError(codes.BAD_COMMAND, f"{cause}, and the anonymous setting is false")
 
 
-def _verify_token(session: "Session", token: str) -> Identity:
+def _verify_token(session: Session, token: str) -> Identity:
     """Return the identity in a connection token. Raises CommandError or DisconnectError if it is not accepted."""
     verifier = session.node.tokens
     if verifier is None:
@@ -139,7 +139,7 @@ def _verify_token(session: "Session", token: str) -> Identity:
 
 
 def _subscribe_server_side(
-    session: "Session", request: ConnectRequest, principal: Identity
+    session: Session, request: ConnectRequest, principal: Identity
 ) -> dict[str, SubscribeResult]:
     """Create the client's server-side subscriptions, including its personal channel."""
     settings = session.node.settings
@@ -157,7 +157,7 @@ def _subscribe_server_side(
 
 
 def _subscribe_all(
-    session: "Session", request: ConnectRequest, principal: Identity, channels: dict[str, Grant]
+    session: Session, request: ConnectRequest, principal: Identity, channels: dict[str, Grant]
 ) -> dict[str, SubscribeResult]:
     """Create the server-side subscriptions to `channels`, which share one budget for recovery."""
     results = {}
@@ -174,7 +174,7 @@ def _subscribe_all(
     return results
 
 
-def _may_request(session: "Session", channel: str) -> bool:
+def _may_request(session: Session, channel: str) -> bool:
     """Return whether the client gets a channel that it lists in the `subs` of `connect`, but that was not granted.
 
     As in Centrifugo, it does if it could subscribe without a token or webhook. Otherwise the reply omits the channel.
@@ -192,7 +192,7 @@ def _may_request(session: "Session", channel: str) -> bool:
     return True
 
 
-def refresh(session: "Session", request: RefreshRequest) -> bytes:
+def refresh(session: Session, request: RefreshRequest) -> bytes:
     """Execute a `refresh` command: replace the connection's claims with a new token's, and return the JSON result.
 
     The client is disconnected if the token belongs to another user. If a new connection with the token could have
@@ -230,7 +230,7 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     )
 
 
-def _has_webhook_subscription(session: "Session") -> bool:
+def _has_webhook_subscription(session: Session) -> bool:
     """Return whether the subscribe webhook, which receives the client's `meta`, authorized any of its subscriptions."""
     for subscription in session.subscriptions:
         if subscription.is_server_side or subscription.is_from_token:
@@ -240,7 +240,7 @@ def _has_webhook_subscription(session: "Session") -> bool:
     return False
 
 
-def change_info(session: "Session", info: bytes) -> None:
+def change_info(session: Session, info: bytes) -> None:
     """Replace the client's `info`, the JSON that other clients see about it, and update its presence entries."""
     if info != session.info:
         session.info = info

@@ -36,7 +36,7 @@ class Confirmation:
     def __init__(self) -> None:
         self.has_failed = False
 
-    def after_operations(self, sessions: "list[Session]") -> "bool | AsyncResult[bool]":
+    def after_operations(self, sessions: list[Session]) -> bool | AsyncResult[bool]:
         """Return whether the command has succeeded, or a future for that if some of the sessions are still busy."""
         busy = [session for session in sessions if session.is_busy]
         if not busy:
@@ -61,7 +61,7 @@ class ControlCommands:
     Each handler receives the request's fields as `details`, and replies once the request has taken effect.
     """
 
-    def __init__(self, node: "Node"):
+    def __init__(self, node: Node):
         self._node = node
         self._started = time.monotonic()
         for kind in ("subscribe", "unsubscribe", "disconnect", "refresh", "channels", "info"):
@@ -102,7 +102,7 @@ class ControlCommands:
             session.submit(_refresh, session, details["expire_at"], json_field(details, "info"))
         return Confirmation().after_operations(sessions)
 
-    def _selected_sessions(self, details: Details) -> "list[Session]":
+    def _selected_sessions(self, details: Details) -> list[Session]:
         """Return this worker's sessions that match the `user`, `client` and `session` of a server API request.
 
         A request that arrives late does not apply to the clients that have connected since it was sent.
@@ -171,7 +171,7 @@ def _expand(pattern: str) -> list[str]:
 
 
 def _subscribe(
-    session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant, confirmation: Confirmation
+    session: Session, channel: str, request: SubscribeRequest, channel_grant: Grant, confirmation: Confirmation
 ) -> None:
     """Create a server-side subscription, and push it to the client. A failure is recorded in `confirmation`."""
     if session.subscription(channel) is not None or session.is_closed:
@@ -203,7 +203,7 @@ def _subscribe(
     session.start_delivery()
 
 
-def _refresh(session: "Session", expires: int | None, info: bytes) -> None:
+def _refresh(session: Session, expires: int | None, info: bytes) -> None:
     """Apply the server API's `refresh` to a client. None and an empty `info` keep the current values."""
     connection_handlers.change_info(session, info or session.info)
     if expires is not None:

@@ -29,7 +29,7 @@ class DeliveryOptions(NamedTuple):
         """The `ReadBudget.overhead` of this subscriber's recovery."""
         return OVERHEAD_BYTES if self.tag_filter is None else FILTERED_OVERHEAD_BYTES
 
-    def apply(self, session: "Session", slot: int) -> None:
+    def apply(self, session: Session, slot: int) -> None:
         """Apply the options to the live publications of the session's subscription in `slot`."""
         if self is not PLAIN:
             encoding = session.node.encodings.delta_encoding(session.wire) if self.uses_delta else None
@@ -40,7 +40,7 @@ class DeliveryOptions(NamedTuple):
         accepts = self.tag_filter
         return (entry for entry in publications if accepts is None or accepts(publication_tags(entry)))
 
-    def rewrite(self, publications: list[bytes], session: "Session", options: ChannelOptions) -> list[bytes]:
+    def rewrite(self, publications: list[bytes], session: Session, options: ChannelOptions) -> list[bytes]:
         """Return consecutive publications from the history in the form that the subscriber expects."""
         if not self.uses_delta:
             return publications

@@ -68,7 +68,7 @@ def _inbox(node_id: str) -> str:
 class Emulation:
     """Issues the session tokens of this worker's stream clients, and routes commands between workers."""
 
-    def __init__(self, node: "Node"):
+    def __init__(self, node: Node):
         self._node = node
         self._key = secrets.token_bytes(32)
         self._pending: dict[int, gevent.event.AsyncResult[bool | None]] = {}
@@ -85,7 +85,7 @@ class Emulation:
             self._node.engine.broker.listen(_inbox(self._node.id), self._on_message)
             self._is_listening = True
 
-    def session_token(self, session: "Session") -> str:
+    def session_token(self, session: Session) -> str:
         """Return the `session` field of the connect reply. A stream needs a secret, because others can see its ID."""
         return self._sign(session.id) if session.wire.is_stream else session.id
 

@@ -76,7 +76,7 @@ def advance(name: bytes, state: int, is_touched: bool, lifetime: int) -> tuple[s
 class Lifecycle:
     """Reports a worker's changes, and takes its turns in sending the events of all workers, until `stop` is called."""
 
-    def __init__(self, node: "Node", timeout_ms: int):
+    def __init__(self, node: Node, timeout_ms: int):
         self._node = node
         self._presence = node.engine.presence
         self._presence.on_change = self._channel_changed
@@ -98,12 +98,12 @@ class Lifecycle:
         if self._pending:
             self._drop(len(self._pending), "the worker is stopping")
 
-    def disconnected(self, session: "Session", close_reason: CloseReason) -> None:
+    def disconnected(self, session: Session, close_reason: CloseReason) -> None:
         event = {"type": "disconnect", "time_ms": time.time_ns() // 10**6, "client": session.id, "user": session.user}
         meta = {"meta": Raw(session.meta)} if session.meta else {}
         self._enqueue(session.account, EVENT + encode(event | close_reason._asdict() | meta), GRACE_MS)
 
-    def check_share(self, session: "Session") -> None:
+    def check_share(self, session: Session) -> None:
         """Raise CommandError if the client must not cause further events, because too many of its own are waiting."""
         if self._pending.is_flooding(session.account):
             raise CommandError(TOO_MANY_REQUESTS, "too many lifecycle events of the user or address are waiting")

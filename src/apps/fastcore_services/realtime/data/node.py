@@ -141,7 +141,7 @@ class Node:
 
     # --- sessions ---
 
-    def await_connect(self, session: "Session") -> None:
+    def await_connect(self, session: Session) -> None:
         """Start the timer (`timeouts.connect`) within which a new client must send its `connect` command."""
         self.metrics.connects.inc()
         deadline = time.monotonic() + self.settings.timeouts.connect / 1000
@@ -149,7 +149,7 @@ class Node:
             self._connect_deadlines.append((deadline + DEADLINE_GROUP_SECONDS, []))
         self._connect_deadlines[-1][1].append(session)
 
-    def admit(self, session: "Session", subscribe: Callable[[], Result], since: float = 0.0) -> Result:
+    def admit(self, session: Session, subscribe: Callable[[], Result], since: float = 0.0) -> Result:
         """Return the result of `subscribe`, once Redis can take it. Raises OverloadedError.
 
         `since` is the arrival time of the client's command. Omit it after a webhook call, which a refusal would waste.
@@ -162,17 +162,17 @@ class Node:
             since = time.monotonic()
         return self.admission.run(subscribe, session.account, since, REPLY_SECONDS, is_urgent=True)
 
-    def add_session(self, session: "Session") -> None:
+    def add_session(self, session: Session) -> None:
         """Register an authenticated session."""
         self.sessions[session.id] = session
         if session.user:
             self.users.add(session)
 
-    def remove_session(self, session: "Session") -> None:
+    def remove_session(self, session: Session) -> None:
         self.sessions.pop(session.id, None)
         self.users.remove(session)
 
-    def find_sessions(self, user: str, client: str) -> "Iterable[Session]":
+    def find_sessions(self, user: str, client: str) -> Iterable[Session]:
         """Return this worker's sessions with the user ID `user` and the client ID `client`.
 
         To search by only one of the IDs, pass an empty string for the other.
@@ -193,7 +193,7 @@ class Node:
         return counts
 
     def drain(
-        self, seconds: float, successors: Successors, others: "Callable[[], Iterable[Connection]]" = lambda: ()
+        self, seconds: float, successors: Successors, others: Callable[[], Iterable[Connection]] = lambda: ()
     ) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.
 
@@ -223,7 +223,7 @@ class Node:
             disconnected |= remaining
             gevent.sleep(DRAIN_DELAY_SECONDS)
 
-    def _not_connected(self) -> "Iterable[Session]":
+    def _not_connected(self) -> Iterable[Session]:
         """Return the sessions that have not sent `connect` yet, or whose `connect` was rejected."""
         for _, sessions in self._connect_deadlines:
             for session in sessions:

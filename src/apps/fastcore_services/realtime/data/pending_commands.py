@@ -52,7 +52,7 @@ class PendingCommands:
 
     __slots__ = ("_commands", "_session", "starting")
 
-    def __init__(self, session: "Session"):
+    def __init__(self, session: Session):
         self._session = session
         self._commands: deque[PendingCommand] = deque()
         self.starting: PendingCommand | None = None

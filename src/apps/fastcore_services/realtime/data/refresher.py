@@ -45,7 +45,7 @@ class Refresher:
     def stop(self) -> None:
         self._greenlets.kill()
 
-    def check(self, session: "Session", subscription: Subscription | None, overdue: float) -> bool:
+    def check(self, session: Session, subscription: Subscription | None, overdue: float) -> bool:
         """Queue a target that expired `overdue` seconds ago, and return True, unless its grace period is over."""
         # The client ID is random, so it spreads the deadlines without any state per session.
         random_fraction = int(session.id[:4], 16) / 0x10000  # From 0 to 1.
@@ -69,7 +69,7 @@ class Refresher:
             finally:
                 self._unfinished.discard(target)
 
-    def _refresh(self, session: "Session", subscription: Subscription | None, *, is_retry: bool) -> None:
+    def _refresh(self, session: Session, subscription: Subscription | None, *, is_retry: bool) -> None:
         """Ask the webhook to extend an expired subscription, or the connection if `subscription` is None."""
         expires = (subscription or session).expires
         if not _is_current(session, subscription, expires):
@@ -94,13 +94,13 @@ class Refresher:
             session.submit(_apply, session, subscription, expires, extension)
 
 
-def _is_current(session: "Session", subscription: Subscription | None, expires: int) -> bool:
+def _is_current(session: Session, subscription: Subscription | None, expires: int) -> bool:
     """Return whether the target still exists, and no token or server API request has changed its expiry."""
     exists = subscription is None or session.subscription(subscription.channel) is subscription
     return exists and not session.is_closed and (subscription or session).expires == expires
 
 
-def _apply(session: "Session", subscription: Subscription | None, expires: int, extension: Extension | None) -> None:
+def _apply(session: Session, subscription: Subscription | None, expires: int, extension: Extension | None) -> None:
     """Extend the subscription, or the connection if that is None. Without an `extension`, end it instead.
 
     `expires` is the expiry that the webhook was asked about. If it has changed since, the answer is ignored.

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
 
-def _options(session: "Session", channel: str, action: channel_rules.Action, *, requires: str = "") -> "ChannelOptions":
+def _options(session: Session, channel: str, action: channel_rules.Action, *, requires: str = "") -> ChannelOptions:
     """Check that the client may perform `action` in `channel`, and return the channel's options.
 
     `requires` names a channel option that must be enabled, such as "presence". Raises CommandError if a check fails.
@@ -44,7 +44,7 @@ def _options(session: "Session", channel: str, action: channel_rules.Action, *, 
     return options
 
 
-def publish(session: "Session", request: PublishRequest) -> bytes | BackendCall:
+def publish(session: Session, request: PublishRequest) -> bytes | BackendCall:
     """Check the client's permission and publish its message, with its ClientInfo attached."""
     require_stream_type(request)
     options = _options(session, request.channel, "publish")
@@ -62,9 +62,7 @@ def publish(session: "Session", request: PublishRequest) -> bytes | BackendCall:
     return b"{}"
 
 
-def _publish_through_webhook(
-    session: "Session", request: PublishRequest, entry: Entry, options: "ChannelOptions"
-) -> bytes:
+def _publish_through_webhook(session: Session, request: PublishRequest, entry: Entry, options: ChannelOptions) -> bytes:
     """Publish what the webhook accepts, even if the client has left, because the backend may have stored it."""
     node = session.node
     channel = request.channel
@@ -77,13 +75,13 @@ def _publish_through_webhook(
     return b"{}"
 
 
-def publication_of(wanted: PublishOptions, channels: list[str], entry: Entry, options: "ChannelOptions") -> Publication:
+def publication_of(wanted: PublishOptions, channels: list[str], entry: Entry, options: ChannelOptions) -> Publication:
     key = wanted.idempotency_key
     version = wanted.version
     return Publication(channels, entry, options, key, version, wanted.version_epoch, wanted.skip_history)
 
 
-def publish_one(node: "Node", publication: Publication) -> Position:
+def publish_one(node: Node, publication: Publication) -> Position:
     """Publish to a single channel. Raises EngineError, or CommandError if the entry is too long."""
     [[outcome]] = node.engine.broker.publish([publication])
     if isinstance(outcome, ValueError):
@@ -95,7 +93,7 @@ def publish_one(node: "Node", publication: Publication) -> Position:
     return Position(offset, epoch_text(epoch))
 
 
-def presence(session: "Session", request: ChannelRequest) -> bytes:
+def presence(session: Session, request: ChannelRequest) -> bytes:
     """Check the client's permission and return the channel's presence set as JSON."""
     _options(session, request.channel, "presence", requires="presence")
     store = session.node.engine.presence
@@ -112,7 +110,7 @@ def presence_object(present: dict[str, bytes]) -> bytes:
     return b"{" + b",".join(members) + b"}"
 
 
-def presence_stats(session: "Session", request: ChannelRequest) -> bytes:
+def presence_stats(session: Session, request: ChannelRequest) -> bytes:
     """Check the client's permission and return the channel's client and user counts as JSON."""
     _options(session, request.channel, "presence", requires="presence")
     return stats_object(*session.node.engine.presence.stats(request.channel))
@@ -123,7 +121,7 @@ def stats_object(clients: int, users: int) -> bytes:
     return b'{"num_clients":%d,"num_users":%d}' % (clients, users)
 
 
-def history(session: "Session", request: HistoryRequest) -> bytes:
+def history(session: Session, request: HistoryRequest) -> bytes:
     """Check the client's permission and return the requested publications as JSON."""
     options = _options(session, request.channel, "history", requires="history_size")
     return read_history(
@@ -132,9 +130,9 @@ def history(session: "Session", request: HistoryRequest) -> bytes:
 
 
 def read_history(
-    node: "Node",
+    node: Node,
     channel: str,
-    options: "ChannelOptions",
+    options: ChannelOptions,
     since: Since | None,
     limit: int,
     reverse: bool,
@@ -161,7 +159,7 @@ def read_history(
     )
 
 
-def call(session: "Session", request: RpcRequest) -> BackendCall:
+def call(session: Session, request: RpcRequest) -> BackendCall:
     """Execute an `rpc` command with the rpc webhook."""
     node = session.node
     if node.settings.webhooks.rpc is None:

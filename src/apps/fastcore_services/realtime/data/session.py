@@ -117,7 +117,7 @@ class Session:
     )
 
     def __init__(
-        self, node: "Node", headers: Mapping[str, str], ping: int, address: str = "", wire: WireFormat = WEBSOCKET_JSON
+        self, node: Node, headers: Mapping[str, str], ping: int, address: str = "", wire: WireFormat = WEBSOCKET_JSON
     ):
         self.node = node
         self.wire = wire
@@ -524,7 +524,7 @@ class Session:
                 self.log_refusal("subscription", codes.SUBSCRIPTION_EXPIRED.code, reason, subscription.channel)
                 subscription_handlers.expire(self, subscription)
 
-    def _has_lapsed(self, subscription: Subscription | None, refresher: "Refresher | None", now: float) -> bool:
+    def _has_lapsed(self, subscription: Subscription | None, refresher: Refresher | None, now: float) -> bool:
         """Return whether the grace period is over for `subscription`, or for the connection if that is None."""
         expires = (subscription or self).expires
         has_expired = 0 < expires <= now  # 0 means never.

@@ -48,7 +48,7 @@ REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription 
 DELTA_COST = 15  # Deltas are slow to compute, so they leave less of the budget for the other channels of a `connect`.
 
 
-def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
+def subscribe(session: Session, request: SubscribeRequest) -> bytes | BackendCall:
     """Authorize a `subscribe` command by token, or else by the namespace's rules and webhook, and execute it."""
     node = session.node
     channel = request.channel
@@ -75,14 +75,14 @@ def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendC
     return authorize
 
 
-def _check_can_add(session: "Session", channel: str) -> None:
+def _check_can_add(session: Session, channel: str) -> None:
     if session.subscription(channel) is not None:
         raise CommandError(codes.ALREADY_SUBSCRIBED)
     if len(session.subscriptions) >= session.node.settings.limits.channels:
         raise CommandError(codes.LIMIT_EXCEEDED, TOO_MANY_CHANNELS)
 
 
-def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, received_at: float = 0.0) -> bytes:
+def _subscribe(session: Session, request: SubscribeRequest, grant: Grant, received_at: float = 0.0) -> bytes:
     """Create an authorized subscription, and return the encoded result.
 
     `received_at` is the arrival time of the command, for `Node.admit`. It is omitted after a webhook call.
@@ -100,7 +100,7 @@ def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, rece
     return encode(result)
 
 
-def _verify_token(session: "Session", channel: str, token: str, if_expired: ErrorCode = codes.TOKEN_EXPIRED) -> Grant:
+def _verify_token(session: Session, channel: str, token: str, if_expired: ErrorCode = codes.TOKEN_EXPIRED) -> Grant:
     """Return the grant in a subscription token. Raises CommandError, with `if_expired` for an expired token."""
     verifier = session.node.channel_tokens
     if verifier is None:
@@ -116,7 +116,7 @@ def _verify_token(session: "Session", channel: str, token: str, if_expired: Erro
 
 
 def add_subscription(
-    session: "Session",
+    session: Session,
     channel: str,
     request: SubscribeRequest,
     grant: Grant,
@@ -185,7 +185,7 @@ def add_subscription(
 
 
 def _features(
-    session: "Session", channel: str, request: SubscribeRequest, options: ChannelOptions, configured: ChannelOptions
+    session: Session, channel: str, request: SubscribeRequest, options: ChannelOptions, configured: ChannelOptions
 ) -> tuple[bool, bool, bool]:
     """Return whether the subscription is recoverable, is positioned, and receives join and leave events.
 
@@ -203,7 +203,7 @@ def _features(
     return recoverable, positioned, wants_joins
 
 
-def _allows(session: "Session", feature: Action, channel: str, options: ChannelOptions) -> bool:
+def _allows(session: Session, feature: Action, channel: str, options: ChannelOptions) -> bool:
     """Return whether the client may use a feature. As in Centrifugo, a denial does not fail the subscription."""
     reason = session.node.rules.denial(feature, channel, options, session.user, is_subscribed=True)
     if reason:
@@ -212,7 +212,7 @@ def _allows(session: "Session", feature: Action, channel: str, options: ChannelO
 
 
 def _open_cursor(
-    session: "Session",
+    session: Session,
     channel: str,
     options: ChannelOptions,
     since: Position | None = None,
@@ -225,7 +225,7 @@ def _open_cursor(
 
 
 def _recover_missed(
-    session: "Session",
+    session: Session,
     subscription: Subscription,
     request: SubscribeRequest,
     cursor: Cursor,
@@ -250,7 +250,7 @@ def _recover_missed(
 
 
 def _recover_latest(
-    session: "Session",
+    session: Session,
     subscription: Subscription,
     request: SubscribeRequest,
     cursor: Cursor,
@@ -271,7 +271,7 @@ def _recover_latest(
 
 
 def _latest_publication(
-    session: "Session", subscription: Subscription, budget: ReadBudget
+    session: Session, subscription: Subscription, budget: ReadBudget
 ) -> tuple[list[bytes], Position]:
     """Return the latest publication that passes the subscription's filter, if any, and the channel's position.
 
@@ -292,7 +292,7 @@ def _latest_publication(
     return delivery.rewrite(latest, session, subscription.options), position
 
 
-def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> None:
+def _join(session: Session, subscription: Subscription, wants_joins: bool) -> None:
     """Add the client to the channel's presence, and announce it. With `wants_joins`, it receives such events itself."""
     presence = session.node.engine.presence
     channel = subscription.channel
@@ -309,7 +309,7 @@ def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> 
         session.schedule_delivery(cursor)
 
 
-def update_presence(session: "Session", subscription: Subscription) -> None:
+def update_presence(session: Session, subscription: Subscription) -> None:
     """Store the client's current info in its presence entry, if it has one."""
     if presence_set := subscription.presence_set:
         info = session.client_info(subscription)
@@ -326,7 +326,7 @@ def _announce(presence: Presence, channel: str, client: str, event: str, info: b
 # --- unsubscribing ---
 
 
-def _release(session: "Session", subscription: Subscription) -> None:
+def _release(session: Session, subscription: Subscription) -> None:
     """Stop a subscription's delivery, remove its presence entry, and publish a leave event.
 
     This never blocks or fails. It also follows a failed subscription, because adding the entry may have succeeded after
@@ -343,7 +343,7 @@ def _release(session: "Session", subscription: Subscription) -> None:
         presence.remove(presence_set, session.id, account=session.account, announce=announce)
 
 
-def announce_repair(node: "Node", event: str, presence_set: str, info: bytes) -> None:
+def announce_repair(node: Node, event: str, presence_set: str, info: bytes) -> None:
     """Publish the "join" or "leave" `event` for a change of presence that the engine has made by itself."""
     channel = presence_set.removeprefix(joins_channel(""))
     with suppress(CommandError):  # The channel is internal, or a configuration change has made its name invalid.
@@ -351,7 +351,7 @@ def announce_repair(node: "Node", event: str, presence_set: str, info: bytes) ->
             _announce(node.engine.presence, channel, client_of(info), event, info)
 
 
-def unsubscribe_all(session: "Session") -> None:
+def unsubscribe_all(session: Session) -> None:
     """Remove all subscriptions of a closed session, and stop counting it against its user's connection limit."""
     subscriptions = session.subscriptions
     session.subscriptions = ()
@@ -360,7 +360,7 @@ def unsubscribe_all(session: "Session") -> None:
     session.node.user_limit.remove(session)
 
 
-def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
+def unsubscribe(session: Session, request: ChannelRequest) -> bytes:
     """Execute an `unsubscribe` command. It succeeds even if the client is not subscribed."""
     subscription = session.subscription(request.channel)
     if subscription is not None:
@@ -372,7 +372,7 @@ def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
     return b"{}"
 
 
-def end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
+def end(session: Session, subscription: Subscription, close_reason: CloseReason) -> None:
     """Unsubscribe the client at the server's initiative, giving it `close_reason`.
 
     Message delivery stops at once. The remaining cleanup runs after the session's pending operations.
@@ -381,7 +381,7 @@ def end(session: "Session", subscription: Subscription, close_reason: CloseReaso
     session.submit(_end, session, subscription, close_reason)
 
 
-def expire(session: "Session", subscription: Subscription) -> None:
+def expire(session: Session, subscription: Subscription) -> None:
     """End an expired subscription with a code that makes the client resubscribe or reconnect.
 
     Clients renew a server-side subscription only by reconnecting. That would not help if the connection token set the
@@ -394,7 +394,7 @@ def expire(session: "Session", subscription: Subscription) -> None:
         end(session, subscription, codes.SUBSCRIPTION_EXPIRED)
 
 
-def revoke(session: "Session", channel: str) -> None:
+def revoke(session: Session, channel: str) -> None:
     """Unsubscribe the client from `channel` immediately, even if it is still subscribing. An empty name means all
     channels.
     """
@@ -405,23 +405,23 @@ def revoke(session: "Session", channel: str) -> None:
     session.submit(_revoke, session, channel)
 
 
-def _revoke(session: "Session", channel: str) -> None:
+def _revoke(session: Session, channel: str) -> None:
     for subscription in _selected(session, channel):
         _end(session, subscription, codes.UNSUBSCRIBED_BY_SERVER)
 
 
-def _selected(session: "Session", channel: str) -> list[Subscription]:
+def _selected(session: Session, channel: str) -> list[Subscription]:
     return [subscription for subscription in session.subscriptions if channel in ("", subscription.channel)]
 
 
-def stop_delivery(session: "Session", subscription: Subscription) -> None:
+def stop_delivery(session: Session, subscription: Subscription) -> None:
     subscription.is_ending = True
     session.client.unsubscribe(subscription.slot)
     if subscription.joins is not None:
         session.client.unsubscribe(subscription.joins)
 
 
-def _end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
+def _end(session: Session, subscription: Subscription, close_reason: CloseReason) -> None:
     """Remove the subscription and notify the client, unless it has been removed or replaced in the meantime."""
     if session.subscription(subscription.channel) is subscription:
         session.subscriptions = without_subscription(session.subscriptions, subscription)
@@ -433,7 +433,7 @@ def _end(session: "Session", subscription: Subscription, close_reason: CloseReas
 # --- existing subscriptions ---
 
 
-def skip_to_latest(session: "Session", subscription: Subscription) -> None:
+def skip_to_latest(session: Session, subscription: Subscription) -> None:
     """Resubscribe a slow client at the channel's latest publication, skipping those that it has missed."""
     channel = subscription.channel
     options = subscription.options
@@ -457,7 +457,7 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     session.start_delivery()
 
 
-def refresh(session: "Session", request: RefreshRequest) -> bytes:
+def refresh(session: Session, request: RefreshRequest) -> bytes:
     """Execute a `sub_refresh` command: apply a new subscription token, and return the JSON result."""
     subscription = session.subscription(request.channel)
     if subscription is None:
@@ -473,14 +473,14 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     return encode(RefreshResult(expires=bool(grant.expires), ttl=seconds_left(grant.expires)))
 
 
-def require_same_overrides(session: "Session", subscription: Subscription, grant: Grant) -> None:
+def require_same_overrides(session: Session, subscription: Subscription, grant: Grant) -> None:
     """Make the client reconnect if a refreshed token's `grant` would give the subscription other options."""
     if not grant.results_in(subscription.options, session.node.rules.options(subscription.channel)):
         detail = f"the new token has another override for {subscription.channel!r}; the client reconnects"
         raise DisconnectError(codes.MISSED, detail)
 
 
-def extend(session: "Session", subscription: Subscription, expires: int, info: bytes) -> None:
+def extend(session: Session, subscription: Subscription, expires: int, info: bytes) -> None:
     """Replace a subscription's expiry time and channel info."""
     subscription.expires = expires
     session.update_next_expiry()

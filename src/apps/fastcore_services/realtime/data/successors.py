@@ -21,7 +21,7 @@ class Successors:
         are_starting: Returns whether a reload is starting workers that cannot reply yet.
     """
 
-    def __init__(self, node: "Node", are_starting: Callable[[], bool]):
+    def __init__(self, node: Node, are_starting: Callable[[], bool]):
         self._node = node
         self._are_starting = are_starting
         self._accepts_clients = True

@@ -16,14 +16,14 @@ class UserIndex:
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def add(self, session: "Session") -> None:
+    def add(self, session: Session) -> None:
         known = self._sessions.setdefault(session.user, session)
         if isinstance(known, set):
             known.add(session)
         elif known is not session:
             self._sessions[session.user] = {known, session}
 
-    def remove(self, session: "Session") -> None:
+    def remove(self, session: Session) -> None:
         """Remove the session, if it is present. A user's value is a single session, or a set of several."""
         known = self._sessions.get(session.user)
         if isinstance(known, set):
@@ -33,7 +33,7 @@ class UserIndex:
         elif known is session:
             del self._sessions[session.user]
 
-    def of(self, user: str) -> "Iterable[Session]":
+    def of(self, user: str) -> Iterable[Session]:
         """Return a snapshot of the user's sessions, so that the caller can close them while iterating."""
         known = self._sessions.get(user)
         if isinstance(known, set):

@@ -26,7 +26,7 @@ POLL_SECONDS = 0.05
 class UserLimit:
     """Counts each user's connections on all workers. It does nothing without a limit or `webhooks.lifecycle`."""
 
-    def __init__(self, node: "Node"):
+    def __init__(self, node: Node):
         self._node = node
         self._limit = node.settings.limits.user_connections
         self._is_enabled = bool(self._limit or node.settings.webhooks.lifecycle)
@@ -35,7 +35,7 @@ class UserLimit:
         """For each session that is being checked, the IDs of the clients that take precedence over it."""
         node.messenger.register("count_connected", self._count_connected)
 
-    def add(self, session: "Session") -> None:
+    def add(self, session: Session) -> None:
         """Count a new connection against its user's limit.
 
         Raises:
@@ -68,7 +68,7 @@ class UserLimit:
         finally:
             del self._yields_to[session]
 
-    def remove(self, session: "Session") -> None:
+    def remove(self, session: Session) -> None:
         if self._is_enabled and session.user:
             self._node.engine.presence.remove(_channel(session.user), session.id)
 
@@ -76,7 +76,7 @@ class UserLimit:
         """Return the Unix time in milliseconds at which the user's newest open connection began, or 0."""
         return max(map(int, self._node.engine.presence.get(_channel(user)).values()), default=0) // 10**6
 
-    def _is_limit_reached(self, session: "Session", clients: list[str]) -> bool:
+    def _is_limit_reached(self, session: Session, clients: list[str]) -> bool:
         """Return whether enough of `clients` are still connected to reach the limit.
 
         The presence entries of a killed worker or node remain for up to a minute, and the connection of a client that
@@ -101,7 +101,7 @@ class UserLimit:
             )
         return False
 
-    def _count_connected(self, details: Mapping[str, Any]) -> "int | gevent.Greenlet[..., int | None]":
+    def _count_connected(self, details: Mapping[str, Any]) -> int | gevent.Greenlet[..., int | None]:
         """Return a greenlet that counts how many of the given `clients` answer a ping, or 0 if none is here."""
         known = self._node.sessions
         sessions = [known[client] for client in details["clients"] if client in known]
@@ -109,7 +109,7 @@ class UserLimit:
             return 0
         return gevent.spawn(self._count_responsive, sessions, details["new_client"])
 
-    def _count_responsive(self, sessions: "list[Session]", new_client: str) -> int | None:
+    def _count_responsive(self, sessions: list[Session], new_client: str) -> int | None:
         """Ping `sessions`, disconnect those that do not reply in time, and return the number of those that do.
 
         A session that was too busy to reply stays connected, and makes the result None.

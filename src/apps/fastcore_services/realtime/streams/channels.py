@@ -43,7 +43,7 @@ _decode_message = msgspec.json.Decoder(_Message).decode
 class ChannelReader(Reader):
     __slots__ = ("_on_closed", "channel")
 
-    def __init__(self, channel: str, on_closed: Callable[["ChannelReader"], None]):
+    def __init__(self, channel: str, on_closed: Callable[[ChannelReader], None]):
         self.channel = channel
         self._on_closed = on_closed
 
@@ -92,7 +92,7 @@ class ChannelReaders:
             publications = list(cursor.missed or ())
             if replays and cursor.missed is None:
                 publications = self._read_latest(channel, options, cursor.position)
-        except (EngineError, ConnectionError):
+        except EngineError, ConnectionError:
             client.close()
             return
         position = cursor.position if options.history_size else NO_HISTORY

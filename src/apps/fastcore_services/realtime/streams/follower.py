@@ -24,7 +24,7 @@ INLINE_READERS_MAX = 256  # More readers of one stream are served by a greenlet,
 class StreamReader(Reader):
     __slots__ = ("follower", "is_behind", "knows_absence", "position")
 
-    def __init__(self, follower: "Follower", position: Position | None):
+    def __init__(self, follower: Follower, position: Position | None):
         self.follower = follower
         self.position = position
         """The end of what the client has been sent, or None if that is nothing."""
@@ -74,7 +74,7 @@ class Follower:
         "updated_at",
     )
 
-    def __init__(self, key: str, store: StreamStore, on_unused: Callable[["Follower"], None]):
+    def __init__(self, key: str, store: StreamStore, on_unused: Callable[[Follower], None]):
         self.key = key
         self.readers: set[StreamReader] = set()
         self.updated_at = time.monotonic()

@@ -31,7 +31,7 @@ PRODUCER_PATHS = ("/jobs", "/workflows")
 """The endpoints that applications use to enqueue jobs. Requests to them are not written to the audit log."""
 
 
-def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
+def create_app(service: ServiceState) -> falcon.App[Any, Any]:
     """Return the WSGI app that serves the HTTP API and web console of `service`."""
     access = StoreAccess(service)
     idempotency = Idempotency(access)

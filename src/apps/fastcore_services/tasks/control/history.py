@@ -122,7 +122,7 @@ class TaskHistory(Recorder[TaskTotals]):
         for name, totals in current.items():
             earlier = previous.get(name, (0, 0, 0, 0))  # The totals of a new task start at zero.
             # Subtract element by element. `timed` counts the attempts whose run time is known.
-            done, failed, timed, run_seconds = map(operator.sub, totals, earlier)
+            done, failed, timed, run_seconds = map(operator.sub, totals, earlier, strict=False)
             mean_seconds = run_seconds / timed if timed else math.nan
             rows[name] = [done / seconds, failed / seconds, mean_seconds]
         return (), rows
@@ -131,7 +131,7 @@ class TaskHistory(Recorder[TaskTotals]):
 class History(Recorder[Sample]):
     """Samples queue statistics about once per second, for the console's charts."""
 
-    def __init__(self, store: JobStore, lock: "AbstractContextManager[Any]", clock: Callable[[], int]):
+    def __init__(self, store: JobStore, lock: AbstractContextManager[Any], clock: Callable[[], int]):
         super().__init__(lambda: clock() / 1000)
         self._store = store
         self._lock = lock

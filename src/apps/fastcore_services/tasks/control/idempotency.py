@@ -167,6 +167,6 @@ def identify_job(req: falcon.Request, text: bytes, index: int) -> bytes:
         if custom == b"null" or custom.startswith(b"{"):
             client_options = {} if custom == b"null" else _members(custom)
             members["custom"] = {"enqueue_token": digest[32:], "enqueue_token_ttl": ttl, **client_options}
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return text  # Pass malformed JSON through; `read_job` reports the error later.
     return to_json({"jid": str(UUID(digest[:32], version=4)), **members})

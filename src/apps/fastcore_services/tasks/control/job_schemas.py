@@ -1,6 +1,6 @@
 """Request and response schemas of the job endpoints."""
 
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -12,8 +12,6 @@ from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Out
 from fastcore_services.tasks.core.job import RETRIES_MAX, InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
-
-T = TypeVar("T")
 
 ARGS_PREVIEW_CHARS = 200  # Number of characters of a job's arguments shown in listings.
 
@@ -69,11 +67,11 @@ def check_job_request(text: bytes) -> None:
             pending += [step["job"] for step in steps if "job" in step]
 
 
-def _split(text: bytes | Raw, kind: type[T]) -> T | None:
+def _split[T](text: bytes | Raw, kind: type[T]) -> T | None:
     """Decode the outer level of JSON as `kind`, or return None. Decoding all of a large job would take seconds."""
     try:
         return msgspec.json.decode(text, type=kind)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
 
 

@@ -153,7 +153,7 @@ def _unavailable(server: TaskServer, reason: str) -> falcon.HTTPError:
     return falcon.HTTPServiceUnavailable(description=describe_failure(server, reason))
 
 
-def require_found(found: T | None, resource: str) -> T:
+def require_found[T](found: T | None, resource: str) -> T:
     """Return `found`, or raise 404 if it is None."""
     if found is None:
         raise falcon.HTTPNotFound(description=f"no such {resource}")

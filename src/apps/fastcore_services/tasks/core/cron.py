@@ -46,12 +46,12 @@ class Declaration(Struct, omit_defaults=True):
     challenged: tuple[int, int] | None = None
     """The times of the first and the latest unanswered challenge, in Unix milliseconds."""
 
-    def matches(self, other: "Declaration") -> bool:
+    def matches(self, other: Declaration) -> bool:
         """Return whether both are the same definition from the same application."""
         fields = ("app", "job", "cron", "tz", "every", "missed")
         return all(getattr(self, field) == getattr(other, field) for field in fields)
 
-    def applied_to(self, schedule: "Schedule") -> "Schedule":
+    def applied_to(self, schedule: Schedule) -> Schedule:
         """Return a copy of `schedule` with this definition."""
         return msgspec.structs.replace(
             schedule, job=self.job, cron=self.cron, tz=self.tz, every=self.every, missed=self.missed
@@ -109,7 +109,7 @@ class Schedule(Struct, omit_defaults=True):
             return (after // step + 1) * step
         return _tick(self.cron, self.tz, after)
 
-    def continues(self, old: "Schedule") -> bool:
+    def continues(self, old: Schedule) -> bool:
         """Return whether this schedule takes over the overdue runs of `old`, the schedule that it replaces.
 
         It does so if both have the same timing and `old` was not paused.

@@ -60,12 +60,12 @@ class Failure(Struct, array_like=True):
     """The run time of the failed attempt, if it is known."""
 
     @classmethod
-    def truncated(cls, at: int, errtype: str, message: str, backtrace: list[str] | None = None) -> "Failure":
+    def truncated(cls, at: int, errtype: str, message: str, backtrace: list[str] | None = None) -> Failure:
         """Create a failure with each field truncated to its storage limit."""
         lines = [line[:LINE_MAX] for line in (backtrace or [])[:BACKTRACE_MAX]]
         return cls(at, errtype[:ERRTYPE_MAX], message[:MESSAGE_MAX], lines)
 
-    def ran_longer_than(self, other: "Failure | None") -> bool:
+    def ran_longer_than(self, other: Failure | None) -> bool:
         """Return whether this attempt outlasted `other` by more than a quarter and a second."""
         if other is None:
             return False

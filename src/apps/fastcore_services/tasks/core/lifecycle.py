@@ -17,7 +17,7 @@ A store's transaction derives from `Lifecycle`. It only loads jobs, and commits 
 import logging
 from abc import ABC, abstractmethod
 from functools import cached_property
-from typing import Generic, Literal, TypeVar
+from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -74,10 +74,7 @@ class StoredJob(Struct, gc=False):
         return self.state in (LEASED, CANCELLED)
 
 
-S = TypeVar("S", bound=StoredJob)
-
-
-class Lifecycle(ABC, Generic[S]):
+class Lifecycle[S: StoredJob](ABC):
     """The state transitions of one transaction. `S` is the store's kind of `StoredJob`."""
 
     def __init__(self, now: int, rng: Random, crashes_max: int):

@@ -48,7 +48,7 @@ def with_trace_context(job: bytes, fields: dict[str, str]) -> bytes:
                     step["job"] = Raw(to_json(_add(_members(step["job"]), inherited)))
             members["args"] = Raw(to_json(steps))
         return to_json(_add(members, fields))
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return job  # `read_job` reports the error.
 
 

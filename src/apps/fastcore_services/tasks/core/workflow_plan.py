@@ -53,7 +53,7 @@ class Plan(Struct):
     chosen_ids: list[str] = []
     """The job ids that the producer has set."""
 
-    def copy(self) -> "Plan":
+    def copy(self) -> Plan:
         """Return a copy whose workflow and steps can be modified."""
         return replace(self, workflow=replace(self.workflow), steps=[replace(step) for step in self.steps])
 

@@ -34,7 +34,7 @@ class StepEvent(Struct):
     finished: FinishedJob | None = None
 
     @classmethod
-    def of_deleted(cls, ending: Ending, result: bytes, finished: FinishedJob | None) -> "StepEvent":
+    def of_deleted(cls, ending: Ending, result: bytes, finished: FinishedJob | None) -> StepEvent:
         """Return the event for a job that is deleted. `finished` is the description to keep with the step."""
         if ending.outcome == "success":
             return cls(ending.job, "success", result, finished)

@@ -29,7 +29,7 @@ REJECTION = b"-UNAVAILABLE too many connections\r\n"
 class RequestReceiver(typing.Protocol):
     """An executor, as a connection sees it."""
 
-    def on_requests(self, client: "ClientConnection") -> None:
+    def on_requests(self, client: ClientConnection) -> None:
         """Execute the client's queued requests, now or later."""
 
 
@@ -48,7 +48,7 @@ class ConnectionOwner(typing.Protocol):
     @property
     def executor(self) -> RequestReceiver: ...
 
-    def on_disconnect(self, client: "ClientConnection") -> None: ...
+    def on_disconnect(self, client: ClientConnection) -> None: ...
 
 
 class Turn(Enum):

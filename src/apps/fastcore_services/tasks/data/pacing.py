@@ -29,7 +29,7 @@ class Pacer:
     def resume_at(self) -> int | None:
         return self._pause.stop if self._paused else None
 
-    def record(self, client: "ClientConnection", began: int, ended: int) -> None:
+    def record(self, client: ClientConnection, began: int, ended: int) -> None:
         """Record when a request of `client` has been executed."""
         if ended - began >= SLOW_MS:
             self._suspects[client] = FAST_REQUESTS
@@ -39,7 +39,7 @@ class Pacer:
             if not self._suspects[client]:
                 del self._suspects[client]
 
-    def pause(self, client: "ClientConnection", now: int) -> bool:
+    def pause(self, client: ClientConnection, now: int) -> bool:
         """Make `client` busy until `resume` returns it, if it must wait. Return whether it must."""
         if client not in self._suspects or now not in self._pause:
             return False
@@ -47,7 +47,7 @@ class Pacer:
         self._paused.append(client)
         return True
 
-    def resume(self, now: int) -> list["ClientConnection"]:
+    def resume(self, now: int) -> list[ClientConnection]:
         """Return the clients whose pause is over, in the order in which they began to wait."""
         if not self._paused or now in self._pause:
             return []
@@ -57,5 +57,5 @@ class Pacer:
             client.busy = False
         return resumed
 
-    def forget(self, client: "ClientConnection") -> None:
+    def forget(self, client: ClientConnection) -> None:
         self._suspects.pop(client, None)

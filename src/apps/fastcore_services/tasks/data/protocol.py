@@ -3,7 +3,7 @@
 import hashlib
 import re
 from collections.abc import Sequence
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
@@ -11,7 +11,6 @@ from msgspec import Meta, Struct
 from fastcore_services.common.config.credentials import is_accepted
 
 _CONTROL = re.compile(r"[\r\n\0]+")
-T = TypeVar("T")
 
 
 class BadRequestError(Exception):
@@ -129,7 +128,7 @@ def utf8(data: bytes) -> bytes:
     return data
 
 
-class JsonReader(Generic[T]):
+class JsonReader[T]:
     """Decodes JSON into one type. Invalid input raises BadRequestError with the path of the error."""
 
     def __init__(self, kind: type[T]):

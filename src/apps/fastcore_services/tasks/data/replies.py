@@ -50,7 +50,7 @@ def leases_in(reply: bytes) -> dict[str, int]:
     payload = memoryview(reply)[reply.find(b"\r\n") + 2 :]
     try:
         found = _jobs(payload)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return {}
     jobs = found if isinstance(found, list) else [found]
     return {job.jid: job.custom.fencing_token for job in jobs}

@@ -45,19 +45,19 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
             task.add_done_callback(self._public_calls.discard)
         return await continuation(handler_call_details)
 
-    async def _reject_unauthenticated(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
+    async def _reject_unauthenticated(self, requests: object, context: grpc.aio.ServicerContext) -> None:
         self._report_failure(context)
         message = "authentication failed; send the broker's password as metadata: authorization: Bearer ..."
         await abort(context, CallError(pb.REASON_WRONG_PASSWORD, message))
 
-    async def _reject_overload(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
+    async def _reject_overload(self, requests: object, context: grpc.aio.ServicerContext) -> None:
         self._report_failure(context)  # This reply also tells the client that its password is wrong.
         await context.abort(
             grpc.StatusCode.RESOURCE_EXHAUSTED,
             "too many calls without a password are open; send the broker's password, or retry later",
         )
 
-    def _report_failure(self, context: "grpc.aio.ServicerContext") -> None:
+    def _report_failure(self, context: grpc.aio.ServicerContext) -> None:
         """Report the client's IP address if it has sent credentials. A call without any is not a guess."""
         metadata = context.invocation_metadata() or ()
         if not any(name == "authorization" for name, _ in metadata):

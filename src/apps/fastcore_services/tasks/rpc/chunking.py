@@ -1,12 +1,9 @@
 """Splits a list of items into requests of limited size."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def split_by_size(items: Iterable[T], max_bytes: int, size: Callable[[T], int]) -> Iterator[list[T]]:
+def split_by_size[T](items: Iterable[T], max_bytes: int, size: Callable[[T], int]) -> Iterator[list[T]]:
     """Split `items` into lists whose total size is at most `max_bytes`.
 
     An item counts as `size(item)` bytes plus one for a separating comma. A larger item gets a list of its own.

@@ -40,7 +40,7 @@ class CallError(Exception):
         self.reason = reason
 
     @classmethod
-    def from_rejection(cls, error: RejectedError, default_reason: int = pb.REASON_INVALID) -> "CallError":
+    def from_rejection(cls, error: RejectedError, default_reason: int = pb.REASON_INVALID) -> CallError:
         """Convert a broker's error reply. `default_reason` applies to a code that has no reason of its own."""
         return cls(REASONS.get(error.code, default_reason), str(error))
 
@@ -49,7 +49,7 @@ class CallError(Exception):
         return pb.Refusal(id=jid, reason=self.reason, message=str(self))
 
 
-async def abort(context: "grpc.aio.ServicerContext", error: CallError) -> NoReturn:
+async def abort(context: grpc.aio.ServicerContext, error: CallError) -> NoReturn:
     """Fail the gRPC call with `error`. The trailers carry `error.reason` as a machine-readable google.rpc.ErrorInfo."""
     code = STATUSES[error.reason]
     text = str(error)

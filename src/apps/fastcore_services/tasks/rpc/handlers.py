@@ -20,7 +20,7 @@ trace_context: ContextVar[dict[str, str]] = ContextVar("fastcore.tasks.grpc.trac
 """The W3C trace headers in the current call's metadata."""
 
 
-def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHandler":
+def service_handler(service: Any, implementation: object) -> grpc.GenericRpcHandler:
     """Return a handler that routes each RPC to the method with the same name in snake case.
 
     Unary methods take the request and return the response. Streaming methods take `(requests, context)`. Both may raise
@@ -43,7 +43,7 @@ def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHan
 def _with_error_handling(call: Callable[..., Awaitable[Any]], is_stream: bool) -> Callable[..., Awaitable[Any]]:
     """Wrap a gRPC method so that it has the caller's trace context, and its exceptions become status codes."""
 
-    async def wrapper(request: Any, context: "grpc.aio.ServicerContext") -> Any:
+    async def wrapper(request: Any, context: grpc.aio.ServicerContext) -> Any:
         metadata = dict(context.invocation_metadata() or ())
         trace_context.set(read_trace_context(metadata.get))
         try:

@@ -133,7 +133,7 @@ class QueueService(WorkflowCalls):
             workflow=track.workflow,
         )
 
-    async def work(self, requests: AsyncIterator[Any], context: "grpc.aio.ServicerContext") -> None:
+    async def work(self, requests: AsyncIterator[Any], context: grpc.aio.ServicerContext) -> None:
         first = await anext(requests, None)
         if first is None:
             return

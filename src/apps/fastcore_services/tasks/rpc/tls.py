@@ -11,7 +11,7 @@ from fastcore_services.common.config.tls import Tls
 log = logging.getLogger("fastcore.tasks.grpc")
 
 
-def credentials(tls: Tls) -> "grpc.ServerCredentials":
+def credentials(tls: Tls) -> grpc.ServerCredentials:
     """Return gRPC server credentials that reload the TLS certificate and key files when they change.
 
     A gRPC thread checks the files for changes before each TLS handshake.
@@ -21,7 +21,7 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
     """
 
     @syncing_reads()
-    def read() -> "grpc.ServerCertificateConfiguration":
+    def read() -> grpc.ServerCertificateConfiguration:
         arguments = tls.context_settings()
         # Build a TLS context only to validate the files. It raises if, for example, a new certificate has the old key.
         ServerContext(**arguments)
@@ -30,7 +30,7 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
 
     loaded_versions = list(map(file_version, tls.files()))
 
-    def reload_if_changed() -> "grpc.ServerCertificateConfiguration | None":
+    def reload_if_changed() -> grpc.ServerCertificateConfiguration | None:
         """Return the new certificates, or None to make gRPC keep those that it has."""
         nonlocal loaded_versions
         versions = list(map(file_version, tls.files()))

@@ -80,7 +80,7 @@ def format_timestamp(timestamp: Any) -> str:
     """Format a Timestamp as RFC 3339. Raises CallError if it is out of range."""
     try:
         return format_time(timestamp.seconds * 1000 + timestamp.nanos // 1_000_000)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise invalid("a timestamp must be between the years 1 and 9999") from None
 
 

@@ -53,7 +53,7 @@ class WorkStream:
     The constructor raises CallError if the worker id is too long.
     """
 
-    def __init__(self, endpoint: BrokerEndpoint, worker: Any, context: "grpc.aio.ServicerContext"):
+    def __init__(self, endpoint: BrokerEndpoint, worker: Any, context: grpc.aio.ServicerContext):
         if len(worker.id) > NAME_MAX:
             raise invalid(f"worker.id must have at most {NAME_MAX} characters")
         self._endpoint = endpoint

@@ -189,7 +189,7 @@ class Track(Struct, omit_defaults=True):
     """For a workflow or one of its steps: the workflow's id."""
 
     @classmethod
-    def of_record(cls, jid: str, record: Tracked) -> "Track":
+    def of_record(cls, jid: str, record: Tracked) -> Track:
         """Return the status that is stored for job `jid`: its progress, or its outcome."""
         status = cls(jid, record.state or "working", record.percent, record.desc)  # type: ignore[arg-type]
         status.updated_at = format_time(record.updated)

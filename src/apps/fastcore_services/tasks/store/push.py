@@ -62,5 +62,5 @@ def _extract_jid(text: bytes) -> str:
     """Extract the jid from an invalid job, or return an empty string."""
     try:
         return _decode_job_id(text).jid
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return ""

@@ -51,7 +51,7 @@ class RoundRobin:
             shares = Counter(turns)
             try:
                 payloads_by_queue = store.claim_shares(worker, self._queues, shares, now)
-            except (RejectedError, StoreUnavailableError):
+            except RejectedError, StoreUnavailableError:
                 if not jobs:
                     raise
                 break  # The jobs that are already leased must reach the worker.

@@ -34,7 +34,7 @@ def log_pushed(jobs: Sequence[Job], refusals: Sequence[Exception | None]) -> Non
             continue
         try:
             custom = _read_custom(b"{%b}" % job.custom)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
         if refusal is None:
             accepted.append(_Summary(job.jid, job.jobtype, job.queue, custom))
@@ -53,7 +53,7 @@ def log_enqueued_texts(texts: Iterable[bytes | msgspec.Raw], skipped: Iterable[i
         if index not in skipped:
             try:
                 accepted.append(_read_summary(text))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 continue
     _log_enqueued(accepted)
 

@@ -35,7 +35,7 @@ def apply_migrations(db: ConnectionPool, known: list[str], table: str, definitio
                 try:
                     _apply(known, definitions, connection, db, table)
                     return len(known)
-                except (psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected):
+                except psycopg.errors.LockNotAvailable, psycopg.errors.DeadlockDetected:
                     # Running servers and applications queue behind a migration that waits for a lock. Let them pass.
                     log.warning("waiting to migrate schema %r, because an open transaction uses its tables", db.schema)
                     time.sleep(2 * LOCK_WAIT_MS / 1000)

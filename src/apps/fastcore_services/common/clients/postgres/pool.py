@@ -57,7 +57,7 @@ class ConnectionPool:
         self.schema = schema
         try:
             options = conninfo_to_dict(dsn)
-        except (psycopg.Error, ValueError):
+        except psycopg.Error, ValueError:
             # Do not pass on libpq's error message: it quotes the malformed text, which may contain the password.
             raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
         # With UTF-8, the server rejects text that its encoding lacks. Otherwise psycopg raises UnicodeEncodeError.
@@ -143,7 +143,7 @@ class ConnectionPool:
                 connection, is_reused = self._take()
                 try:
                     result = execute(connection, query, parameters)
-                except (errors.DeadlockDetected, errors.SerializationFailure):
+                except errors.DeadlockDetected, errors.SerializationFailure:
                     self._idle.append(connection)
                     continue
                 except errors.ReadOnlySqlTransaction as error:

@@ -65,5 +65,5 @@ def verify_datagram(secrets: Iterable[bytes], packet: bytes) -> Datagram | None:
         return None
     try:
         return _decode(packet[MAC:])
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None

@@ -43,7 +43,7 @@ class Space(NamedTuple):
     is_cache: bool = False
     """Whether the nodes evict keys at their memory limits, instead of refusing writes."""
 
-    def assume_room(self, cluster: Cluster) -> "Space":
+    def assume_room(self, cluster: Cluster) -> Space:
         """Return a copy in which the nodes that have not reported have no limits."""
         return self._replace(limits={node: self.limits.get(node, Limits()) for node in cluster.nodes})
 

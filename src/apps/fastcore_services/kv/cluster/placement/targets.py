@@ -10,7 +10,6 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from functools import partial
 from math import ceil
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -18,8 +17,6 @@ from fastcore.hashing import Rendezvous
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, META, REPLICAS_MAX, SLOTS, Cluster, Group, Node
 from fastcore_services.kv.cluster.placement.rebalancing import Assignment, Hop, rebalance
 from fastcore_services.kv.cluster.placement.room import Ledger, Space
-
-T = TypeVar("T")
 
 
 def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int = 3) -> Cluster:
@@ -300,7 +297,7 @@ def fair_shares(nodes: Collection[Node], groups: int, count: int, limit: int) ->
     return shares
 
 
-def _divide_by_weight(total: float, weights: Mapping[T, float], capacity: Mapping[T, float]) -> dict[T, float]:
+def _divide_by_weight[T](total: float, weights: Mapping[T, float], capacity: Mapping[T, float]) -> dict[T, float]:
     """Divide `total` among the keys of `weights` in proportion to their weights.
 
     No key gets more than its `capacity`; the excess goes to the others. The capacities must add up to at least `total`.

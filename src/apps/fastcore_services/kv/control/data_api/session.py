@@ -215,7 +215,7 @@ class Session(contextlib.ExitStack):
         return opened
 
     @functools.cached_property
-    def _tls_context(self) -> "ssl.SSLContext":
+    def _tls_context(self) -> ssl.SSLContext:
         """The context for other nodes' client ports. If they require a certificate, this node presents its own."""
         settings = self.service.settings
         own = settings.tls.all_certificates()[0] if settings.tls and settings.tls.ca_file else None

@@ -39,7 +39,7 @@ class Version(NamedTuple):
     def position(self) -> Position:
         return Position(self.epoch, self.id, self.last)
 
-    def appended(self, updates: Sequence[Sequence[int]]) -> "Version":
+    def appended(self, updates: Sequence[Sequence[int]]) -> Version:
         """Return the version that results from appending `updates`."""
         return self._replace(last=self.last + len(updates), bytes=self.bytes + sum(map(len, updates)))
 

@@ -58,6 +58,6 @@ class RoomLocks:
     def _try_lock(self, offset: int) -> bool:
         try:
             self._set(fcntl.F_WRLCK, offset, 1)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return False
         return True

@@ -174,7 +174,7 @@ class RedisControl:
                 sent.log_id = self._append(sent.command, sent.first_id)
             sent.checked_at = now
 
-    def _receive(self, messages: "gevent.queue.Queue[bytes]") -> None:
+    def _receive(self, messages: gevent.queue.Queue[bytes]) -> None:
         """Handle the queued messages. That can block, which the callback that receives them must not do."""
         for first in messages:
             # Take all waiting messages, so that one wait for the publications covers them all.

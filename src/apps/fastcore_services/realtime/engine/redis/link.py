@@ -57,17 +57,17 @@ CONFIRMATIONS = (b"subscribe", b"ssubscribe", b"unsubscribe", b"sunsubscribe")
 class LinkListener(Protocol):
     """Receives the events of Redis connections, in order. Its methods must not block."""
 
-    def on_message(self, link: "Link", key: bytes, message: bytes) -> None: ...
+    def on_message(self, link: Link, key: bytes, message: bytes) -> None: ...
 
-    def on_connect(self, link: "Link") -> None:
+    def on_connect(self, link: Link) -> None:
         """Handle a newly established connection, which has no subscriptions yet."""
 
-    def on_disconnect(self, link: "Link") -> None: ...
+    def on_disconnect(self, link: Link) -> None: ...
 
-    def on_probe(self, link: "Link") -> None:
+    def on_probe(self, link: Link) -> None:
         """Send the commands that must be executed regularly, or else the connection is dropped. Raises EngineError."""
 
-    def on_subscription_dropped(self, link: "Link", key: bytes) -> None:
+    def on_subscription_dropped(self, link: Link, key: bytes) -> None:
         """Handle a subscription that Redis ended because the channel moved to another cluster node."""
 
     def on_topology_change(self) -> None:
@@ -204,7 +204,7 @@ class Link:
             raise reply
         return reply
 
-    def send_all(self, commands: list[tuple[Any, ...]]) -> "Replies":
+    def send_all(self, commands: list[tuple[Any, ...]]) -> Replies:
         """Queue the commands, and return the object that collects their replies."""
         replies = Replies(self, len(commands))
         for command in commands:

@@ -328,7 +328,7 @@ class Topics:
         try:
             self._fanout.listen(self.name(channel), on_message)
             self._waiting_listeners.pop(channel, None)
-        except (ChannelsError, TimeoutError):
+        except ChannelsError, TimeoutError:
             self._waiting_listeners[channel] = on_message
 
     @contextmanager

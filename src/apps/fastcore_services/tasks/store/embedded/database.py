@@ -128,7 +128,7 @@ class Database:
     """
 
     def __init__(
-        self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int, **options: Any
+        self, location: str | PathLike[str] | Disk, clock: Callable[[], float], segment_bytes: int, **options: Any
     ):
         # Jobs are mostly scanned or found in memory, so larger blocks with their smaller index are the better choice.
         options.setdefault("block_bytes", 8192)

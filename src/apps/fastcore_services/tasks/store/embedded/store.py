@@ -71,7 +71,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def __init__(
         self,
-        location: "str | PathLike[str] | Disk",
+        location: str | PathLike[str] | Disk,
         rules: StoreRules | None = None,
         now: int = 0,
         *,

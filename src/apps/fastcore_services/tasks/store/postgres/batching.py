@@ -2,15 +2,11 @@
 
 import threading
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 from fastcore_services.tasks.store.interface import RejectedError
 
-RequestT = TypeVar("RequestT")
-ResultT = TypeVar("ResultT")
 
-
-def isolate_rejected(
+def isolate_rejected[RequestT, ResultT](
     execute: Callable[[list[RequestT]], list[ResultT]],
     requests: list[RequestT],
     on_rejected: Callable[[RequestT, RejectedError], object],
@@ -31,7 +27,7 @@ def isolate_rejected(
     return first + isolate_rejected(execute, requests[half:], on_rejected)
 
 
-class _Call(Generic[RequestT, ResultT]):
+class _Call[RequestT, ResultT]:
     __slots__ = ("is_leader", "request", "result", "wakeup")
 
     def __init__(self, request: RequestT):
@@ -44,7 +40,7 @@ class _Call(Generic[RequestT, ResultT]):
         self.wakeup.acquire()
 
 
-class CallBatcher(Generic[RequestT, ResultT]):
+class CallBatcher[RequestT, ResultT]:
     """A callable that combines the requests that arrive while a batch is executing into the next batch.
 
     `execute` receives up to `max_size` requests and returns a result or an exception for each, in order. If it raises,

@@ -124,7 +124,7 @@ class Change(Struct):
             size += len(step["definition"] or b"") + len(step["output"] or b"")
         return size
 
-    def add(self, other: "Change") -> None:
+    def add(self, other: Change) -> None:
         """Merge the database updates of `other` into this change, so that both are committed together."""
         for name in compress(SECTIONS, astuple(other)):
             getattr(self, name).extend(getattr(other, name))

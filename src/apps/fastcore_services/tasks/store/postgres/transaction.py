@@ -44,7 +44,7 @@ class Transaction(Lifecycle[JobRow]):
         self.committed_workflows: list[Plan] = []
         """The workflows to create for schedules, and for applications that have enqueued them through SQL."""
 
-    def copy(self) -> "Transaction":
+    def copy(self) -> Transaction:
         """Return a copy that can be extended without affecting this transaction."""
         clone = Transaction(self._lanes, self._rules, self.now, self._rng, self._ids)
         clone.change.add(self.change)
