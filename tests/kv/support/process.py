@@ -1,6 +1,10 @@
 """Runs a KV node in a subprocess."""
 
+import contextlib
+import os
 import re
+import signal
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -59,3 +63,15 @@ class KvProcess(ServiceProcess):
             retry=None,
             **options,
         )
+
+
+@contextlib.contextmanager
+def frozen(*nodes: KvProcess) -> Iterator[None]:
+    """Suspend the processes of the nodes."""
+    for node in nodes:
+        os.killpg(node.process.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for node in nodes:
+            os.killpg(node.process.pid, signal.SIGCONT)

@@ -12,6 +12,7 @@
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/leaders.h"
 #include "kv/topology/cluster/replica.h"
+#include "kv/topology/cluster/routing.h"
 #include "leaderless_keys.h"
 #include "node_lists.h"
 #include "slots.h"
@@ -89,6 +90,11 @@ static uint32_t count_ranges(const cluster_view *view, const node_view *node)
     return count;
 }
 
+static uint32_t count_failed_slots(const cluster_view *view)
+{
+    return FC_CRC16_SLOTS - view->served_slots - view->electing_slots;
+}
+
 /* --- replies ------------------------------------------------------------------------------------------------------ */
 
 /* Replies to CLUSTER INFO. The cluster is "ok" if every hash slot has a leader or can elect one. An election only
@@ -100,7 +106,7 @@ static void put_info(server *s)
     uint32_t primaries = 0;
     for (uint32_t i = 0; i < view.node_count; i++)
         primaries += count_ranges(&view, &view.nodes[i]) > 0;
-    uint32_t failed_slots = FC_CRC16_SLOTS - view.served_slots - view.electing_slots;
+    uint32_t failed_slots = count_failed_slots(&view);
     char text[512];
     int length =
         snprintf(text, sizeof text,
@@ -110,6 +116,16 @@ static void put_info(server *s)
                  failed_slots ? "fail" : "ok", view.assigned_slots, view.served_slots, view.electing_slots,
                  failed_slots, view.node_count, primaries, view.epoch, view.epoch);
     fc_resp_put_verbatim(&s->out, "txt", text, (size_t)length);
+}
+
+/* Delays CLUSTER INFO on a node that is starting, whose "fail" may only mean that it has not met its peers yet. */
+static bool is_state_unknown(client *c, const fc_slice *args)
+{
+    if (!is_sharded(c->s) || !kvs_is_starting(c->s) || !arg_is(args[1], "info"))
+        return false;
+    cluster_view view;
+    describe_cluster(c->s, &view);
+    return count_failed_slots(&view) > 0;
 }
 
 /* Appends a node's line of CLUSTER NODES. */
@@ -460,7 +476,8 @@ static const char *refuse_unless_sharded(const server *s)
 
 static const server_command commands[] = {
     {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots.", 0, 0),
-     .run = cluster, .refusal = refuse_unless_sharded, .c.subcommands = cluster_subcommands},
+     .run = cluster, .must_wait = is_state_unknown, .refusal = refuse_unless_sharded,
+     .c.subcommands = cluster_subcommands},
     {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas.", ANY_STATE | FAST, CAT_CONNECTION),
      .run = set_readonly, .refusal = refuse_unless_sharded},
     {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed.",

@@ -13,7 +13,7 @@ from redis.crc import key_slot
 
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.peer_relay import LossyPeerRelay
-from tests.kv.support.process import KvProcess
+from tests.kv.support.process import KvProcess, frozen
 from tests.kv.support.scripts import Pending
 from tests.support.waiting import SECONDS, eventually
 
@@ -179,6 +179,29 @@ def test_cluster_state_stays_ok_during_an_election(cluster: KvCluster) -> None:
         return "cluster_slots_ok:16384" in info and "cluster_size:2" in info
 
     eventually(has_elected, "new leaders")
+
+
+def is_serving(node: KvProcess) -> bool:
+    with contextlib.suppress(redis.ConnectionError):
+        return ask(node, "PING") == "PONG"
+    return False
+
+
+def test_starting_node_reports_the_cluster_state_only_after_meeting_its_peers(cluster: KvCluster) -> None:
+    """BullMQ reconnects as soon as any node is "ok", and stops for good if another one then says "fail"."""
+    restarted, *others = cluster.nodes.values()
+    restarted.kill()
+    settings = restarted.file.read_text()
+    with contextlib.ExitStack() as stack:
+        stack.callback(restarted.file.write_text, settings)
+        stack.callback(restarted.kill)
+        restarted.file.write_text(settings.replace("timeouts: {", "timeouts: {election: 10s, "))
+        with frozen(*others):
+            restarted.launch()
+            eventually(lambda: is_serving(restarted), "the port to open")
+            info = stack.enter_context(Pending(restarted, ("CLUSTER", "INFO")))
+            assert is_serving(restarted)  # It has now read the earlier request too.
+        assert "cluster_state:ok" in str(info.reply())
 
 
 def test_node_without_a_majority_lets_clients_ask_another_for_the_slots(cluster: KvCluster) -> None:

@@ -12,7 +12,7 @@ import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.kv.support.cluster import KvCluster, RedirectingClient
-from tests.kv.support.process import KvProcess
+from tests.kv.support.process import KvProcess, frozen
 from tests.kv.support.redis_twin import Word
 from tests.kv.support.scripts import SOON_BUSY, Pending, wait_until_busy
 from tests.support.waiting import eventually
@@ -41,17 +41,6 @@ def read_locally(node: KvProcess, *command: Any) -> Any:
 
 def wait_for_replicas(cluster: KvCluster, key: str, value: str | None) -> None:
     eventually(lambda: all(read_locally(node, "GET", key) == value for node in cluster.running), f"{key} is replicated")
-
-
-@contextlib.contextmanager
-def frozen(*nodes: KvProcess) -> Iterator[None]:
-    for node in nodes:
-        os.killpg(node.process.pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for node in nodes:
-            os.killpg(node.process.pid, signal.SIGCONT)
 
 
 def test_replicas_agree_whatever_their_script_caches_hold(cluster: KvCluster, call: RedirectingClient) -> None:
