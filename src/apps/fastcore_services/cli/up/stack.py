@@ -121,9 +121,8 @@ class Stack:
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
         prepare_patching()
         # Empty Python's method cache before each fork, to save memory. In a child, each eviction from it would change
-        # a name's reference count, and so copy a shared page. Python 3.13 has a new name for the function.
-        clear_method_cache = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache
-        os.register_at_fork(before=clear_method_cache)
+        # a name's reference count, and so copy a shared page.
+        os.register_at_fork(before=sys._clear_internal_caches)
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),

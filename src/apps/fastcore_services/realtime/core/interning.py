@@ -5,10 +5,7 @@ from typing import TYPE_CHECKING
 
 
 def interned[Value: (int, str)](value: Value) -> Value:
-    """Return an equal object from a recent call, if there is one.
-
-    `sys.intern` is unsuitable for values that clients choose, because Python 3.12 never frees its strings.
-    """
+    """Return an equal object from a recent call, if there is one. Unlike `sys.intern`, it also takes numbers."""
     return value
 
 
