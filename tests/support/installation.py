@@ -229,7 +229,10 @@ def check_gateway(installation: Installation, directory: Path) -> None:
         with installation.serve("gateway", directory, settings) as (port, _):
             job = {"jid": "job-0001", "jobtype": "t", "args": []}
             assert request(port, "/jobs", job)[0] == 401
-            token = jwt.encode({"iss": "test", "aud": "api", "sub": "ann", "exp": int(time.time()) + 600}, SECRET)
+            token = jwt.encode(
+                {"iss": "test", "aud": "api", "sub": "ann", "exp": int(time.time()) + 600},
+                jwt.Key.load(SECRET, "HS256"),
+            )
             status, body = request(port, "/jobs", job, {"Authorization": f"Bearer {token}"})
             assert 200 <= status < 300, body
             assert json.loads(request(upstream, "/status")[1])["jobs"]["ready"] == 1

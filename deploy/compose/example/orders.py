@@ -88,7 +88,8 @@ class Token:
     def on_get(self, req: falcon.Request, resp: falcon.Response) -> None:
         """Issue a connection token for the real-time server."""
         claims = {"sub": "visitor", "exp": int(time.time()) + DAY}
-        resp.media = {"token": jwt.encode(claims, os.environ["FASTCORE_REALTIME_TOKEN_SECRET"], "HS256")}
+        key = jwt.Key.load(os.environ["FASTCORE_REALTIME_TOKEN_SECRET"], "HS256")
+        resp.media = {"token": jwt.encode(claims, key)}
 
 
 class Health:

@@ -42,7 +42,8 @@ class Tokens:
             self.key_file.write_bytes(key.public_key().public_bytes(*layout))
         common = {"iss": ISSUER, "aud": AUDIENCE, "iat": ISSUED, "exp": EXPIRY, "scope": "read write"}
         claims = ({**common, "sub": f"user-{user:06}", "jti": secrets.token_hex(8)} for user in range(users))
-        self.file.write_text("".join(f"{jwt.encode(each, key, self.algorithm)}\n" for each in claims))
+        signing_key = jwt.Key.load(key, self.algorithm)
+        self.file.write_text("".join(f"{jwt.encode(each, signing_key)}\n" for each in claims))
 
     def gateway_settings(self, more: str = "") -> str:
         """Return the `auth` section, whose provider is named "issuer". `more` has further keys after a comma."""

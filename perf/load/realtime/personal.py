@@ -89,7 +89,8 @@ class Rig:
     def clients(self, count: int, first: int = 0) -> dict[str, object]:
         """Return the generator's options for `count` users, each with its own channel."""
         file = self.directory / f"tokens-{first}"
-        tokens = (jwt.encode({"sub": str(first + number), "exp": 1 << 32}, SECRET) for number in range(count))
+        key = jwt.Key.load(SECRET, "HS256")
+        tokens = (jwt.encode({"sub": str(first + number), "exp": 1 << 32}, key) for number in range(count))
         file.write_text("\n".join(tokens))
         return {"c": count, "k": count, "f": first, "t": file}
 

@@ -68,7 +68,7 @@ def request(port: int, method: str, path: str, body: object = None, **headers: s
 
 def bearer(user: str) -> dict[str, str]:
     claims = {"iss": "tests", "aud": "api", "sub": user, "exp": time.time() + 3600}
-    return {"Authorization": f"Bearer {jwt.encode(claims, SECRET, 'HS256')}"}
+    return {"Authorization": f"Bearer {jwt.encode(claims, jwt.Key.load(SECRET, 'HS256'))}"}
 
 
 def gateway_settings(directory: Path, control: int, upstream: RawUpstream, more: str = "") -> str:

@@ -119,7 +119,7 @@ def test_cross_site_pages_cannot_enqueue_jobs(up: Up) -> None:
 
 def test_publication_reaches_a_client_connected_through_the_gateway(up: Up) -> None:
     secret = (up.directory / "var/realtime-tokens.secret").read_text()
-    token = jwt.encode({"sub": "ann", "exp": int(time.time()) + 60}, secret, "HS256")
+    token = jwt.encode({"sub": "ann", "exp": int(time.time()) + 60}, jwt.Key.load(secret, "HS256"))
     url = f"ws{up.front[4:]}/connection/websocket"
     cookies = {"Cookie": "a=" + "x" * 20_000}
     with Client(url, {"token": token}, origin=up.front, additional_headers=cookies) as client:

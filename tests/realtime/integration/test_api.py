@@ -6,7 +6,7 @@ import json
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import cent
@@ -30,22 +30,22 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess
 
 @pytest.fixture(scope="module")
 def api(server: RealtimeProcess) -> Iterator[cent.Client]:
-    with cent.Client(f"http://127.0.0.1:{server.port}/api", KEY) as client:
+    with cent.Client(f"http://127.0.0.1:{server.port}/api", api_key=KEY) as client:
         yield client
 
 
-def assert_error(code: int, call: object, request: object) -> None:
-    with pytest.raises(cent.CentApiResponseError) as refusal:
-        call(request)  # type: ignore[operator]
+def assert_error(code: int, call: Callable[..., object], **fields: object) -> None:
+    with pytest.raises(cent.ApiError) as refusal:
+        call(**fields)
     assert refusal.value.code == code
 
 
 def test_wrong_api_key_is_unauthorized(server: RealtimeProcess) -> None:
     with (
-        cent.Client(f"http://127.0.0.1:{server.port}/api", "another") as client,
-        pytest.raises(cent.CentUnauthorizedError),
+        cent.Client(f"http://127.0.0.1:{server.port}/api", api_key="another") as client,
+        pytest.raises(cent.UnauthorizedError),
     ):
-        client.info(cent.InfoRequest())
+        client.info()
 
 
 class TestRequestsThatCentrifugoAccepts:
@@ -104,41 +104,43 @@ class TestPublishing:
         with server.connect() as client:
             for channel in ("kept:1", "kept:2"):
                 client.subscribe(channel)
-            first = api.publish(cent.PublishRequest(channel="kept:1", data={"a": 1}, tags={"kind": "x"}))
+            first = api.publish(channel="kept:1", data={"a": 1}, tags={"kind": "x"})
             assert first.offset == 1 and first.epoch
             assert client.push()["pub"] == {"data": {"a": 1}, "tags": {"kind": "x"}, "offset": 1}
-            replies = api.broadcast(cent.BroadcastRequest(channels=["kept:1", "no:such", "kept:2"], data=2)).responses
+            with pytest.raises(cent.BroadcastFailedChannelsError) as failure:
+                api.broadcast(channels=["kept:1", "no:such", "kept:2"], data=2)
+            replies = failure.value.result.channels
             assert [reply.result and reply.result.offset for reply in replies] == [2, None, 1]
-            assert replies[1].error is not None and replies[1].error.code == 102
+            assert isinstance(replies[1].error, cent.UnknownChannelError)
             assert [client.push()["channel"] for _ in range(2)] == ["kept:1", "kept:2"]
-            api.publish(cent.PublishRequest(channel="kept:2", data=None, b64data="eyJiIjoyfQ==", skip_history=True))
+            api.publish(channel="kept:2", b64data="eyJiIjoyfQ==", skip_history=True)
             assert client.push()["pub"] == {"data": {"b": 2}}
 
     def test_repeated_idempotency_key_publishes_once(self, server: RealtimeProcess, api: cent.Client) -> None:
-        request = cent.PublishRequest(channel="once", data=1, idempotency_key="k")
-        assert api.publish(request) == api.publish(request)
-        assert api.history(cent.HistoryRequest(channel="once")).offset == 1
+        first, second = (api.publish(channel="once", data=1, idempotency_key="k") for _ in range(2))
+        assert first == second
+        assert api.history(channel="once").offset == 1
 
     def test_publication_with_older_version_is_dropped(self, server: RealtimeProcess, api: cent.Client) -> None:
         for version, value in ((5, "five"), (4, "four"), (6, "six")):
-            api.publish(cent.PublishRequest(channel="versions", data=value, version=version))
-        kept = api.history(cent.HistoryRequest(channel="versions", limit=-1)).publications
+            api.publish(channel="versions", data=value, version=version)
+        kept = api.history(channel="versions", limit=-1).publications
         assert [item.data for item in kept] == ["five", "six"]
 
 
 class TestQueries:
     def test_history_can_be_read_from_a_position_and_removed(self, api: cent.Client) -> None:
         for n in range(1, 4):
-            api.publish(cent.PublishRequest(channel="history", data=n))
-        top = api.history(cent.HistoryRequest(channel="history"))
+            api.publish(channel="history", data=n)
+        top = api.history(channel="history")
         assert (top.offset, top.publications) == (3, [])
         since = cent.StreamPosition(offset=1, epoch=top.epoch)
-        some = api.history(cent.HistoryRequest(channel="history", limit=5, since=since))
+        some = api.history(channel="history", limit=5, since=since)
         assert [(item.offset, item.data) for item in some.publications] == [(2, 2), (3, 3)]
-        api.history_remove(cent.HistoryRemoveRequest(channel="history"))
-        after = api.history(cent.HistoryRequest(channel="history", limit=5))
+        api.history_remove(channel="history")
+        after = api.history(channel="history", limit=5)
         assert (after.offset, after.epoch, after.publications) == (top.offset, top.epoch, [])
-        assert_error(108, api.history, cent.HistoryRequest(channel="quiet:x"))
+        assert_error(108, api.history, channel="quiet:x")
 
     def test_connected_clients_are_reported_by_the_presence_channels_and_info_endpoints(
         self, server: RealtimeProcess, api: cent.Client
@@ -147,25 +149,27 @@ class TestQueries:
         clients = [server.connect(token=token) for token in tokens]
         for client in clients:
             client.subscribe("room-1")
-        stats = api.presence_stats(cent.PresenceStatsRequest(channel="room-1"))
+        stats = api.presence_stats(channel="room-1")
         assert (stats.num_clients, stats.num_users) == (3, 2)
-        present = api.presence(cent.PresenceRequest(channel="room-1")).presence
+        present = api.presence(channel="room-1").presence
         assert {(client, info.user, info.conn_info["name"]) for client, info in present.items()} == {
             (client.connect_result["client"], user, user.title())
             for client, user in zip(clients, ("ann", "ann", "bob"), strict=True)
         }
-        assert api.channels(cent.ChannelsRequest(pattern="room-*")).channels["room-1"].num_clients == 3
-        nodes = api.info(cent.InfoRequest()).nodes
+        assert api.channels(pattern="room-*").channels["room-1"].num_clients == 3
+        nodes = api.info().nodes
         assert len(nodes) == 2
         assert sum(node.num_clients for node in nodes) == 3
         for client in clients:
             client.close()
 
     def test_batch_executes_commands_in_order(self, api: cent.Client) -> None:
-        requests = [cent.PublishRequest(channel="batch", data=1), cent.HistoryRequest(channel="batch", limit=1)]
-        published, history = api.batch(cent.BatchRequest(requests=requests, parallel=True)).replies
-        assert published.offset == 1
-        assert history.publications[0].data == 1
+        batch = api.new_batch(parallel=True)
+        published = batch.publish(channel="batch", data=1)
+        history = batch.history(channel="batch", limit=1)
+        batch.send()
+        assert published.result().offset == 1
+        assert history.result().publications[0].data == 1
 
     def test_failed_batch_command_does_not_stop_later_ones(self, server: RealtimeProcess) -> None:
         commands = [{"batch": {}}, {"unknown": {}}, {}, {"publish": {}}, {"publish": {"channel": "batch", "data": 2}}]
@@ -179,12 +183,12 @@ class TestClients:
 
     def test_api_subscribes_and_unsubscribes_selected_clients(self, server: RealtimeProcess, api: cent.Client) -> None:
         for n in (1, 2):
-            api.publish(cent.PublishRequest(channel="kept:given", data=n))
-        epoch = api.history(cent.HistoryRequest(channel="kept:given")).epoch
+            api.publish(channel="kept:given", data=n)
+        epoch = api.history(channel="kept:given").epoch
         first, second = (server.connect(token=signed(sub="carl")) for _ in range(2))
         since = cent.StreamPosition(offset=1, epoch=epoch)
-        override = cent.ChannelOptionsOverride(presence=cent.BoolValue(value=False))
-        request = cent.SubscribeRequest(
+        override = cent.SubscribeOptionOverride(presence=False)
+        api.subscribe(
             user="carl",
             client=first.connect_result["client"],
             channel="kept:given",
@@ -192,15 +196,14 @@ class TestClients:
             recover_since=since,
             override=override,
         )
-        api.subscribe(request)
         push = first.push()["subscribe"]
         assert (push["recoverable"], push["positioned"], push["offset"]) == (True, True, 1)
         assert first.push()["pub"]["data"] == 2
-        assert api.presence_stats(cent.PresenceStatsRequest(channel="kept:given")).num_clients == 0
-        api.unsubscribe(cent.UnsubscribeRequest(user="carl", channel="kept:given"))
+        assert api.presence_stats(channel="kept:given").num_clients == 0
+        api.unsubscribe(user="carl", channel="kept:given")
         assert first.push() == {"channel": "kept:given", "unsubscribe": {"code": 2000, "reason": "server unsubscribe"}}
-        api.publish(cent.PublishRequest(channel="kept:given", data=3))
-        api.subscribe(cent.SubscribeRequest(user="carl", channel="other"))
+        api.publish(channel="kept:given", data=3)
+        api.subscribe(user="carl", channel="other")
         for client in (first, second):
             assert client.push()["channel"] == "other"
             client.close()
@@ -210,20 +213,16 @@ class TestClients:
     ) -> None:
         whitelisted, other = (server.connect(token=signed(sub="dora")) for _ in range(2))
         api.disconnect(
-            cent.DisconnectRequest(
-                user="dora",
-                whitelist=[whitelisted.connect_result["client"]],
-                disconnect=cent.Disconnect(code=4500, reason="é" * 100),
-            )
+            user="dora",
+            whitelist=[whitelisted.connect_result["client"]],
+            disconnect=cent.Disconnect(code=4500, reason="é" * 100),
         )
         with pytest.raises(ConnectionClosed) as closed:
             other.push()
         assert closed.value.rcvd is not None
         # The reason is truncated to fit a Close frame.
         assert (closed.value.rcvd.code, closed.value.rcvd.reason) == (4500, "é" * 61)
-        eventually(
-            lambda: sum(node.num_clients for node in api.info(cent.InfoRequest()).nodes) == 1, "one client is left"
-        )
+        eventually(lambda: sum(node.num_clients for node in api.info().nodes) == 1, "one client is left")
         assert whitelisted.command("presence_stats", channel="x")
         whitelisted.close()
 
@@ -231,28 +230,27 @@ class TestClients:
         self, server: RealtimeProcess, api: cent.Client
     ) -> None:
         with server.connect() as client, server.connect() as other:
-            api.subscribe(cent.SubscribeRequest(user="", client=client.connect_result["client"], channel="mine"))
+            api.subscribe(user="", client=client.connect_result["client"], channel="mine")
             assert client.push()["channel"] == "mine"
             other.subscribe("mine")
-            assert_error(107, api.subscribe, cent.SubscribeRequest(user="", channel="mine"))
+            assert_error(107, api.subscribe, user="", channel="mine")
 
     def test_server_api_refresh_call_updates_the_client_info_shown_in_presence(
         self, server: RealtimeProcess, api: cent.Client
     ) -> None:
         with server.connect(token=signed(sub="eve", info={"mood": "good"})) as client:
             client.subscribe("seen")
-            api.refresh(cent.RefreshRequest(user="eve", info={"mood": "bad"}, expire_at=0))
-            request = cent.PresenceRequest(channel="seen")
+            api.refresh(user="eve", info={"mood": "bad"}, expire_at=0)
             eventually(
-                lambda: [item.conn_info for item in api.presence(request).presence.values()] == [{"mood": "bad"}]
+                lambda: [item.conn_info for item in api.presence(channel="seen").presence.values()] == [{"mood": "bad"}]
             )
 
     def test_changing_a_connections_expiry_through_the_api_sends_the_new_ttl_to_the_client(
         self, server: RealtimeProcess, api: cent.Client
     ) -> None:
         with server.connect(token=signed(600, sub="fay")) as client:
-            api.refresh(cent.RefreshRequest(user="fay", info={"mood": "fine"}))  # This leaves the expiry unchanged.
-            api.refresh(cent.RefreshRequest(user="fay", expire_at=int(time.time()) + 60))
+            api.refresh(user="fay", info={"mood": "fine"})  # This leaves the expiry unchanged.
+            api.refresh(user="fay", expire_at=int(time.time()) + 60)
             push = client.push()
             assert 60 - SECONDS / 2 <= push["refresh"]["ttl"] <= 60
 

@@ -22,8 +22,9 @@ from tests.support.tokens import SECRET
 from tests.support.waiting import SECONDS, eventually
 
 Start = Callable[..., RealtimeProcess]
-ANN = jwt.encode({"sub": "ann", "collab": {"a": "write", "b": "write"}}, SECRET)
-EVE = jwt.encode({"sub": "eve", "collab": {"a": "read"}}, SECRET)
+SIGNING_KEY = jwt.Key.load(SECRET, "HS256")
+ANN = jwt.encode({"sub": "ann", "collab": {"a": "write", "b": "write"}}, SIGNING_KEY)
+EVE = jwt.encode({"sub": "eve", "collab": {"a": "read"}}, SIGNING_KEY)
 WEBSOCKET = UPGRADE + b"\r\n"
 READER = WEBSOCKET.replace(b"/connection/websocket", f"/collab/a?token={EVE}".encode())
 TABS = itertools.count()
@@ -130,7 +131,7 @@ def test_crowd_of_slow_readers_does_not_block_another_user(start: Start) -> None
     server.api("publish", channel="news", data=news)
     with Abuser() as crowd:
         for number in range(200):
-            login = command("connect", token=jwt.encode({"sub": str(number)}, SECRET))
+            login = command("connect", token=jwt.encode({"sub": str(number)}, SIGNING_KEY))
             crowd.flood(server.port, 1, WEBSOCKET, login + command("history", channel="news", limit=1))
         with server.connect(token=ANN) as other:
             other.subscribe("news")
@@ -152,7 +153,7 @@ def test_one_client_cannot_take_all_connections_but_the_users_of_one_address_can
     eventually(lambda: re.search(r"^fastcore_realtime_clients 0", server.get("/metrics"), re.MULTILINE))
     with contextlib.ExitStack() as users:
         for number in range(20):
-            users.enter_context(server.connect(token=jwt.encode({"sub": str(number)}, SECRET)))
+            users.enter_context(server.connect(token=jwt.encode({"sub": str(number)}, SIGNING_KEY)))
 
 
 @pytest.mark.full

@@ -36,7 +36,9 @@ def ann(server: RealtimeProcess) -> Iterator[list[Client]]:
     """At least four clients of the user ann, spread over both workers."""
     clients: list[Client] = []
     while len({client.connect_result["node"] for client in clients}) < 2 or len(clients) < 4:
-        clients.append(server.connect(token=jwt.encode({"sub": "ann", "info": {"name": "Ann"}}, SECRET, "HS256")))
+        clients.append(
+            server.connect(token=jwt.encode({"sub": "ann", "info": {"name": "Ann"}}, jwt.Key.load(SECRET, "HS256")))
+        )
     yield clients
     for client in clients:
         client.close()

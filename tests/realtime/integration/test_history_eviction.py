@@ -31,7 +31,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess
 
 
 def connect(server: RealtimeProcess, user: str) -> Client:
-    return server.connect(token=jwt.encode({"sub": user}, SECRET)) if user else server.connect()
+    return server.connect(token=jwt.encode({"sub": user}, jwt.Key.load(SECRET, "HS256"))) if user else server.connect()
 
 
 def flood(server: RealtimeProcess, user: str, publications: list[tuple[str, str]]) -> None:

@@ -106,9 +106,13 @@ class TestLog:
     @pytest.mark.parametrize(
         ("token", "code", "reason"),
         [
-            (jwt.encode({"sub": "ann"}, "another secret of at least 32 bytes"), 3500, "signature does not match"),
+            (
+                jwt.encode({"sub": "ann"}, jwt.Key.load("another secret of at least 32 bytes", "HS256")),
+                3500,
+                "signature does not match",
+            ),
             (jwt.encode({"sub": "ann"}, "", "none"), 3500, "alg is none"),
-            (jwt.encode({"sub": "ann"}, "x" * 64, "HS512"), 3500, "no key for alg 'HS512'"),
+            (jwt.encode({"sub": "ann"}, jwt.Key.load("x" * 64, "HS512")), 3500, "no key for alg 'HS512'"),
             (signed(86_400, sub=42), 3500, "sub must be a string"),
             (signed(86_400, sub="\ud83d"), 3500, "sub must be valid Unicode"),
             (signed(86_400, server_tags_filter={"key": "a"}), 3500, "server_tags_filter is not supported"),
@@ -303,7 +307,7 @@ class TestFinalOrTemporary:
 
     def test_jwks_outage_is_temporary_and_shown_by_readyz(self, tmp_path: Path, npm: NpmClients) -> None:
         def issued(key: int, kid: str) -> str:
-            return jwt.encode({"sub": "ann"}, rsa_key(key), "RS256", {"kid": kid})
+            return jwt.encode({"sub": "ann"}, jwt.Key.load(rsa_key(key), "RS256"), headers={"kid": kid})
 
         with contextlib.closing(Issuer()) as issuer:
             issuer.mode = "fail"

@@ -18,6 +18,7 @@ from tests.support.tokens import AUDIENCE, ISSUER, SECRET, jwk, pem, private, rs
 from tests.support.waiting import SECONDS, eventually
 
 ALGORITHMS = ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "EdDSA"]
+SIGNING_KEY = jwt.Key.load(SECRET, "HS256")
 KEYS = {alg: SECRET if alg.startswith("HS") else private(alg) for alg in ALGORITHMS}
 
 
@@ -52,7 +53,7 @@ def claims(**more: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
 def test_pyjwt_token_is_accepted_for_each_algorithm(server: RealtimeProcess, alg: str) -> None:
-    with server.connect(token=jwt.encode(claims(), KEYS[alg], alg)) as client:
+    with server.connect(token=jwt.encode(claims(), jwt.Key.load(KEYS[alg], alg))) as client:
         assert client.connect_result["expires"]
 
 
@@ -94,7 +95,7 @@ BAD: dict[str, tuple[dict[str, Any], int]] = {
 def test_token_with_invalid_claims_or_signature_is_rejected(server: RealtimeProcess, name: str) -> None:
     given, code = BAD[name]
     changes = {claim: value() if callable(value) else value for claim, value in given.items()}
-    good = jwt.encode(claims(), SECRET, "HS256")
+    good = jwt.encode(claims(), SIGNING_KEY)
     changed = token("HS256", **{**claims(), **changes}).decode()
     assert rejection_code(server, changed) == code
     assert rejection_code(server, good[:-2]) == 3500
@@ -104,8 +105,8 @@ def test_token_with_invalid_claims_or_signature_is_rejected(server: RealtimeProc
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
 def test_token_with_the_signature_of_another_token_is_rejected(server: RealtimeProcess, alg: str) -> None:
-    signature = jwt.encode(claims(), KEYS[alg], alg).rpartition(".")[2]
-    forged = jwt.encode(claims(sub="admin"), KEYS[alg], alg).rpartition(".")[0]
+    signature = jwt.encode(claims(), jwt.Key.load(KEYS[alg], alg)).rpartition(".")[2]
+    forged = jwt.encode(claims(sub="admin"), jwt.Key.load(KEYS[alg], alg)).rpartition(".")[0]
     assert rejection_code(server, f"{forged}.{signature}") == 3500
 
 
@@ -120,7 +121,7 @@ def test_missing_token_is_rejected(server: RealtimeProcess) -> None:
 
 def test_clock_skew_within_leeway_is_tolerated(server: RealtimeProcess) -> None:
     early = {"iat": int(time.time()) + 2, "nbf": int(time.time()) + 2}
-    with server.connect(token=jwt.encode(claims(exp=int(time.time()) - 1), SECRET, "HS256")) as client:
+    with server.connect(token=jwt.encode(claims(exp=int(time.time()) - 1), SIGNING_KEY)) as client:
         assert client.connect_result["ttl"] == 1
         refreshed = client.command("refresh", token=token("HS256", **claims(**early)).decode())["refresh"]
         assert 60 - SECONDS / 2 <= refreshed["ttl"] <= 60
@@ -149,10 +150,10 @@ def test_ttl_is_at_most_a_year(tmp_path: Path, expiry: int) -> None:
 
 def test_refresh_with_another_users_token_closes_connection(server: RealtimeProcess) -> None:
     with (
-        server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client,
+        server.connect(token=jwt.encode(claims(), SIGNING_KEY)) as client,
         pytest.raises(ConnectionClosed) as closed,
     ):
-        client.command("refresh", token=jwt.encode(claims(sub="bob"), SECRET, "HS256"))
+        client.command("refresh", token=jwt.encode(claims(sub="bob"), SIGNING_KEY))
     assert closed.value.rcvd is not None
     assert closed.value.rcvd.code == 3500
 
@@ -162,7 +163,9 @@ class TestChannels:
         """Subscribe with a token, and return the result or the error code."""
         given = {"sub": "ann", "channel": channel, "exp": int(time.time()) + 60, **more}
         reply = client.command(
-            "subscribe", channel=channel, token=jwt.encode(given, rsa_key(key), "RS256", {"kid": kid})
+            "subscribe",
+            channel=channel,
+            token=jwt.encode(given, jwt.Key.load(rsa_key(key), "RS256"), headers={"kid": kid}),
         )
         return reply["subscribe"] if "subscribe" in reply else reply["error"]["code"]
 
@@ -179,7 +182,7 @@ class TestChannels:
 
     def test_subscription_tokens_follow_jwks_key_rotation(self, server: RealtimeProcess, issuer: Issuer) -> None:
         issuer.keys = [jwk(rsa_key(0), kid="a")]
-        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+        with server.connect(token=jwt.encode(claims(), SIGNING_KEY)) as client:
             first = self.subscribe(client, "$a", 0, "a", info={"role": "guest"})
             assert first["expires"] and 60 - SECONDS / 2 <= first["ttl"] <= 60
             assert self.subscribe_until_final(client, "$b", 1, "b") == 103
@@ -191,23 +194,25 @@ class TestChannels:
     def test_token_that_names_a_published_key_but_is_signed_with_another_is_rejected(
         self, server: RealtimeProcess, issuer: Issuer
     ) -> None:
-        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+        with server.connect(token=jwt.encode(claims(), SIGNING_KEY)) as client:
             self.subscribe_with_new_key(client, "$granted", issuer)
             assert self.subscribe_until_final(client, "$forged", 0, "b") == 103
 
     def test_subscription_token_overrides_namespace_options(self, server: RealtimeProcess, issuer: Issuer) -> None:
-        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+        with server.connect(token=jwt.encode(claims(), SIGNING_KEY)) as client:
             hidden = {"presence": {"value": False}, "force_recovery": {"value": True}}
             reply = self.subscribe_with_new_key(client, "$hidden", issuer, override=hidden)
             assert reply["recoverable"]
             assert client.command("presence_stats", channel="$hidden")["presence_stats"]["num_clients"] == 0
 
     def test_sub_refresh_updates_ttl_and_channel_info(self, server: RealtimeProcess, issuer: Issuer) -> None:
-        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+        with server.connect(token=jwt.encode(claims(), SIGNING_KEY)) as client:
             self.subscribe_with_new_key(client, "$seen", issuer, info="before")
             again = {"sub": "ann", "channel": "$seen", "exp": int(time.time()) + 90, "info": "after"}
             reply = client.command(
-                "sub_refresh", channel="$seen", token=jwt.encode(again, rsa_key(1), "RS256", {"kid": "b"})
+                "sub_refresh",
+                channel="$seen",
+                token=jwt.encode(again, jwt.Key.load(rsa_key(1), "RS256"), headers={"kid": "b"}),
             )
             assert 90 - SECONDS / 2 <= reply["sub_refresh"]["ttl"] <= 90
             (present,) = client.command("presence", channel="$seen")["presence"]["presence"].values()
@@ -215,7 +220,7 @@ class TestChannels:
 
     def test_subscription_ends_when_its_token_expires(self, server: RealtimeProcess, issuer: Issuer) -> None:
         """The token is accepted because of `leeway`, and its 25 s grace period is already over."""
-        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+        with server.connect(token=jwt.encode(claims(), SIGNING_KEY)) as client:
             self.subscribe_with_new_key(client, "$ends", issuer, exp=int(time.time()) - 26)
             assert client.push() == {
                 "channel": "$ends",
@@ -225,4 +230,4 @@ class TestChannels:
 
 
 def test_token_that_is_bound_to_a_key_is_rejected(server: RealtimeProcess) -> None:
-    assert rejection_code(server, jwt.encode(claims(cnf={"jkt": "thumbprint"}), SECRET)) == 3500
+    assert rejection_code(server, jwt.encode(claims(cnf={"jkt": "thumbprint"}), SIGNING_KEY)) == 3500

@@ -7,7 +7,6 @@ import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
-import cent
 import jwt
 import pytest
 from websockets.exceptions import ConnectionClosed
@@ -34,7 +33,7 @@ namespaces:
 
 
 def token(**claims: Any) -> str:
-    return jwt.api_jws.encode(json.dumps(claims).encode(), SECRET)
+    return jwt.api_jws.encode(json.dumps(claims).encode(), jwt.Key.load(SECRET, "HS256"))
 
 
 @pytest.fixture(scope="module")
@@ -116,8 +115,7 @@ class TestServerApi:
 
     def test_empty_user_selects_the_anonymous_clients(self, server: RealtimeProcess) -> None:
         with server.connect(token=token()) as anonymous, server.connect(token=token(sub="u")) as named:
-            with cent.Client(f"http://127.0.0.1:{server.port}/api", KEY) as api:
-                api.disconnect(cent.DisconnectRequest(user=""))
+            server.api("disconnect", user="")
             assert close_code(anonymous) == 3503
             named.subscribe("a")
 

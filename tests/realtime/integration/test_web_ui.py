@@ -42,7 +42,7 @@ def navigate(browser: Browser, to: str) -> None:
 
 
 def token(user: str) -> str:
-    return jwt.encode({"sub": user, "info": {"name": user}}, SECRET, "HS256")
+    return jwt.encode({"sub": user, "info": {"name": user}}, jwt.Key.load(SECRET, "HS256"))
 
 
 def test_message_published_in_ui_is_displayed_and_delivered(browser: Browser, server: RealtimeProcess) -> None:

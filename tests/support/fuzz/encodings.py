@@ -88,5 +88,7 @@ def encode_websocket(payload: bytes) -> bytes:
 def sign_tokens(payload: bytes) -> bytes:
     """Replace each <<claims>> with a JWT. The claims may use single quotes, which need no escape inside JSON."""
     return re.sub(
-        rb"<<(.*?)>>", lambda claims: jwt.api_jws.encode(claims[1].replace(b"'", b'"'), SECRET).encode(), payload
+        rb"<<(.*?)>>",
+        lambda claims: jwt.api_jws.encode(claims[1].replace(b"'", b'"'), jwt.Key.load(SECRET, "HS256")).encode(),
+        payload,
     )

@@ -34,7 +34,7 @@ class Backend:
         import jwt  # It loads `cryptography`, which an unused demo and the task worker do not need.
 
         claims = {"sub": user, "info": {"name": name}, "exp": int(time.time()) + TOKEN_SECONDS}
-        return jwt.encode(claims, self._secret(), "HS256")
+        return jwt.encode(claims, jwt.Key.load(self._secret(), "HS256"))
 
     def authenticate(self, req: falcon.Request) -> tuple[str, str]:
         """Return the user ID and name from the request's bearer token.
@@ -44,7 +44,7 @@ class Backend:
         import jwt
 
         try:
-            claims = jwt.decode((req.auth or "").removeprefix("Bearer "), self._secret(), ["HS256"])
+            claims = jwt.decode((req.auth or "").removeprefix("Bearer "), jwt.Key.load(self._secret(), "HS256"))
             return claims["sub"], claims["info"]["name"]
         except jwt.InvalidTokenError, KeyError, TypeError:
             raise falcon.HTTPUnauthorized(

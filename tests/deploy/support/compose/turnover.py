@@ -52,7 +52,9 @@ class Turnover:
                 self.counts[f"{name} failed"] += 1
 
     def _visit(self, number: int) -> None:
-        token = jwt.encode({"sub": f"user-{number}"}, self._deployment.secrets["REALTIME_TOKEN_SECRET"])
+        token = jwt.encode(
+            {"sub": f"user-{number}"}, jwt.Key.load(self._deployment.secrets["REALTIME_TOKEN_SECRET"], "HS256")
+        )
         with Client(f"ws://{self._front}:{PORT}/connection/websocket", {"token": token}, close_timeout=1) as client:
             client.subscribe(f"visit:{number}")
             assert "error" not in client.command("publish", channel=f"visit:{number}", data="x" * 500)

@@ -46,7 +46,7 @@ def test_each_plugin_has_a_working_equivalent(start_guide, make_upstream, tmp_pa
                 method, f"http://127.0.0.1:{port}{path}", headers=headers, timeout=SECONDS, **options
             )
 
-        token = jwt.encode({"iss": SHOP, "sub": "ann", "exp": time.time() + 600}, SECRET)
+        token = jwt.encode({"iss": SHOP, "sub": "ann", "exp": time.time() + 600}, jwt.Key.load(SECRET, "HS256"))
         assert send("GET", "/orders/7").status_code == 401
         assert send("GET", "/orders/7", {"Authorization": f"Bearer {token}"}).text == "/v1/7 ann None"
         assert send("GET", "/orders/7", cookies={"session": token}).text == "/v1/7 ann None"

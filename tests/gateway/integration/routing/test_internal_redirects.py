@@ -185,7 +185,7 @@ def test_application_may_select_a_hidden_file(gateway: Gateway) -> None:
     [
         "Key: secret",
         "Authorization: Bearer secret",
-        f"Cookie: token={jwt.encode({'sub': 'ann', 'exp': 2**32}, SECRET)}",
+        f"Cookie: token={jwt.encode({'sub': 'ann', 'exp': 2**32}, jwt.Key.load(SECRET, 'HS256'))}",
     ],
 )
 def test_credential_of_the_first_route_is_withheld_from_the_second(

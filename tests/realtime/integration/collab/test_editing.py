@@ -89,7 +89,7 @@ def url(server: RealtimeProcess) -> str:
 
 
 def token(**claims: Any) -> str:
-    return jwt.encode(claims, SECRET, "HS256")
+    return jwt.encode(claims, jwt.Key.load(SECRET, "HS256"))
 
 
 @contextlib.contextmanager

@@ -178,7 +178,7 @@ def test_changes_that_were_never_relayed_reach_editors_and_the_webhook(cluster: 
 
 
 def test_access_control_and_removal_apply_to_editors_on_other_nodes(cluster: Cluster) -> None:
-    token = jwt.encode({"sub": "eve", "collab": {"minutes": "read"}}, SECRET, "HS256")
+    token = jwt.encode({"sub": "eve", "collab": {"minutes": "read"}}, jwt.Key.load(SECRET, "HS256"))
     here, there = cluster.nodes
     with Editor(url(there), "minutes", token=token) as eve, Editor(url(there), "minutes") as bob:
         eve.wait("sync", True)
@@ -194,7 +194,7 @@ def test_access_control_and_removal_apply_to_editors_on_other_nodes(cluster: Clu
 
 
 def test_replayed_disconnect_applies_only_to_editors_that_connected_before_it(cluster: Cluster) -> None:
-    token = jwt.encode({"sub": "joe", "collab": ["replayed"]}, SECRET, "HS256")
+    token = jwt.encode({"sub": "joe", "collab": ["replayed"]}, jwt.Key.load(SECRET, "HS256"))
     with connect(f"{url(cluster.nodes[0])}/replayed?token={token}") as editor:
         editor.send(sync_message(STEP1, b"\0"))
         editor.recv(SECONDS)

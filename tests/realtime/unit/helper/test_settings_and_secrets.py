@@ -63,7 +63,7 @@ def test_subscription_token_needs_a_channel() -> None:
 
 
 def test_further_claims_cannot_replace_the_user_or_the_expiry() -> None:
-    claims = jwt.decode(realtime.connection_token("ann", sub="bob", exp=0), SECRET, ["HS256"])
+    claims = jwt.decode(realtime.connection_token("ann", sub="bob", exp=0), jwt.Key.load(SECRET, "HS256"))
     assert claims["sub"] == "ann"
     assert claims["exp"] > 0
 
