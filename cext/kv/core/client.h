@@ -193,6 +193,8 @@ client *kvs_client_new(server *s);
 client *kvs_client_for_call(server *s, fc_kv_call *call);
 /* Returns the connected client with this ID, or NULL. */
 client *kvs_client_find(const server *s, uint64_t id);
+/* Returns whether the client will send nothing more. It may still read its replies. */
+static inline bool has_hung_up(const client *c) { return c->read_eof || c->conn.peer_closed || c->closing; }
 /* Stops executing the client's requests for one HELD_* reason, until kvs_client_release ends that reason. */
 void kvs_client_hold(client *c, uint8_t reason);
 /* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */

@@ -1,6 +1,7 @@
 /* What both modes of a cluster need to route a request: whether this node can serve it. */
 
 #include "routing.h"
+#include "kv/core/command_table.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/routing.h"
@@ -30,6 +31,12 @@ bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *comm
     exec_mode mode = exec_mode_of(c, sh, command->flags & FC_COMMAND_WRITES, wanted.read);
     if (mode == EXEC_WAIT)
         return defer_request(c, HELD_RETRY);
+    /* A client cancels a blocking command by hanging up, and then expects no reply. ioredis would follow a redirect,
+     * and so never finish disconnecting. */
+    if (mode == EXEC_REDIRECT && has_hung_up(c) && kvs_may_block(command, args, argc)) {
+        kvs_client_close_after_reply(c);
+        return true;
+    }
     if (mode == EXEC_REDIRECT)
         return kvs_reject(c, command, c->s->topology->redirect_error(c->s, slot), args, argc);
     /* A node that is shutting down starts no blocking pop, because the client may abandon the connection and lose the

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -179,6 +180,17 @@ def test_cluster_state_stays_ok_during_an_election(cluster: KvCluster) -> None:
         return "cluster_slots_ok:16384" in info and "cluster_size:2" in info
 
     eventually(has_elected, "new leaders")
+
+
+def test_blocking_command_of_a_client_that_has_hung_up_is_not_redirected(cluster: KvCluster) -> None:
+    """BullMQ cancels a wait by disconnecting, which ioredis never completes if a redirect arrives meanwhile."""
+    asked, leader, _ = cluster.nodes.values()
+    key = list_led_keys(leader)[0].encode()
+    with socket.create_connection(("127.0.0.1", asked.port), SECONDS) as sock, sock.makefile("rb") as replies:
+        with frozen(asked):  # The node then learns of the requests and of their end together.
+            sock.sendall(b"GET %b\r\nBZPOPMIN %b 5\r\n" % (key, key))
+            sock.shutdown(socket.SHUT_WR)
+        assert replies.readlines() == [b"-MOVED %d 127.0.0.1:%d\r\n" % (key_slot(key), leader.port)]
 
 
 def is_serving(node: KvProcess) -> bool:
