@@ -300,12 +300,12 @@ static void block(client *c, shard *sh, const fc_command *command, fc_slice *arg
     server *s = c->s;
     uint32_t positions[KEYS_MAX];
     int key_count = fc_command_keys(command, args, argc, positions, KEYS_MAX);
-    /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
     /* Do not block a client that has disconnected: an element popped for it later would be lost. */
     if (has_hung_up(c)) {
         kvs_client_close_after_reply(c);
         return;
     }
+    /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
     if (!shard_serves_clients(sh)) {
         reply_redirect(s, slot_of_key(s, args[positions[0]]));
         return;
