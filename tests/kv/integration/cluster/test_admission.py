@@ -128,10 +128,10 @@ def test_password_is_removed_and_added_by_rolling_restarts_with_a_warning_meanwh
         eventually(lambda: "lacks" not in list_problems(), "the end of the warning")
 
 
-def join(address: str, secrets: Path, directory: Path) -> int:
+def join(address: str, secrets: Path, directory: Path, *flags: str) -> int:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("fastcore_services.cli.kv.setup.PORTS", tuple(free_ports(3)))
-        return main(["kv", "join", address, "--secrets", str(secrets), "--dir", str(directory)])
+        return main(["kv", "join", address, "--secrets", str(secrets), "--dir", str(directory), *flags])
 
 
 def start_directory(stack: contextlib.ExitStack, directory: Path) -> int:
@@ -192,3 +192,13 @@ def test_join_says_what_to_copy_before_it_writes_anything(
         assert not (tmp_path / "two").exists()
         (tmp_path / name).write_text(contents)
     assert join(address, tmp_path, tmp_path / "two") == 0
+
+
+def test_join_gives_no_public_address_to_a_node_without_access_control(
+    tmp_path: Path, stack: contextlib.ExitStack, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _, address = start_first_node(stack, tmp_path, "")
+    (tmp_path / "peers.secret").write_text("a secret of all nodes")
+    assert join(address, tmp_path, tmp_path / "two", "--host", "kv2.example") != 0
+    assert "needs this password file" in capsys.readouterr().err
+    assert not (tmp_path / "two").exists()
