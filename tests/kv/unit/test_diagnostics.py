@@ -64,6 +64,14 @@ def test_down_and_failed_nodes_are_reported_with_the_most_severe_problem_first()
     assert problems(view)[1] == "There are only 1 usable node(s) for 3 replicas of each key."
 
 
+def test_rebuilding_is_announced_only_if_a_node_could_take_the_replicas() -> None:
+    def advise(*nodes: NodeView) -> str:
+        return next(diagnose_cluster(cluster(*nodes))).advice
+
+    assert "rebuilt" not in advise(node(1), node(2), node(3, "down"))
+    assert "rebuilt" in advise(node(1), node(2), node(3, "down"), node(4))
+
+
 def test_dead_node_or_lagging_replica_degrades_the_cluster() -> None:
     for view in (cluster(node(1), node(2), node(3, "down")), cluster(node(1), node(2), node(3), healthy=(1, 2))):
         assert list(format_status(view))[-1] == "The cluster is degraded."

@@ -61,7 +61,7 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
     if stats["snapshot_error"]:
         yield Diagnostic(
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
-            "See the server log for the cause; usually the disk has no space for a second snapshot.",
+            "See the server log for the cause; a snapshot needs free disk space, and some memory.",
         )
     limits = describe_limits(stats, origins)
     memory_used = stats["bytes"] / stats["memory_max"]
@@ -237,9 +237,9 @@ def _check_room(cluster: ClusterView) -> Iterator[Diagnostic]:
             f"If {'any of ' if len(shortages) > 1 else ''}{names} is lost, the cluster stays degraded until it is "
             f"replaced. Without node {worst}, there is no room for "
             f"{describe_shortage(cluster, shortages[worst], without=worst)}.",
-            "This is normal for a full cache: replace a lost node with an equal one (`fastcore kv join`, then "
-            "`fastcore kv remove`). For the cluster to recover by itself, it needs more free memory or disk space: "
-            "add a node, raise the limits or delete keys.",
+            "For the cluster to recover by itself, it needs more free memory or disk space: add a node, raise the "
+            "limits or delete keys. Otherwise, as in a cache that is always full, replace a lost node with an equal "
+            "one (`fastcore kv join`, then `fastcore kv remove`).",
         )
 
 
@@ -316,7 +316,10 @@ def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
     """Report the nodes that are down, and those that have been marked as failed."""
     nodes = [node for node in cluster.nodes if node.state == "down"]
     if nodes:
-        rebuilding = "" if cluster.replicated else "After five minutes its replicas are rebuilt on other nodes. "
+        has_spare_node = sum(node.state == "up" for node in cluster.nodes) >= cluster.replicas
+        rebuilding = ""
+        if has_spare_node and not cluster.replicated:
+            rebuilding = "After five minutes its replicas are rebuilt on other nodes, if they have room. "
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} down.",
             f"Start it again; if its disk is lost, with an empty data directory. {rebuilding}If it will not return, "
