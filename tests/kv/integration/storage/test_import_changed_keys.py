@@ -11,7 +11,7 @@ from fastcore._internal.kvtransfer import MARKER
 from fastcore.hashing import crc16_slot
 from fastcore_services.cli.main import main
 from fastcore_services.kv.transfer.client import StoreClient
-from tests.kv.support.cluster import KvCluster
+from tests.kv.support.cluster import KvCluster, sharded_node
 from tests.kv.support.follow import NO_DELAY, SERVERS, Importer
 from tests.kv.support.process import KvProcess
 from tests.kv.support.workload import Workload, check_equal, connect, read_contents, read_specs
@@ -330,3 +330,19 @@ def test_sharded_source_and_the_store_itself_cannot_be_followed(
         flags = ["--follow", "--port", str(node.port), "--work-dir", str(tmp_path)]
         assert main(["kv", "import", f"redis://127.0.0.1:{port}", *flags]) != 0
         assert message in capsys.readouterr().err
+
+
+def test_source_with_leaderless_keys_is_refused_because_a_scan_omits_them(
+    node: KvProcess, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    sharded = sharded_node(tmp_path, "leaderless: [{prefix: 'views:', kind: counter}]\n")
+    try:
+        send(sharded.port, "SET a 1")
+        flags = ["--port", str(node.port), "--work-dir", str(tmp_path)]
+        assert main(["kv", "import", f"redis://127.0.0.1:{sharded.port}", *flags]) != 0
+    finally:
+        sharded.kill()
+    output = capsys.readouterr().err
+    assert "leaderless keys (views:)" in output
+    assert "fastcore kv backup" in output
+    assert not read_contents([node.port])

@@ -157,6 +157,12 @@ def _check_source(
         replication_id = read_replication_id(server) if is_comparable else None
     if replication_id and replication_id == store.run(0, read_replication_id):
         raise CommandError("the source and the target are the same; --host and --port must name the new store", USAGE)
+    if source.is_fastcore and is_cluster and (prefixes := source.list_leaderless_prefixes()):
+        raise CommandError(
+            f"the source has leaderless keys ({', '.join(prefixes)}), which an import would omit; "
+            "use `fastcore kv backup` and `fastcore kv restore` instead",
+            USAGE,
+        )
     # A Redis Cluster with one primary has a single replication stream, like any other Redis.
     if arguments.follow and is_cluster and (source.is_fastcore or len(servers) > 1):
         raise CommandError("--follow cannot read a sharded source; stop its writers, and import without it", USAGE)

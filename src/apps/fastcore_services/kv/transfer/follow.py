@@ -27,7 +27,7 @@ POLL_SECONDS = 0.2
 QUIET_SECONDS = 1.0
 REPORT_SECONDS = 5.0
 CAUGHT_UP = "caught up; to switch, stop everything that writes to the source"
-SAFE = "safe to switch if the writers are stopped: the store has all writes; press Ctrl-C or send SIGTERM to finish"
+SAFE = "safe to switch if the writers are stopped: press Ctrl-C or send SIGTERM, and only then start the application"
 
 
 class Follower:
@@ -53,8 +53,8 @@ class Follower:
         self.pauses_expiry = not source.is_fastcore and not store.is_sharded
         self._writer = Writer(store, source_id, PAUSE_MS if self.pauses_expiry else 0)
         if self._writer.is_taken or (not self._writer.is_resumed and find_key(store)):
-            nodes = " on every node" if store.is_sharded else ""
-            raise TransferError(f"--follow requires an empty store; empty it with FLUSHALL{nodes}")
+            with_shards = " on every node, and delete any leaderless keys" if store.is_sharded else ""
+            raise TransferError(f"--follow requires an empty store; empty it with FLUSHALL{with_shards}")
         self.has_written = self._writer.is_resumed
         """Whether the store may have keys of the source, once `run` has ended."""
         self.caught_up_at = 0.0

@@ -88,6 +88,11 @@ class RedisSource:
         with self.connect(self.address) as server:
             return list(count_keys(server))
 
+    def list_leaderless_prefixes(self) -> list[str]:
+        """Return the prefixes of the keys that SCAN does not list. The source must be fastcore."""
+        with self.connect(self.address) as server:
+            return [prefix.decode(errors="replace") for prefix, _ in server.execute("BACKUP", "SPACES")]
+
     def download_snapshot(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write a point-in-time snapshot to `file`. Raises ReplyError, before writing, if the server refuses."""
         with self.connect(address) as server:
