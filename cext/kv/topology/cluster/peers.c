@@ -10,6 +10,7 @@
  *     PEER_GROUP_IDS                the number (varint) and replication ID of each group that the sender leads
  *     PEER_COVERAGE                 see sharded/coverage.c
  *     PEER_TOPOLOGY_SENT            see sharded/node_lists.c
+ *     PEER_CLIENT_ADDRESSES         see sharded/node_lists.c
  *     PEER_MEMORY                   see sharded/follower_memory.c
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
  *     PEER_READS                    a group's number (varint), and a report of fc_keyspace_take_reads

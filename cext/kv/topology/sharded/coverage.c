@@ -38,10 +38,13 @@ typedef struct part_tally {
     uint64_t epoch;
     uint64_t at_ms;  /* Loop time of the last one, or 0 if there was none. */
     uint64_t weight; /* The sum of their weights (weight_of). It is 0 if no command is waiting for further parts. */
+    /* The weight of the parts that nothing has followed in time. Most were sent to one node only, but a scan may merely
+     * have paused between two pages. The next page of any scan therefore moves this back to `weight`. */
+    uint64_t idle_weight;
 } part_tally;
 
 typedef struct coverage_state {
-    uint64_t announced_ms; /* When this node has last announced a part. */
+    uint64_t announced_ms; /* When this node has last announced a later page of a scan. */
     part_tally latest;     /* Those of all nodes, in the epoch of the last announcement. */
     uint64_t conflict_ms;  /* The time of the last part of an earlier tally that was left incomplete. */
     uint64_t slotless_ms;  /* The time of the last part while this node led no group. */
@@ -149,10 +152,19 @@ static void add_part(server *s, uint64_t epoch, uint64_t weight)
 {
     coverage_state *state = state_of(s);
     part_tally *latest = &state->latest;
-    if (epoch != latest->epoch || !is_recent(s, latest->at_ms)) {
+    if (epoch != latest->epoch) {
         if (latest->weight)
             state->conflict_ms = latest->at_ms;
         *latest = (part_tally){.epoch = epoch};
+    }
+    if (!is_recent(s, latest->at_ms)) {
+        latest->idle_weight += latest->weight;
+        latest->weight = 0;
+    }
+    bool may_continue_scan = weight == 0;
+    if (may_continue_scan) {
+        latest->weight += latest->idle_weight;
+        latest->idle_weight = 0;
     }
     latest->at_ms = fc_loop_now_ms(s->loop);
     latest->weight += weight;
@@ -165,9 +177,11 @@ void kvs_announce_coverage(client *c, const fc_command *command, uint64_t epoch,
     server *s = c->s;
     uint64_t now = fc_loop_now_ms(s->loop);
     /* The later pages of a scan only keep the tally recent. */
-    if (!is_start && now < state_of(s)->announced_ms + ANNOUNCE_INTERVAL_MS)
-        return;
-    state_of(s)->announced_ms = now;
+    if (!is_start) {
+        if (now < state_of(s)->announced_ms + ANNOUNCE_INTERVAL_MS)
+            return;
+        state_of(s)->announced_ms = now;
+    }
     uint64_t weight = is_start ? weight_of(c, command) : 0;
     add_part(s, epoch, weight);
     kvs_peers_send_fields(s, PEER_COVERAGE, ALL_NODES, (uint64_t *const[]){&epoch, &weight}, 2, (fc_slice){"", 0});

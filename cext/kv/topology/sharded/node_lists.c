@@ -7,6 +7,7 @@
 #include "slots.h"
 
 #define ADDRESS_BUCKETS 4096u
+#define BEFORE_START UINT32_MAX  /* The generation of a list that was sent before this node started. */
 #define SLOTS_UNTIL_REDIRECT 16u /* With five nodes, 97% of the clients that use this many have met a moved one. */
 
 /* The lists of nodes that were sent to the clients with one IP address and library. */
@@ -34,6 +35,27 @@ extern feature kvs_node_lists_feature;
 static node_lists_state *state_of(const server *s) { return server_state(s, &kvs_node_lists_feature); }
 static client_list *client_of(const client *c) { return client_state(c, &kvs_node_lists_feature); }
 
+/* A node forgets the addresses when it restarts. After a rolling restart, none would know that a list is outdated. */
+static void send_addresses(server *s, uint64_t to)
+{
+    uint8_t bitmap[ADDRESS_BUCKETS / 8] = {};
+    for (uint32_t bucket = 0; bucket < ADDRESS_BUCKETS; bucket++)
+        if (state_of(s)->addresses[bucket].generation)
+            bitmap[bucket / 8] |= 1u << bucket % 8;
+    kvs_peers_send(s, PEER_CLIENT_ADDRESSES, to, (fc_slice){(const char *)bitmap, sizeof bitmap});
+}
+
+void kvs_node_lists_receive_addresses(server *s, fc_slice payload)
+{
+    const uint8_t *bitmap = (const uint8_t *)payload.p;
+    for (uint32_t bucket = 0; bucket < ADDRESS_BUCKETS && bucket / 8 < payload.n; bucket++) {
+        address_record *address = &state_of(s)->addresses[bucket];
+        bool has_list = bitmap[bucket / 8] & (1u << bucket % 8);
+        if (has_list && !address->generation)
+            address->generation = BEFORE_START;
+    }
+}
+
 /* A node becomes a primary when it leads a group. It stays one for as long as the lists of nodes name it, which they
  * may do in place of a missing leader. */
 static void update_generation(server *s)
@@ -51,7 +73,10 @@ static void update_generation(server *s)
         is_primary[i] |= state->is_primary[i] || peer->id == kvs_leader_of(s, number);
     }
     for (uint32_t i = 0; i < PEERS_MAX; i++) {
-        state->generation += is_primary[i] && !state->is_primary[i];
+        if (is_primary[i] && !state->is_primary[i]) {
+            state->generation++;
+            send_addresses(s, cluster->peers[i].id);
+        }
         state->is_primary[i] = is_primary[i];
     }
 }

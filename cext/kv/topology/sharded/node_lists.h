@@ -11,6 +11,8 @@ bool kvs_may_lack_primary(client *c);
 void kvs_node_lists_note_sent(client *c);
 /* Takes another node's report of that, PEER_TOPOLOGY_SENT. */
 void kvs_node_lists_receive(server *s, fc_slice payload);
+/* Takes PEER_CLIENT_ADDRESSES, which tells a new primary the addresses that have ever been sent a list. */
+void kvs_node_lists_receive_addresses(server *s, fc_slice payload);
 /* Records that the client has sent a command on keys of this hash slot. */
 void kvs_node_lists_note_slot(client *c, uint32_t slot);
 void kvs_node_lists_tick(server *s);

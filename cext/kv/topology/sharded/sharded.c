@@ -253,6 +253,8 @@ static void receive(server *s, uint64_t from, peer_message_type type, fc_slice p
         kvs_coverage_receive(s, payload);
     else if (type == PEER_TOPOLOGY_SENT)
         kvs_node_lists_receive(s, payload);
+    else if (type == PEER_CLIENT_ADDRESSES)
+        kvs_node_lists_receive_addresses(s, payload);
     else if (type == PEER_MEMORY)
         kvs_follower_memory_receive(s, from, payload);
 }

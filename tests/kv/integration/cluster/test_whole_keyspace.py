@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import os
 import signal
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,6 +20,8 @@ from tests.kv.support.scripts import Pending
 from tests.support.waiting import eventually
 
 GROUPS = 12
+PARTS_APART_SECONDS = 5
+"""How long the nodes wait for the rest of a command."""
 NAMES = sorted(f"key:{number}" for number in range(2000))
 
 
@@ -91,6 +94,24 @@ def test_scan_fails_when_leaders_change_and_so_does_the_rest_of_a_command_that_h
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("other_client_counts", [False, True])
+def test_scan_that_has_paused_between_two_pages_still_fails_when_leaders_change(
+    cluster: KvCluster, other_client_counts: bool
+) -> None:
+    first, second, leaving = cluster.nodes.values()
+    with first.client() as on_first, second.client() as on_second, connect(first) as other:
+        cursor, _ = on_first.scan()
+        time.sleep(PARTS_APART_SECONDS + 0.5)
+        if other_client_counts:
+            assert count_keys(other) == len(NAMES)
+        while cursor:
+            cursor, _ = on_first.scan(cursor, count=1000)
+        leaving.stop()
+        with pytest.raises(redis.ResponseError, match="has just changed its leader"):
+            on_second.scan()
+
+
+@pytest.mark.full
 def test_change_of_leaders_between_two_commands_fails_neither(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, groups=GROUPS)
     try:
@@ -135,6 +156,23 @@ def test_client_that_has_not_heard_of_a_returned_node_does_not_miss_its_keys(
         else:  # Another client on this host has the current list.
             for node in cluster.running:
                 connect(node).close()
+        assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
+
+
+@pytest.mark.full
+def test_client_that_was_idle_for_the_rest_of_a_rolling_restart_does_not_miss_the_first_node(
+    cluster: KvCluster,
+) -> None:
+    first, *others = cluster.nodes.values()
+    first.stop()
+    with connect(others[0]) as client:
+        assert len(client.get_primaries()) == 2
+        first.start()
+        cluster.wait_until_balanced()
+        for node in others:
+            node.stop()
+            node.start()
+            cluster.wait_until_balanced()
         assert repeat_until_accepted(lambda: count_keys(client)) == len(NAMES)
 
 
