@@ -38,9 +38,12 @@ typedef struct part_tally {
     uint64_t epoch;
     uint64_t at_ms;  /* Loop time of the last one, or 0 if there was none. */
     uint64_t weight; /* The sum of their weights (weight_of). It is 0 if no command is waiting for further parts. */
-    /* The weight of the parts that nothing has followed in time. Most were sent to one node only, but a scan may merely
-     * have paused between two pages. The next page of any scan therefore moves this back to `weight`. */
-    uint64_t idle_weight;
+    /* Whether the weight of an incomplete command was dropped, because no part followed in time. Most such commands
+     * were meant for one node only, but a scan may merely have paused between two pages. */
+    bool has_dropped_parts;
+    /* Whether a recent part was a later page of what may be such a scan. Restoring the dropped weight instead could
+     * cancel that of another command. */
+    bool has_resumed_scan;
 } part_tally;
 
 typedef struct coverage_state {
@@ -148,24 +151,25 @@ static bool leads_slots(const server *s)
     return false;
 }
 
+static bool is_incomplete(const part_tally *tally) { return tally->weight || tally->has_resumed_scan; }
+
 static void add_part(server *s, uint64_t epoch, uint64_t weight)
 {
     coverage_state *state = state_of(s);
     part_tally *latest = &state->latest;
     if (epoch != latest->epoch) {
-        if (latest->weight)
+        if (is_incomplete(latest))
             state->conflict_ms = latest->at_ms;
         *latest = (part_tally){.epoch = epoch};
     }
     if (!is_recent(s, latest->at_ms)) {
-        latest->idle_weight += latest->weight;
+        latest->has_dropped_parts |= latest->weight != 0;
         latest->weight = 0;
+        latest->has_resumed_scan = false;
     }
-    bool may_continue_scan = weight == 0;
-    if (may_continue_scan) {
-        latest->weight += latest->idle_weight;
-        latest->idle_weight = 0;
-    }
+    bool may_be_later_page = weight == 0;
+    if (may_be_later_page && latest->has_dropped_parts)
+        latest->has_resumed_scan = true;
     latest->at_ms = fc_loop_now_ms(s->loop);
     latest->weight += weight;
     if (!leads_slots(s))
@@ -201,8 +205,8 @@ static bool follows_other_epoch(const server *s, uint64_t epoch)
     /* A tally is complete without the part of a node that has no slots. That node may have gained some since. */
     if (state->slotless_ms && fc_loop_now_ms(s->loop) < state->slotless_ms + SLOTLESS_PART_MS && leads_slots(s))
         return true;
-    bool is_incomplete = state->latest.epoch != epoch && state->latest.weight;
-    return is_recent(s, state->conflict_ms) || (is_incomplete && is_recent(s, state->latest.at_ms));
+    bool is_interrupted = state->latest.epoch != epoch && is_incomplete(&state->latest);
+    return is_recent(s, state->conflict_ms) || (is_interrupted && is_recent(s, state->latest.at_ms));
 }
 
 /* --- all three ---------------------------------------------------------------------------------------------------- */

@@ -112,6 +112,20 @@ def test_scan_that_has_paused_between_two_pages_still_fails_when_leaders_change(
 
 
 @pytest.mark.full
+def test_earlier_scan_of_one_node_does_not_complete_a_later_scan_of_the_others(cluster: KvCluster) -> None:
+    first, second, last = cluster.nodes.values()
+    with last.client() as on_last:
+        assert list(on_last.scan_iter(count=100))
+        time.sleep(PARTS_APART_SECONDS + 0.5)
+        for node in (first, second):
+            with node.client() as client:
+                assert list(client.scan_iter(count=100))
+        first.stop()
+        with pytest.raises(redis.ResponseError, match="has just changed its leader"):
+            on_last.scan()
+
+
+@pytest.mark.full
 def test_change_of_leaders_between_two_commands_fails_neither(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, groups=GROUPS)
     try:

@@ -343,6 +343,6 @@ def test_source_with_leaderless_keys_is_refused_because_a_scan_omits_them(
     finally:
         sharded.kill()
     output = capsys.readouterr().err
-    assert "leaderless keys (views:)" in output
+    assert "leaderless prefixes (views:)" in output
     assert "fastcore kv backup" in output
     assert not read_contents([node.port])

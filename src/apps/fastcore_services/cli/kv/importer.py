@@ -159,7 +159,7 @@ def _check_source(
         raise CommandError("the source and the target are the same; --host and --port must name the new store", USAGE)
     if source.is_fastcore and is_cluster and (prefixes := source.list_leaderless_prefixes()):
         raise CommandError(
-            f"the source has leaderless keys ({', '.join(prefixes)}), which an import would omit; "
+            f"the source has leaderless prefixes ({', '.join(prefixes)}), whose keys an import would omit; "
             "use `fastcore kv backup` and `fastcore kv restore` instead",
             USAGE,
         )
