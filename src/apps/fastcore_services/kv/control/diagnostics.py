@@ -61,7 +61,7 @@ def diagnose_node(stats: Mapping[str, int], origins: Mapping[str, str]) -> Itera
     if stats["snapshot_error"]:
         yield Diagnostic(
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
-            "See the server log for the cause; a snapshot needs free disk space, and some memory.",
+            "See the server log. Usually the disk has no space for a second snapshot, or memory is short.",
         )
     limits = describe_limits(stats, origins)
     memory_used = stats["bytes"] / stats["memory_max"]
