@@ -5,16 +5,21 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from fastcore_client._shared.broker_address import read_addresses
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.rpc import DESCRIPTORS, PROTO
+from fastcore_services.tasks.rpc.broker_client import BrokerEndpoint
 from fastcore_services.tasks.rpc.chunking import split_by_size
 from fastcore_services.tasks.rpc.inbox import BYTES_MAX, Inbox
+from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.process import server_settings
+from fastcore_services.tasks.rpc.work_stream import WorkStream
 from tests.support.processes import ROOT
 
 
@@ -93,3 +98,26 @@ def test_put_into_a_full_message_queue_waits_until_the_consumer_takes_the_messag
         await drained
 
     asyncio.run(scenario())
+
+
+def test_write_that_fails_after_its_stream_was_cancelled_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+    has_begun = asyncio.Event()
+    is_disconnected = asyncio.Event()
+
+    async def write(message: object) -> None:
+        has_begun.set()
+        await is_disconnected.wait()
+        raise ConnectionError
+
+    async def scenario() -> None:
+        (address,) = read_addresses("tcp://127.0.0.1:1")
+        stream = WorkStream(BrokerEndpoint(address, 1 << 20), pb.Worker(), mock.Mock(write=write))
+        responding = asyncio.create_task(stream._respond(confirmed=1))
+        await has_begun.wait()
+        responding.cancel()
+        await asyncio.wait([responding])
+        is_disconnected.set()
+        await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+
+    asyncio.run(scenario())
+    assert not caplog.text

@@ -129,7 +129,8 @@ class WorkStream:
         writing = asyncio.create_task(self._write(pb.WorkResponse(**members)))
         # Retrieve the exception, so that asyncio does not log it if the caller was cancelled.
         writing.add_done_callback(lambda task: task.cancelled() or task.exception())
-        await asyncio.shield(writing)
+        await asyncio.wait([writing])  # `asyncio.shield` would log that exception nevertheless.
+        writing.result()
 
     async def _write(self, message: Any) -> None:
         async with self._writing:
