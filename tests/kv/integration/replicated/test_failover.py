@@ -149,7 +149,9 @@ def test_clients_of_the_followers_notice_nothing_when_the_leader_is_stopped(netw
 def test_slow_write_that_deposes_the_leader_reaches_no_other_node(network: Network, role: str) -> None:
     """The relays drop the datagrams in which a node says that it is busy, so it is replaced at once, not after 30 s."""
     with network.cluster.followers()[0].client() as client:
-        arguments = make_slow_union(client, 5)
+        count, *keys = make_slow_union(client, 5)
+    # A busy machine inflates the estimate of the time. More work costs nothing, because the leader is killed.
+    arguments = [4 * count, *4 * keys]
     network.cluster.wait_until_balanced()
     leader = network.cluster.leader()
     first, second = network.cluster.followers()
