@@ -151,6 +151,14 @@ static bool leads_slots(const server *s)
     return false;
 }
 
+static bool leads_all_slots(const server *s)
+{
+    for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++)
+        if (cluster_of(s)->groups[number].replica_count && !(s->shards[number] && s->shards[number]->is_leader))
+            return false;
+    return true;
+}
+
 static bool is_incomplete(const part_tally *tally) { return tally->weight || tally->has_resumed_scan; }
 
 static void add_part(server *s, uint64_t epoch, uint64_t weight)
@@ -224,7 +232,7 @@ coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice
         return (coverage){.epoch = epoch};
     if (follows_other_epoch(s, epoch))
         return (coverage){.error = LEADER_CHANGED};
-    if (kvs_may_lack_primary(c))
+    if (!leads_all_slots(s) && kvs_may_lack_primary(c))
         return (coverage){.error = NEW_PRIMARY};
     return (coverage){.epoch = epoch};
 }

@@ -191,6 +191,21 @@ def test_client_that_was_idle_for_the_rest_of_a_rolling_restart_does_not_miss_th
 
 
 @pytest.mark.full
+def test_node_that_leads_all_groups_needs_no_current_list_of_nodes(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, groups=1)
+    try:
+        connect(cluster.leader()).close()
+        for _ in range(2):  # The last leader has then seen another node become a primary since that client's list.
+            cluster.start()
+            cluster.wait_until_balanced()
+            cluster.leader().stop()
+        with cluster.leader().client() as client:
+            assert client.dbsize() == 0
+    finally:
+        cluster.kill()
+
+
+@pytest.mark.full
 def test_new_connection_is_refused_whichever_node_has_sent_the_old_list(cluster: KvCluster) -> None:
     """coredis opens a connection for each scan."""
     first, second, returning = cluster.nodes.values()
