@@ -161,8 +161,26 @@ static void candidate_that_installs_a_snapshot_with_more_members_stops_its_campa
         fc_raft_free(members[id]);
 }
 
+static void leader_that_is_cut_off_confirms_no_read(void)
+{
+    start_group(SHORT_MS, 1);
+    fc_raft *leader = members[OLD_LEADER];
+    disconnected = OLD_LEADER;
+    fc_raft_read_request read;
+    CHECK(fc_raft_read_index(leader, &read) == 0);
+    pass_time(2 * TICK_MS);
+    CHECK(fc_raft_read_ready(leader, &read) == 0);
+
+    disconnected = 0;
+    pass_time(SHORT_MS);
+    CHECK(fc_raft_read_ready(leader, &read) == 1);
+    for (uint64_t id = 1; id <= MEMBERS; id++)
+        fc_raft_free(members[id]);
+}
+
 int main(void)
 {
+    leader_that_is_cut_off_confirms_no_read();
     candidate_that_installs_a_snapshot_with_more_members_stops_its_campaign();
     follower_that_loses_power_twice_is_not_recovered_until_it_regains_all_entries_it_had_acknowledged();
     FOR_SEEDS (seed, 50) {
