@@ -130,8 +130,9 @@ typedef struct progress {
     /* The follower's latest response said that it keeps up with applying. A lost connection clears the flag, because
      * the follower may be restarting. */
     bool has_applied;
-    uint32_t vote; /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
-    uint8_t state; /* A progress_state. */
+    bool is_leaving; /* The follower's latest response had FC_RAFT_LEAVING. */
+    uint32_t vote;   /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
+    uint8_t state;   /* A progress_state. */
     /* A probe is unanswered, so no further one is sent. A heartbeat response also clears this flag, so that a lost
      * probe is repeated. It is always false in REPLICATE. */
     bool paused;
@@ -185,7 +186,7 @@ struct fc_raft {
     uint64_t last_contact; /* Time of the last message from a leader, or of startup. */
     uint32_t promise_ms;   /* How long votes are withheld after last_contact, to protect the leader's lease. */
     bool leader_in_doubt;  /* Since last_contact, the leader has disconnected or campaigned, so it may have resigned. */
-    bool is_applying;      /* See fc_raft_set_applying. */
+    uint32_t handicaps;    /* See fc_raft_set_handicaps. */
     uint64_t rng;
 
     /* Persistence. Each change to the persistent state gets a sequence number. A change is first issued by

@@ -5,7 +5,7 @@
 
 /* --- choosing a successor ----------------------------------------------------------------------------------------- */
 
-void fc_raft_set_applying(fc_raft *r, bool is_applying) { r->is_applying = is_applying; }
+void fc_raft_set_handicaps(fc_raft *r, uint32_t handicaps) { r->handicaps = handicaps; }
 
 void raft_track_lag(fc_raft *r)
 {
@@ -42,6 +42,8 @@ static bool is_better_successor(const fc_raft *r, const progress *a, const progr
         return a_responds;
     if (raft_is_ready(r, a) != raft_is_ready(r, b))
         return raft_is_ready(r, a);
+    if (a->is_leaving != b->is_leaving)
+        return b->is_leaving;
     return a->match_index > b->match_index;
 }
 

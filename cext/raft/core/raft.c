@@ -340,7 +340,7 @@ static bool is_current(const fc_raft *r, const fc_raft_message *m)
     return !m->count || (m->term == r->current_term && r->role == FC_RAFT_LEADER && m->index >= r->log.snapshot_index);
 }
 
-static bool reports_applying(const fc_raft_message *m)
+static bool reports_handicaps(const fc_raft_message *m)
 {
     return m->kind == FC_RAFT_HEARTBEAT_RESPONSE || (m->kind == FC_RAFT_APPEND_ENTRIES_RESPONSE && !m->rejected);
 }
@@ -353,8 +353,8 @@ const fc_raft_message *fc_raft_outgoing(fc_raft *r)
             r->out[r->out_kept++] = *w;
         } else if (is_current(r, &w->message)) {
             r->current_out = w->message;
-            if (reports_applying(&w->message))
-                r->current_out.is_applying = r->is_applying;
+            if (reports_handicaps(&w->message))
+                r->current_out.handicaps = r->handicaps;
             return &r->current_out;
         }
     }

@@ -396,6 +396,12 @@ static void handle_rejection(fc_raft *r, progress *p, const fc_raft_message *m)
     p->next_index = (next > p->match_index ? next : p->match_index) + 1;
 }
 
+static void record_handicaps(progress *p, const fc_raft_message *m)
+{
+    p->has_applied = !(m->handicaps & FC_RAFT_APPLYING);
+    p->is_leaving = m->handicaps & FC_RAFT_LEAVING;
+}
+
 void raft_handle_append_entries_response(fc_raft *r, const fc_raft_message *m)
 {
     progress *p = raft_find_progress(r, m->from);
@@ -408,7 +414,7 @@ void raft_handle_append_entries_response(fc_raft *r, const fc_raft_message *m)
     }
     if (m->index > raft_log_last_index(&r->log))
         return;
-    p->has_applied = !m->is_applying;
+    record_handicaps(p, m);
     if (m->index > p->match_index)
         p->match_index = m->index;
     if (!m->unsynced && m->index > p->durable_index)
@@ -427,7 +433,7 @@ void raft_handle_heartbeat_response(fc_raft *r, const fc_raft_message *m)
     progress *p = raft_find_progress(r, m->from);
     record_round(p, m->round);
     raft_extend_lease(p, m);
-    p->has_applied = !m->is_applying;
+    record_handicaps(p, m);
     p->paused = false;
     p->needs_probe = p->state == PROGRESS_REPLICATE && p->match_index + 1 < p->next_index;
 }
@@ -468,6 +474,6 @@ bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer)
                                .since_contact_ms = id == r->o.id ? 0 : r->time - p->last_contact,
                                .lag_ms = id == r->o.id ? 0 : raft_lag_ms(r, p),
                                .needs_snapshot = p->state == PROGRESS_SNAPSHOT,
-                               .is_ready = id == r->o.id ? !r->is_applying : raft_is_ready(r, p)};
+                               .is_ready = id == r->o.id ? !(r->handicaps & FC_RAFT_APPLYING) : raft_is_ready(r, p)};
     return p != NULL;
 }

@@ -206,11 +206,21 @@ static void compact(group *g)
                      upto);
 }
 
+static uint32_t handicaps_of(const host *h)
+{
+    uint32_t handicaps = 0;
+    if (h->stats.applying)
+        handicaps |= FC_RAFT_APPLYING;
+    if (h->is_leaving)
+        handicaps |= FC_RAFT_LEAVING;
+    return handicaps;
+}
+
 void raft_group_process(group *g)
 {
     if (g->failed)
         return;
-    fc_raft_set_applying(g->r, g->h->stats.applying);
+    fc_raft_set_handicaps(g->r, handicaps_of(g->h));
     fc_raft_flush(g->r);
     apply_committed(g);
     if (!g->closed && !g->failed)

@@ -208,6 +208,8 @@ void fc_raft_host_transfer_all(host *h)
     }
 }
 
+void fc_raft_host_set_leaving(host *h, bool is_leaving) { h->is_leaving = is_leaving; }
+
 uint32_t fc_raft_host_leader_count(const host *h)
 {
     uint32_t leads = 0;

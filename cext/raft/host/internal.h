@@ -436,6 +436,7 @@ struct fc_raft_host {
     bool full;                     /* The disk is full. */
     fc_raft_disk_state owner_disk; /* As the owner has set it. Any state but the first implies `full`. */
     uint64_t failed_at_ms, bulk_until_ms;
+    bool is_leaving; /* See fc_raft_host_set_leaving. */
     bool stopped;
     fc_raft_host_stats stats;
 };

@@ -204,7 +204,7 @@ static void drive_node(simulation *w, uint32_t id)
     node *n = &w->nodes[id];
     bool is_replaying = w->now < n->replays_until;
     n->has_replayed |= !is_replaying;
-    fc_raft_set_applying(n->r, is_replaying);
+    fc_raft_set_handicaps(n->r, is_replaying ? FC_RAFT_APPLYING : 0);
     fc_raft_flush(n->r);
     check_single_leader(w, id);
     check_successor(w, id);

@@ -200,6 +200,53 @@ static void leadership_passes_over_a_node_that_has_not_applied_its_log(uint64_t 
     end();
 }
 
+/* Make node `id` report that it is leaving, and wait until the leader of group 1 has had a response from it. */
+static void announce_leaving(uint64_t id)
+{
+    fc_raft_host_set_leaving(nodes[id].h, true);
+    fc_raft_group *g = nodes[leader_of(1)].owners[1].g;
+    AWAIT(write_one(1, 1));
+    uint64_t index = fc_raft_group_status_of(g).raft.last_log_index;
+    fc_raft_peer peer;
+    AWAIT(fc_raft_group_peer_of(g, id, &peer) && peer.match_index >= index);
+    AWAIT(have_all(1, 1));
+}
+
+/* The leader stops, or its disk stalls. The first or the second follower is leaving. */
+static void leadership_passes_over_a_node_that_is_leaving(uint64_t follower, bool stalls)
+{
+    host_options.stall_ms = stalls ? 25 : 0;
+    begin(3, 1);
+    AWAIT(leader_of(1));
+    uint64_t leader = leader_of(1);
+    uint64_t leaving = (leader + follower - 1) % 3 + 1;
+    uint64_t successor = 6 - leader - leaving;
+    announce_leaving(leaving);
+    AWAIT(is_ready(leader, leaving) && is_ready(leader, successor));
+    if (stalls) {
+        fc_disk_sim_set(nodes[leader].disk, &(fc_disk_sim_options){.seed = 9, .sync_stall_ms = 1500});
+        AWAIT(write_one(1, 2));
+    } else {
+        fc_raft_host_transfer_all(nodes[leader].h);
+    }
+    AWAIT(leader_of(1) && leader_of(1) != leader);
+    CHECK(leader_of(1) == successor);
+    host_options.stall_ms = 0;
+    fc_disk_sim_set(nodes[leader].disk, &(fc_disk_sim_options){.seed = 9});
+    end();
+}
+
+static void stopping_leader_falls_back_on_a_node_that_is_leaving(void)
+{
+    begin(2, 1);
+    AWAIT(leader_of(1));
+    uint64_t leader = leader_of(1);
+    announce_leaving(3 - leader);
+    fc_raft_host_transfer_all(nodes[leader].h);
+    AWAIT(leader_of(1) == 3 - leader);
+    end();
+}
+
 static void stopping_leader_falls_back_on_a_node_that_has_not_applied_its_log(void)
 {
     begin(2, 1);
@@ -376,7 +423,10 @@ int main(void)
         leadership_passes_over_a_node_that_has_not_applied_its_log(1, follower, /* removed */ false);
         leadership_passes_over_a_node_that_has_not_applied_its_log(2, follower, /* removed */ false);
         leadership_passes_over_a_node_that_has_not_applied_its_log(1, follower, /* removed */ true);
+        leadership_passes_over_a_node_that_is_leaving(follower, /* stalls */ false);
+        leadership_passes_over_a_node_that_is_leaving(follower, /* stalls */ true);
     }
+    stopping_leader_falls_back_on_a_node_that_is_leaving();
     stopping_leader_falls_back_on_a_node_that_has_not_applied_its_log();
     entries_replicated_without_fsync_survive_power_loss_of_the_leader();
     leader_with_a_full_disk_accepts_only_proposals_flagged_urgent();

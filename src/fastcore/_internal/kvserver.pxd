@@ -223,6 +223,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
     void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
     void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bint wrong)
+    void fc_kvserver_set_decommissioning(fc_kvserver *s, bint is_decommissioning)
     void fc_kvserver_disconnect_subscribers(fc_kvserver *s)
     bint fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text)
     bint fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)

@@ -396,6 +396,10 @@ cdef class Node:
         """Set whether this node's cluster ID conflicts with its peers'. If so, key commands fail with CLUSTERDOWN."""
         fc_kvserver_set_wrong_cluster(self.started(), wrong)
 
+    def set_decommissioning(self, bint is_decommissioning):
+        """Set whether this node is being drained. If so, a leader that stops or stalls prefers another successor."""
+        fc_kvserver_set_decommissioning(self.started(), is_decommissioning)
+
     def disconnect_subscribers(self):
         """Close the connections that have subscribed to channels."""
         fc_kvserver_disconnect_subscribers(self.started())

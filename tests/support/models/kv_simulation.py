@@ -87,6 +87,9 @@ class Host:
     def set_wrong_cluster(self, wrong: bool) -> None:
         pass  # Simulated nodes have no clients.
 
+    def set_decommissioning(self, is_decommissioning: bool) -> None:
+        pass  # Simulated leaders do not choose their successors.
+
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
         pass  # Simulated nodes have no clients.
 

@@ -231,6 +231,9 @@ int fc_kvserver_listen_peers(fc_kvserver *s, int fd);
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id);
 /* Marks the node as holding another cluster's data. While `wrong` is true, commands on keys are rejected. */
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong);
+/* Sets whether this node's replicas are being moved to other nodes. A leader that stops or stalls then hands over to
+ * this node only if no other voter is ready. */
+void fc_kvserver_set_decommissioning(fc_kvserver *s, bool is_decommissioning);
 /* Closes the connections that have subscribed to channels. */
 void fc_kvserver_disconnect_subscribers(fc_kvserver *s);
 /* Handles a UDP datagram from the peer port. Returns false if it is not for fc_raft_host_receive_datagram. */

@@ -169,9 +169,9 @@ typedef struct fc_raft_message {
         uint64_t hint;
         /* In a heartbeat or TimeoutNow, how many power losses the recipient has reported to the leader so far. */
         uint64_t known_loss_count;
-        /* In a heartbeat response or a successful AppendEntries response, 1 if the sender is behind with applying
-         * entries (fc_raft_set_applying). Older versions send 0 and ignore the field. */
-        uint64_t is_applying;
+        /* In a heartbeat response or a successful AppendEntries response, the sender's fc_raft_handicap flags. Older
+         * versions send 0 and ignore the field. */
+        uint64_t handicaps;
     };
     union {
         uint64_t leader_commit; /* AppendEntries, heartbeat: index up to which the follower may commit. */
@@ -280,12 +280,20 @@ const fc_raft_members *fc_raft_members_of(const fc_raft *r);
  * sends messages, it can therefore reply to all pending proposals before it loses leadership. */
 int fc_raft_transfer_leadership(fc_raft *r, uint64_t to);
 /* Return the other voter that is best suited to take over, or 0 if there is none or this is not the leader. That is a
- * ready one (fc_raft_peer.is_ready) if possible, and among equals the one with the longest log. Voters that have not
- * responded for FC_RAFT_PROMPT_HEARTBEATS come last. */
+ * ready one (fc_raft_peer.is_ready) if possible, then one that is not leaving, and among equals the one with the
+ * longest log. Voters that have not responded for FC_RAFT_PROMPT_HEARTBEATS come last. */
 uint64_t fc_raft_best_successor(const fc_raft *r);
-/* Report whether the caller is behind with applying committed entries, as after a restart. Responses tell the leader,
- * because a member serves no clients until it has applied its log. */
-void fc_raft_set_applying(fc_raft *r, bool is_applying);
+
+/* What makes a member a poor leader. It does not affect elections. */
+typedef enum fc_raft_handicap {
+    /* It is behind with applying committed entries, as after a restart, and would serve no clients until then. */
+    FC_RAFT_APPLYING = 1,
+    /* It is about to stop or to be removed, so it would have to transfer leadership again. */
+    FC_RAFT_LEAVING = 2,
+} fc_raft_handicap;
+
+/* Set this member's fc_raft_handicap flags. Its responses report them to the leader. */
+void fc_raft_set_handicaps(fc_raft *r, uint32_t handicaps);
 /* Get the replication progress of member `id`. Returns false if this is not the leader or `id` is not a member. */
 bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer);
 /* Report that the connection to member `id` broke, so that unacknowledged entries are resent. */

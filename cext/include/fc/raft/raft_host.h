@@ -158,6 +158,9 @@ void fc_raft_host_flush(fc_raft_host *h);
 /* Transfer each group that this node leads to its best successor, typically before shutdown. New proposals fail with
  * FC_RAFT_EBUSY meanwhile, and accepted ones commit before leadership moves. */
 void fc_raft_host_transfer_all(fc_raft_host *h);
+/* Report whether this node is about to stop or to be removed. A leader that chooses its own successor then prefers any
+ * other ready voter. */
+void fc_raft_host_set_leaving(fc_raft_host *h, bool is_leaving);
 /* Return the number of groups that this node leads. */
 uint32_t fc_raft_host_leader_count(const fc_raft_host *h);
 /* Close all connections and sync the WAL. May call ops->apply. The outcome of proposals that remain uncommitted is

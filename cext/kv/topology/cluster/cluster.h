@@ -53,6 +53,7 @@ typedef struct cluster_state {
     uint32_t redirected_slot; /* The slot of the last MOVED. */
     uint64_t redirected_ms;   /* Loop time of the last MOVED whose slot differed from that of the one before. */
     bool wrong_cluster;       /* The data directory belongs to another cluster, so commands on keys are rejected. */
+    bool is_decommissioning;  /* See fc_kvserver_set_decommissioning. */
     uint32_t refused_count;
     fc_kv_prefix *refused; /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
 } cluster_state;

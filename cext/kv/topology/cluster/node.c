@@ -45,6 +45,7 @@ void kvs_cluster_tick(server *s)
     FOR_SHARDS (s, sh)
         kvs_replica_tick(sh);
     fc_raft_host_set_disk_state(raft_host(s), kvs_disk_space_state(s)); /* The other leaders must know it too. */
+    fc_raft_host_set_leaving(raft_host(s), s->draining_ms || cluster_of(s)->is_decommissioning);
     kvs_peers_tick(s);
     kvs_peers_send_reads(s);
 }

@@ -54,6 +54,11 @@ void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { cluster_of(s)->wrong_cluster = wrong; }
 
+void fc_kvserver_set_decommissioning(fc_kvserver *s, bool is_decommissioning)
+{
+    cluster_of(s)->is_decommissioning = is_decommissioning;
+}
+
 void fc_kvserver_disconnect_subscribers(fc_kvserver *s)
 {
     for (client *c = s->connections.first, *next; c; c = next) {

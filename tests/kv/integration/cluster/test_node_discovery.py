@@ -1,5 +1,6 @@
 """A node leads only once clients can use it, even those that poll CLUSTER NODES (Redisson) or reconnect late."""
 
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -132,5 +133,36 @@ def test_draining_node_is_listed_with_slots_for_as_long_as_it_leads(tmp_path: Pa
                 return not led_slots
 
             eventually(has_handed_over, "the node to lose its slots", 60)
+    finally:
+        cluster.kill()
+
+
+def list_groups_won_by(log: str, node: int) -> set[int]:
+    groups: set[int] = set()
+    for ranges in re.findall(rf"groups? ([-\d, ]+): node {node} was elected leader", log):
+        for text in ranges.split(", "):
+            first, _, last = text.partition("-")
+            groups.update(range(int(first), int(last or first) + 1))
+    return groups
+
+
+def test_stopping_node_hands_no_group_to_a_node_that_is_being_drained(tmp_path: Path) -> None:
+    """A client that polls has forgotten the drained node, and cannot follow a redirect to it."""
+    cluster = KvCluster(tmp_path, count=4, groups=64)
+    try:
+        cluster.wait_until_balanced()
+        stopping, staying, draining, absent = cluster.nodes.values()
+        absent.stop()  # The groups of the other three can now move nowhere.
+        staying.post("/cluster/nodes/3/drain", None)
+        eventually(lambda: not draining.get("/status")["led_groups"], "the drained node to lead nothing", 60)
+        groups = staying.get("/cluster")["groups"]
+        shared = {group["number"] for group in groups if set(group["voters"]) == {1, 2, 3} and group["leader"] == 1}
+        assert shared
+
+        stopping.stop()
+        staying.kill()  # The planner must not correct the choice.
+        draining.stop()  # This flushes the log.
+        _, _, log = "".join(draining.log).partition("node 3 is draining")
+        assert shared <= list_groups_won_by(log, 2)
     finally:
         cluster.kill()

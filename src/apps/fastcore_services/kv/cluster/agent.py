@@ -159,6 +159,12 @@ class Agent:
             return False
         return not self.cluster or not self._is_member(self.cluster)
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether an operator has asked for this node's replicas to be moved to other nodes."""
+        known = self.cluster.nodes.get(self.me.id) if self.cluster else None
+        return known is not None and known.draining
+
     def live_statuses(self, now: float) -> dict[int, NodeStatus]:
         """Return the status of each member that is known to be running, by node ID.
 

@@ -45,6 +45,9 @@ class Host(Protocol):
         This is set when all the peers that this node can reach belong to a different cluster.
         """
 
+    def set_decommissioning(self, is_decommissioning: bool) -> None:
+        """Set whether this node is being drained. If so, a leader that stops or stalls prefers another successor."""
+
     def receive_datagram(self, packet: bytes) -> bool:
         """Handle a UDP datagram from the peer port, and return whether it was another node's signal that it is busy."""
 

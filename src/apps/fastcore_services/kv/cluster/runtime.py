@@ -284,6 +284,7 @@ class ClusterRuntime:
         unfit = {member.node for member in self.members.values() if member.state == LEFT or member.profile.stalled}
         pause = agent.tick(now, alive, unfit)
         self._host.set_wrong_cluster(bool(agent.explain_mismatch()))
+        self._host.set_decommissioning(agent.is_draining)
         self._resolver.set_peers(self._peer_addresses())
         self._apply_prefixes()
         self._update_leaderless_nodes()
