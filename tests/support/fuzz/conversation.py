@@ -40,6 +40,8 @@ class Endpoint(NamedTuple):
     open: Callable[[], socket.socket]
     """Returns a connection, after any handshake that a fuzzer could not guess. An OSError skips the step."""
     encode: Callable[[bytes], bytes] = bytes
+    allows_raw: bool = True
+    """False if `encode` must see every payload, because it keeps a privileged connection from doing harm."""
 
 
 def steps(letter: str, *payloads: str | bytes, action: str = SEND) -> bytes:
@@ -91,7 +93,7 @@ class Conversation:
         endpoint = self._endpoints[letter.lower()]
         if IDENTIFIER in payload and (found := re.findall(self._identifier, self.received)):
             payload = payload.replace(IDENTIFIER, found[-1])
-        if payload and action != RAW:
+        if payload and not (action == RAW and endpoint.allows_raw):
             payload = endpoint.encode(payload)
         payload = self._held.pop(letter, b"") + payload * (20 if action == REPEAT else 1)
         if action == HOLD:

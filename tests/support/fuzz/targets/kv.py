@@ -24,7 +24,7 @@ from tests.kv.support.server_cases import SessionGenerator
 from tests.kv.support.session import Session
 from tests.support.fragmenting import Pki
 from tests.support.fuzz.conversation import FIN, RAW, REPEAT, SPLIT, STALL, Endpoint, connect, steps
-from tests.support.fuzz.encodings import JSON, encode_http1, request
+from tests.support.fuzz.encodings import CHUNKED, CHUNKS, JSON, encode_http1, request
 from tests.support.fuzz.server import WAIT_SECONDS
 from tests.support.fuzz.target import SECRET, Seed, Target
 from tests.support.ports import free_ports
@@ -41,6 +41,20 @@ USERS = """user app on >secret ~* &* +@all -shutdown -client|pause -client|kill 
 user reader on >secret %R~a* &a* +@read +@pubsub
 """
 LOGIN = b"AUTH app secret\r\n"
+ADMIN_LOGIN = f"AUTH default {SECRET}\r\n".encode()
+VITAL_PARAMETERS = {b"requirepass", b"maxclients", b"maxmemory", b"timeout", b"client-output-buffer-limit"}
+"""A new value for one of these could lock the harness out."""
+ADMINISTRATION = [
+    "user reset >a <a #" + "ab" * 32 + " ~a* %R~b %W~c &d +@read -get +config|get +select|0 (+set ~e) sanitize-payload",
+    "user allkeys allchannels allcommands nopass;user clearselectors resetkeys resetchannels nocommands;user (+get",
+    "user +nothing;user %X~a;user +@nothing;user !00;user <a;user allkeys ~a;forget",
+    "config latency-monitor-threshold 1 slowlog-max-len 4 lfu-log-factor 10;config latency-tracking yes",
+    "config notify-keyspace-events KEA;config acllog-max-len 9 acl-pubsub-default resetchannels;config hz 20",
+    "config maxmemory 1gb maxclients 9 requirepass a;config client-output-buffer-limit pubsub^32mb^8mb^60^normal^0^0^0",
+    "config appendonly no;config save ^;config maxmemory-policy nothing;config hz 1 hz 2;config timeout x;config a b",
+    "kill TYPE pubsub SKIPME no;kill MAXAGE 9 ID 1;kill LADDR 127.0.0.1:1;kill ADDR a;kill TYPE a",
+]
+"""Inputs of `encode_administration`. Spaces separate words, `;` separates lines, and `^` stands for a space."""
 SCRIPTS = [
     "return cjson.encode(cjson.decode('{\"a\":[1,2.5,null]}'))",
     "return {cmsgpack.unpack(cmsgpack.pack({1,-300,2.5,'x',{a=true}}))}",
@@ -51,6 +65,11 @@ SCRIPTS = [
     "redis.setresp(3) redis.call('hset', KEYS[1], 1, 2) return {redis.call('hgetall', KEYS[1]), redis.pcall('x')}",
     "redis.log(redis.LOG_DEBUG, 'a', 1) redis.set_repl(3) return {'', redis.acl_check_cmd('get', 'a'), redis.call('time')}",
     "return {'', {verbatim_string={format='txt', string='a'}}, {big_number='1'}, {set={a=true}}, redis.call('ping')}",
+    "local t = {3, 1, 2} table.insert(t, 1, 4) table.remove(t, 2) table.sort(t, function(a, b) return a > b end) "
+    "for k in pairs(redis) do rawget(redis, k) end rawset(t, 4, 5) return {'', t}",
+    "math.randomseed(1) return {('ab'):rep(3), math.random(), math.random(9), math.random(2, 9), collectgarbage('count')}",
+    "return {'', xpcall(error, tostring), loadstring('return 1')(), pcall(redis.call, 'x'), pcall(rawset, redis, 1, 1)}",
+    r"""return {'', cjson.decode('["\\u00e9\\ud83d\\ude00\\n", true, false, -1e3, {}]'), pcall(cjson.decode, '[nan')}""",
 ]
 STREAM = "XADD s 1-1 f v;XADD s 2-1 f 7;XADD s 3-1 g w;XGROUP CREATE s g 0;XREADGROUP GROUP g c COUNT 2 STREAMS s >;XDEL s 1-1"
 SENTINEL_COMMANDS = "GET-MASTER-ADDR-BY-NAME", "REPLICAS", "SENTINELS", "CKQUORUM", "MASTER"
@@ -79,6 +98,9 @@ SESSIONS = [
     ("DEL p q;PFADD p " + " ".join(map(str, range(40))), "PFADD q 1;PFMERGE q p;PFDEBUG TODENSE p;PFCOUNT p q"),
     ("SET a 1;GET a", "SLOWLOG GET;LATENCY HISTOGRAM;LATENCY HISTOGRAM get;LATENCY LATEST;INFO latencystats"),
     ("ZADD z 1e-7 a 1.25 b 1e300 c 0.1 d", "HELLO 3;ZRANGE z 0 -1 WITHSCORES;INCRBYFLOAT f 0.1;BACKUP"),
+    ("CLIENT SETINFO LIB-NAME a;CLIENT REPLY SKIP;BLPOP l 0", "CLIENT LIST TYPE normal;CLIENT LIST ID 1 2;CLIENT INFO"),
+    ("SET a 1;BGSAVE;LASTSAVE", "ACL LOG;ACL GETUSER reader;ACL DRYRUN reader GET b;ACL CAT read;CONFIG GET *"),
+    ("EVAL for~i=1,3e5~do~end 0", "LATENCY HISTORY command;LATENCY GRAPH command;LATENCY DOCTOR;LATENCY RESET command"),
     ("SET a 1", "BACKUP CHANGES;SET b 1 PX 1;XGROUP CREATE s c $ MKSTREAM;DEL a;BACKUP CHANGES;FLUSHDB;BACKUP CHANGES"),
 ]
 """Commands of two clients. In this table, spaces separate words, `;` separates commands, and `~` stands for a space."""
@@ -99,6 +121,29 @@ def reduce_offsets(words: list[bytes]) -> list[bytes]:
 def encode_commands(payload: bytes) -> bytes:
     """Encode commands that are separated by CR, and whose words are separated by tabs."""
     return pack_many([reduce_offsets(line.split(b"\t")) for line in payload.split(b"\r")])
+
+
+def confine(verb: bytes, words: list[bytes]) -> list[bytes]:
+    """Return a command that the fuzzer's own user may not send, with arguments that keep the harness working."""
+    match verb:
+        case b"config" if VITAL_PARAMETERS & {word.lower() for word in words}:
+            # The invalid last value rejects the whole command, after the others have been parsed.
+            return [b"CONFIG", b"SET", *words, b"maxmemory-samples", b"0"]
+        case b"config":
+            return [b"CONFIG", b"SET", *words]
+        case b"kill":
+            return [b"CLIENT", b"KILL", b"USER", b"app", *words]
+        case b"forget":
+            return [b"ACL", b"DELUSER", b"guest"]
+        case _:
+            return [b"ACL", b"SETUSER", b"guest", *words, b"off"]
+
+
+def encode_administration(payload: bytes) -> bytes:
+    """Encode lines that begin with a verb of `confine`, and read the user that they may have changed."""
+    lines = (line.split(b"\t") for line in payload.split(b"\r"))
+    changes = [confine(verb, words) for verb, *words in lines]
+    return pack_many([*changes, ["ACL", "GETUSER", "guest"], ["ACL", "LIST"], ["ECHO", "done"]])
 
 
 def commands(requests: Sequence[Sequence[Any]]) -> bytes:
@@ -165,6 +210,8 @@ class Kv(Target):
             "s": Endpoint(partial(connect, cluster, first=LOGIN), encode_commands),
             "r": Endpoint(partial(connect, first, first=LOGIN), encode_commands),
             "q": Endpoint(partial(connect, second, pki.client(), LOGIN), encode_commands),
+            "u": Endpoint(partial(connect, self._port, first=ADMIN_LOGIN), encode_administration, allows_raw=False),
+            "v": Endpoint(partial(connect, first, first=ADMIN_LOGIN), encode_administration, allows_raw=False),
             "m": Endpoint(partial(connect, control), encode_http1),
             "h": Endpoint(partial(connect, peer)),
             "p": Endpoint(partial(connect_peer, peer, cluster_id), encode_peer_frame),
@@ -224,10 +271,19 @@ class Kv(Target):
         ):
             body = json.dumps({"login": {"username": "app", "password": "secret"}, **fields})
             yield steps("c", "HSET\ta\tb\t\xff") + steps("m", request(path, token, JSON, body=body)), b" 200 "
+        yield steps("m", request("/keys/scan", token, JSON, CHUNKED) + CHUNKS, action=SPLIT), b" 400 "
+        yield steps("m", request("/keys/scan", token, JSON, "Expect: 100-continue", body="{$FILL")), b" 400 "
+        yield from self._administration_seeds()
         yield from self._session_seeds()
         yield from self._restore_seeds()
         yield from self._command_seeds()
         yield from self._peer_seeds()
+
+    def _administration_seeds(self) -> Iterator[Seed]:
+        for text in ADMINISTRATION:
+            lines = text.replace(" ", "\t").replace("^", " ").replace(";", "\r")
+            for letter in "uv":
+                yield steps("c", "SUBSCRIBE\ta") + steps(letter, lines), b"done"
 
     def _session_seeds(self) -> Iterator[Seed]:
         for first, second in SESSIONS:
