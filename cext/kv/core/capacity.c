@@ -151,6 +151,14 @@ bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
            kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory.capacity.value;
 }
 
+uint64_t kvs_memory_for_snapshot(server *s)
+{
+    uint64_t capacity = s->memory.capacity.value;
+    uint64_t unused = capacity - smaller(capacity, kvs_measure_memory(s));
+    uint64_t reserve = capacity / 3; /* The quarter that find_capacity leaves. Half of it is for other buffers. */
+    return unused + reserve / 2;
+}
+
 bool kvs_may_exhaust_memory(server *s, uint64_t commands)
 {
     uint64_t used = kvs_measure_memory(s);

@@ -19,6 +19,8 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh);
 static inline fc_memory_limits admitted_limits(fc_memory_limits m) { return (fc_memory_limits){m.hard, m.hard}; }
 /* Return whether the machine has the memory to log and apply a command or transaction of this size. */
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments);
+/* Return the bytes that a snapshot may use for the old values of keys that change while it runs. */
+uint64_t kvs_memory_for_snapshot(server *s);
 /* Return whether that many FC_COMMAND_AMPLIFIES commands could reach the hard limit, if each creates the largest string
  * or copies all data. */
 bool kvs_may_exhaust_memory(server *s, uint64_t commands);

@@ -4,7 +4,8 @@
  * so a file with such a name is always complete.
  *
  * The event loop serializes one block at a time, and a background thread writes it. Clients are therefore delayed by at
- * most one block, and memory use cannot double as it can with fork(). */
+ * most one block. Keys that change meanwhile are copied first. If those copies would exhaust the node's memory, the
+ * snapshot fails and is repeated later. */
 #include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
@@ -13,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "capacity.h"
 #include "data_dir.h"
 #include "expiry.h"
 #include "fc/base/crc32c.h"
@@ -96,6 +98,7 @@ static int begin_file(snapshot_writer *w)
 /* Serializes the next block of the keyspace. Runs on the event loop. */
 static void serialize_block(snapshot_writer *w)
 {
+    fc_keyspace_snapshot_limit(w->sh->keyspace, kvs_memory_for_snapshot(w->sh->s));
     w->block.len = 0;
     int more = -ENOMEM;
     if (fc_grow_reserve(&w->block, BLOCK_HEADER_BYTES)) {

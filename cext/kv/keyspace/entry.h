@@ -109,6 +109,7 @@ struct fc_keyspace {
         /* Serialized old values of keys that commands changed before the snapshot's scan reached them. */
         fc_grow buffered;
         size_t emitted;     /* Bytes of `buffered` already written to the snapshot. */
+        bool has_failed;    /* An old value did not fit in `buffered`, so the snapshot can only be ended. */
         struct dict *saved; /* Identifies the collections that were serialized before a command edited them. */
         view *views;
         uint32_t view_n, view_capacity;

@@ -195,7 +195,7 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
 {
     fc_grow *buffered = &k->snapshot.buffered;
     size_t begin = buffered->len;
-    if (!is_unsaved(k, k->t, e))
+    if (k->snapshot.has_failed || !is_unsaved(k, k->t, e))
         return;
     bool is_checksum_scan = k->snapshot.checksum.counted != NULL; /* A checksum uses the same scan as a snapshot. */
     if (is_checksum_scan) {
@@ -205,8 +205,12 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
     /* Remember the collection, so that it is not serialized a second time. */
     if (e->type != KV_STRING)
         dict_put(k->snapshot.saved, SAVED_ID(k->t, e), (fc_slice){0});
-    if (!add_length(buffered) || !write_entry(k, k->t->snapshot_db, e, buffered))
-        fc_out_of_memory(0);
+    if (!add_length(buffered) || !write_entry(k, k->t->snapshot_db, e, buffered)) {
+        /* The command may be committed already, so it cannot be refused. The snapshot can be repeated. */
+        k->snapshot.has_failed = true;
+        fc_grow_reset(buffered, 0);
+        return;
+    }
     fc_put64(buffered->p + begin, buffered->len - begin - LENGTH_BYTES);
 }
 
@@ -258,17 +262,21 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
     return 0;
 }
 
+void fc_keyspace_snapshot_limit(fc_keyspace *k, size_t bytes)
+{
+    fc_grow *buffered = &k->snapshot.buffered;
+    buffered->max = bytes > buffered->cap ? bytes : buffered->cap;
+}
+
 static bool has_more(const fc_keyspace *k)
 {
     return k->snapshot.buffered.len > 0 || k->snapshot.view_n > 0 || !is_scan_complete(k);
 }
 
-/* Writes about `bytes` more bytes of the snapshot. Returns 1 if more remain, 0 when done, or -1 if `out` cannot
- * grow. */
 int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out)
 {
     size_t end = out->len + bytes;
-    bool ok = true;
+    bool ok = !k->snapshot.has_failed;
     while (ok && has_more(k) && out->len < end) {
         if (k->snapshot.buffered.len > 0)
             ok = emit_buffered(k, out);

@@ -180,8 +180,39 @@ static void test_snapshot_contains_all_members_of_a_large_sorted_set_that_is_emp
     calls_free(&loaded);
 }
 
+static void test_command_that_exceeds_the_limit_of_old_values_succeeds_and_only_that_snapshot_fails(void)
+{
+    calls c = calls_new(1);
+    calls loaded = calls_new(2);
+    fc_grow snapshot;
+    fc_grow_init(&snapshot, SIZE_MAX);
+    run(&c, "setrange a 9999 x");
+    run(&c, "setrange b 9999 x");
+    run(&c, "rpush l x");
+    CHECK(fc_keyspace_snapshot_begin(c.k) == 0);
+    fc_keyspace_snapshot_limit(c.k, 15000);
+    CHECK(replies_with(&c, "append a y", ":10001\r\n"));
+    CHECK(replies_with(&c, "append b y", ":10001\r\n"));
+    CHECK(replies_with(&c, "rpush l y", ":2\r\n"));
+    CHECK(fc_keyspace_snapshot_next(c.k, 1 << 20, &snapshot) == -1);
+    fc_keyspace_snapshot_end(c.k);
+
+    CHECK(fc_keyspace_snapshot_begin(c.k) == 0);
+    fc_keyspace_snapshot_limit(c.k, 15000);
+    CHECK(replies_with(&c, "append a z", ":10002\r\n"));
+    CHECK(fc_keyspace_snapshot_next(c.k, 1 << 20, &snapshot) == 0);
+    size_t used;
+    CHECK(fc_keyspace_load(loaded.k, snapshot.p, snapshot.len, &used) == 0);
+    CHECK(replies_with(&loaded, "strlen a", ":10001\r\n"));
+    CHECK(replies_with(&loaded, "strlen b", ":10001\r\n"));
+    free(snapshot.p);
+    calls_free(&c);
+    calls_free(&loaded);
+}
+
 int main(void)
 {
+    test_command_that_exceeds_the_limit_of_old_values_succeeds_and_only_that_snapshot_fails();
     test_snapshot_contains_all_members_of_a_large_sorted_set_that_is_emptied_after_the_snapshot_began();
     test_snapshot_ignores_later_writes(check_seed(1), 0, 1 << 20, false);
     test_snapshot_ignores_later_writes(check_seed(2), 50, 500, false);

@@ -360,8 +360,11 @@ fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k);
  * serialized to a buffer before they change. Returns 0, or -1 if a snapshot, checksum or trial execution
  * (fc_keyspace_trial_begin) is running. */
 int fc_keyspace_snapshot_begin(fc_keyspace *k);
-/* Appends about `bytes` of the snapshot to `out`. Returns 1 if more remains, 0 when done, or -1 if `out` cannot
- * grow. */
+/* Limits the running snapshot's buffer of old values to `bytes`, or to its current capacity. Initially it has no limit.
+ * A command that exceeds the limit succeeds, and makes the snapshot fail. */
+void fc_keyspace_snapshot_limit(fc_keyspace *k, size_t bytes);
+/* Appends about `bytes` of the snapshot to `out`. Returns 1 if more remains, 0 when done, or -1 if `out` or the buffer
+ * of old values could not grow. */
 int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out);
 void fc_keyspace_snapshot_end(fc_keyspace *k); /* Finishes or cancels the snapshot. */
 /* Starts a checksum of the keys that exist at now_ms. The result does not depend on hash seeds, encodings or lazy

@@ -11,6 +11,7 @@ import redis
 from fastcore_services.common.runtime.progress import readable_bytes
 from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
+from tests.support.waiting import eventually
 
 MB = 1 << 20
 VALUE = "x" * 100_000
@@ -105,3 +106,30 @@ def test_client_limit_from_the_open_file_limit_is_reported(tmp_path: Path) -> No
                 stack.enter_context(node.client()).ping()
         assert re.search(f"limit of {limit}.*ulimit -Hn", problems(node))
         node.wait_for_line(f"connections are refused.*{limit}.*ulimit -Hn")
+
+
+@pytest.mark.full
+def test_snapshot_whose_copies_of_changed_keys_do_not_fit_is_repeated_later(tmp_path: Path) -> None:
+    """A small write to a large value makes a running snapshot copy all of it."""
+    with running(LimitedProcess(tmp_path, f"--data={400 * MB}")) as node, node.client() as client:
+        keys = [str(number) for number in range(int(0.8 * metric(node, "key_bytes_max") / (8 * MB)))]
+        for key in keys:
+            client.setrange(key, 8 * MB - 1, "x")
+        lengths = [8 * MB]
+
+        def change_all_keys_during_a_snapshot() -> bool:
+            with contextlib.suppress(redis.ResponseError):  # One may be running already.
+                client.bgsave()
+            with client.pipeline(transaction=False) as pipeline:
+                for key in keys:
+                    pipeline.append(key, "x")
+                lengths.append(lengths[-1] + 1)
+                assert set(pipeline.execute()) == {lengths[-1]}
+            return "last snapshot failed" in problems(node)
+
+        eventually(change_all_keys_during_a_snapshot, "a snapshot to fail", 60)
+        eventually(lambda: "last snapshot failed" not in problems(node), "the snapshot to be repeated", 90)
+        assert "out of memory" not in node.log_text()
+        node.kill()
+        node.start()
+        assert {client.strlen(key) for key in keys} == {lengths[-1]}
