@@ -168,6 +168,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         """Initialize the instance attributes that this class adds to gunicorn's GeventWorker."""
         self._stop_signals = 0
         self._is_quitting = False
+        self._quit_timer: gevent.Greenlet | None = None
         # Whether this worker starts as part of a reload that is rolled back if the worker exits with a boot error.
         self.can_refuse_reload = False
         self._abort_start: Callable[[], None] | None = None
@@ -250,8 +251,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self._is_quitting = True
         self.alive = False
         gevent.spawn(self.cfg.worker_int, self)
-        if not self.service.exclusive:  # It has no data directory to close, but may wait for a server that hangs.
-            gevent.spawn_later(QUIT_SECONDS, sys.exit, 0)
+        # A service that is not exclusive has no data directory to close, but may wait for a server that hangs. Ctrl-C
+        # arrives twice, from the terminal and from the master, and a second timer would interrupt the exit.
+        if not self.service.exclusive and self._quit_timer is None:
+            self._quit_timer = gevent.spawn_later(QUIT_SECONDS, sys.exit, 0)
 
     @contextlib.contextmanager
     def interruptible(self, before_exit: Callable[[], None] = lambda: None) -> Iterator[None]:
@@ -317,6 +320,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             if self.service is not None:
                 self.service.stop()
             logstream.publish_drops(self.metrics)
+        if self._quit_timer is not None:
+            self._quit_timer.kill()
 
     def _start_listening(self, reactor: Reactor) -> None:
         """Start the service, if there is one, and serve the WSGI application on the listeners that it leaves."""
