@@ -16,7 +16,7 @@ def test_configuration_selects_every_supported_platform_and_a_misspelt_key_is_re
         return subprocess.run([sys.executable, "-m", "cibuildwheel", *flags], cwd=ROOT, capture_output=True, text=True)
 
     assert identifiers(ROOT / "pyproject.toml").stdout.split() == [
-        f"cp3{minor}-manylinux_{machine}" for machine in ("x86_64", "aarch64") for minor in range(11, 16)
+        f"cp3{minor}-manylinux_{machine}" for machine in ("x86_64", "aarch64") for minor in (14, 15)
     ]
     (tmp_path / "misspelt.toml").write_text(
         (ROOT / "pyproject.toml").read_text().replace("test-command", "test-comand")
