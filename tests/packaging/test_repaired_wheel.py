@@ -32,19 +32,21 @@ Serve = Callable[..., int]
 
 def find_libraries(*binaries: Path) -> set[Path]:
     """Return the shared libraries that the dynamic linker loads for `binaries`."""
-    return set(map(Path, re.findall(r"(/\S+) \(0x", run_checked("ldd", *binaries))))
+    return {Path(os.path.normpath(path)) for path in re.findall(r"(/\S+) \(0x", run_checked("ldd", *binaries))}
 
 
 @pytest.fixture(scope="module")
 def image(installed: Installation) -> list[Path]:
     """Return the files of the root. Its OpenSSL is for Python's `ssl` module, and has no configuration or CAs."""
     python = Path(sys._base_executable)
-    modules = Path(sysconfig.get_config_var("DESTSHARED")).glob("*.so")
+    stdlib = Path(sysconfig.get_path("stdlib"))
+    # DESTSHARED would name the directory in which Python was built, where a relative RPATH finds other libraries.
+    modules = stdlib.glob("lib-dynload/*.so")
     libraries = find_libraries(python, *(one for one in modules if "tkinter" not in one.name))  # Tk loads Brotli.
     (libc,) = (library for library in libraries if library.name == "libc.so.6")
     libraries |= {libc.with_name(name) for name in MANYLINUX_LIBRARIES}
     assert {match[1] for library in libraries if (match := BUNDLED.match(library.name))} <= {"ssl", "crypto"}
-    return [python, Path(sysconfig.get_path("stdlib")), installed.home, *libraries]
+    return [python, stdlib, installed.home, *libraries]
 
 
 @pytest.fixture
