@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from fastcore_client._internal.forks import ForkBoundary, after_fork
+from fastcore_client._internal.forks import ForkBoundary, after_fork, exit_process
 
 R = TypeVar("R")
 
@@ -139,9 +139,23 @@ def stop() -> None:
         loop.close()
 
 
+def _exit_fork(loop: asyncio.AbstractEventLoop, report: dict[str, Any]) -> None:
+    """End a forked child whose asyncio task has returned to the parent's loop.
+
+    Recent Pythons refuse to finish that task with a RuntimeError, whose context is the task's own exception. The loop
+    would then run forever, and take the parent's events.
+    """
+    error = report.get("exception")
+    if isinstance(error, RuntimeError):
+        exit_process(error.__context__ or error)
+    loop.default_exception_handler(report)
+
+
 def _after_fork() -> None:
     """Discard the parent's loop, whose thread does not exist in a forked child."""
     global _mutex, _loop, _thread
+    if _loop is not None:
+        _loop.set_exception_handler(_exit_fork)
     _mutex = threading.Lock()
     _loop = None
     _thread = None
