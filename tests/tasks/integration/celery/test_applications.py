@@ -35,7 +35,7 @@ class Application(NamedTuple):
 APPLICATIONS = [
     Application(Environment("pretalx", ("pretalx==2026.2.1",), python="3.13"), "pretalx.celery_app", "celery", 15),
     Application(
-        Environment("squad", ("squad==1.98", "redis", "setuptools<81")),
+        Environment("squad", ("squad==1.98", "redis", "setuptools<81"), python="3.13"),  # Its Django fails on 3.14.
         "squad",
         "celery core_notification core_postprocess core_quick core_reporting ci_fetch ci_poll ci_quick",
         21,
