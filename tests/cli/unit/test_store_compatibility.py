@@ -29,6 +29,13 @@ def read(path: Path) -> dict[bytes, bytes]:
         return dict(store.scan())
 
 
+def hide_library(library: str, directory: Path) -> dict[str, str]:
+    """Return an environment with an empty library of that name. LD_LIBRARY_PATH would lose to Python's own RPATH."""
+    empty = directory / library
+    subprocess.run(["cc", "-shared", f"-Wl,-soname,{library}", "-o", empty, "-x", "c", os.devnull], check=True)
+    return {**os.environ, "LD_PRELOAD": f"{os.environ.get('LD_PRELOAD', '')} {empty}"}
+
+
 def read_files(path: Path) -> dict[Path, bytes]:
     return {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
 
@@ -96,25 +103,22 @@ def test_store_commands_refuse_a_compressed_store_until_its_compression_library_
     path = create(tmp_path / "store", compression)
     with lsm.Store(path, compression=compression, **OPTIONS) as store:
         store.backup(tmp_path / "backups")
-    unloadable = tmp_path / library  # It hides the system's library from the dynamic loader.
-    unloadable.touch()
+    without_library = hide_library(library, tmp_path)
 
-    def run(*words: str) -> subprocess.CompletedProcess[str]:
+    def run(words: tuple[str, ...], environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "fastcore_services.cli.main", "store", *words]
-        environment = {**os.environ, "LD_LIBRARY_PATH": str(tmp_path)}
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
 
     commands = [("verify", "store"), ("repair", "store"), ("restore", "backups", "restored"), ("dump", "store")]
     before = read_files(path)
     for words in commands:
         assert read_files(path) == before
-        refused = run(*words)
+        refused = run(words, without_library)
         assert refused.returncode == 2 and "install liblz4.so.1 and libzstd.so.1" in refused.stderr
         assert "damaged" not in refused.stdout + refused.stderr
         assert "corrupt" not in refused.stdout + refused.stderr
 
-    unloadable.unlink()
-    assert [run(*words).returncode for words in commands] == [0] * len(commands)
+    assert [run(words).returncode for words in commands] == [0] * len(commands)
     assert read(path) == read(tmp_path / "restored") == CONTENT
 
 
@@ -139,16 +143,12 @@ with lsm.Store("plain", segment_bytes=65536, compression=None) as store:
 @pytest.mark.full
 @pytest.mark.parametrize(("compression", "library"), [("lz4", "liblz4.so.1"), ("zstd", "libzstd.so.1")])
 def test_compression_is_rejected_until_its_library_is_installed(compression: str, library: str, tmp_path: Path) -> None:
-    def request_compression() -> list[str]:
+    def request_compression(environment: dict[str, str] | None = None) -> list[str]:
         command = [sys.executable, "-c", REQUEST_COMPRESSION, compression]
-        environment = {**os.environ, "LD_LIBRARY_PATH": str(tmp_path)}
         return subprocess.check_output(command, cwd=tmp_path, env=environment, text=True).splitlines()
 
-    unloadable = tmp_path / library  # It hides the system's library from the dynamic loader.
-    unloadable.touch()
     error = f"compression={compression!r} needs {library}, which cannot be loaded; install it, or use compression=None"
-    assert request_compression() == [error, error, error, "default"]
+    assert request_compression(hide_library(library, tmp_path)) == [error, error, error, "default"]
     assert not (tmp_path / "compressed").exists()
 
-    unloadable.unlink()
     assert request_compression() == ["compressed default"]
