@@ -269,7 +269,7 @@ def test_purge_and_rollback_take_effect(start_gateway: Callable[..., Gateway], s
     audit(browser.page)
     [served] = gateway.get("/gateways")[1]["gateways"]
     assert rows(browser, "#gateways") == [[served["name"], "current", "1", served["hash"]]]
-    assert [row[0] for row in rows(browser, "#versions")] == ["Version 1 current", "Version 0"]
+    eventually(lambda: [row[0] for row in rows(browser, "#versions")] == ["Version 1 current", "Version 0"])
     browser.click("Preview rollback")
     browser.wait_for("Changes from version 1 to 0")
     assert MARKUP in browser.page.inner_text("#diff .good") and browser.sees("X-A") and not browser.sees("CANARY")
