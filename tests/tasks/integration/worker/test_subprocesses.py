@@ -104,7 +104,9 @@ def test_soft_time_limit_ends_the_subprocesses_of_only_that_job(pool: str, broke
     worker = start("--pool", pool, *size, app=APP)
     kept = family(worker, jobs.keep_family.enqueue().id)
     families = {}
-    for task in (jobs.keep_family, jobs.keep_family_async):
+    # Without pidfds, asyncio waits for a subprocess with `os.waitid`, which gevent does not make cooperative.
+    blocks_in_asyncio = pool == "greenlets" and not hasattr(os, "pidfd_open")
+    for task in [jobs.keep_family] if blocks_in_asyncio else [jobs.keep_family, jobs.keep_family_async]:
         job = task.options(timeout=4).enqueue()
         families[job.id] = family(worker, job.id)
     for jid, pids in families.items():
