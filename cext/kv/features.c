@@ -21,6 +21,7 @@
     FEATURE(relay) \
     FEATURE(coverage) \
     FEATURE(node_lists) \
+    FEATURE(roll_call) \
     FEATURE(follower_memory) \
     FEATURE(cross_shard) \
     FEATURE(connection) \

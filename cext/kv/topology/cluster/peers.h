@@ -86,6 +86,8 @@ typedef enum peer_message_type {
     PEER_TOPOLOGY_SENT,
     PEER_MEMORY,
     PEER_CLIENT_ADDRESSES,
+    PEER_ROLL_CALL,
+    PEER_ROLL_CALL_ANSWER,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice payload);

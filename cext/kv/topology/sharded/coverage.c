@@ -1,10 +1,10 @@
 /* The conditions under which the nodes' parts of a whole-keyspace command add up (coverage.h).
  *
- * 1. Every group has a leader, and this node really leads those that it believes to lead.
- * 2. All parts run under the same leaders. The epoch, which is the sum of the leaders' terms, identifies them. A node
- *    cannot tell which requests belong together, so it announces each part, and refuses to start one for a while if
- *    the parts of another epoch have not covered all groups equally often. If a group moves between two nodes, the
- *    announcement precedes the election's messages on their connection, so it is never late.
+ * 1. Every group has a leader that responds (roll_call.h), and this node really leads those that it believes to lead.
+ * 2. All parts run under the same leaders, which the epoch identifies. A node cannot tell which requests belong
+ *    together, so it announces each part, and refuses to start one for a while if the parts of another epoch have not
+ *    covered all groups equally often. An announcement precedes its sender's answer to the next node's roll call, so it
+ *    is never late.
  * 3. The client knows all primaries (node_lists.h). */
 #include <string.h>
 
@@ -15,6 +15,7 @@
 #include "kv/topology/cluster/leaders.h"
 #include "kv/topology/cluster/replica.h"
 #include "node_lists.h"
+#include "roll_call.h"
 #include "slots.h"
 
 /* The longest time that a client may take between one node's reply and the next request. */
@@ -64,20 +65,30 @@ static client_coverage *client_of(const client *c) { return client_state(c, &kvs
 
 /* --- 1: every group has a leader ---------------------------------------------------------------------------------- */
 
+/* Returns whether Raft has changed the leader of the shard, which may be NULL, but has yet to tell it. Its term is
+ * then newer than its leader. */
+static bool has_untold_change(const shard *sh)
+{
+    const replica *r = sh ? replica_of(sh) : NULL;
+    return r && r->group && fc_raft_group_status_of(r->group).raft.leader != r->leader;
+}
+
 /* Returns the epoch, or 0 if some group cannot serve clients. */
 static uint64_t find_epoch(const server *s)
 {
-    uint64_t epoch = 0;
+    uint32_t terms = 0;
+    uint64_t digest = 0;
     for (uint32_t number = FIRST_DATA_GROUP; number < FC_KV_GROUPS_MAX; number++) {
         if (!cluster_of(s)->groups[number].replica_count)
             continue;
         group_leader leader = kvs_find_leader(s, number);
         bool is_applying = leader.id == s->settings.id && !s->shards[number]->is_leader;
-        if (!leader.id || is_applying)
+        if (!leader.id || is_applying || has_untold_change(s->shards[number]))
             return 0;
-        epoch += leader.term;
+        terms += (uint32_t)leader.term;
+        digest = fc_hash_mix(digest + leader.term);
     }
-    return epoch;
+    return digest << 32 | terms;
 }
 
 /* Holds the client for as long as a command on a key would wait for an election. */
@@ -184,6 +195,12 @@ static void add_part(server *s, uint64_t epoch, uint64_t weight)
         state->slotless_ms = latest->at_ms;
 }
 
+static void announce_part(server *s, uint64_t epoch, uint64_t weight)
+{
+    add_part(s, epoch, weight);
+    kvs_peers_send_fields(s, PEER_COVERAGE, ALL_NODES, (uint64_t *const[]){&epoch, &weight}, 2, (fc_slice){"", 0});
+}
+
 void kvs_announce_coverage(client *c, const fc_command *command, uint64_t epoch, bool is_start)
 {
     server *s = c->s;
@@ -194,9 +211,7 @@ void kvs_announce_coverage(client *c, const fc_command *command, uint64_t epoch,
             return;
         state_of(s)->announced_ms = now;
     }
-    uint64_t weight = is_start ? weight_of(c, command) : 0;
-    add_part(s, epoch, weight);
-    kvs_peers_send_fields(s, PEER_COVERAGE, ALL_NODES, (uint64_t *const[]){&epoch, &weight}, 2, (fc_slice){"", 0});
+    announce_part(s, epoch, is_start ? weight_of(c, command) : 0);
 }
 
 void kvs_coverage_receive(server *s, fc_slice payload)
@@ -217,24 +232,64 @@ static bool follows_other_epoch(const server *s, uint64_t epoch)
     return is_recent(s, state->conflict_ms) || (is_interrupted && is_recent(s, state->latest.at_ms));
 }
 
+/* Returns whether some command has recently run on only some of the leaders of `epoch`. */
+static bool awaits_parts(const server *s, uint64_t epoch)
+{
+    const part_tally *latest = &state_of(s)->latest;
+    return latest->epoch == epoch && latest->weight && is_recent(s, latest->at_ms);
+}
+
+/* Returns whether the client has evidently reached all leaders, once this part has run. */
+static bool completes_command(const client *c, const fc_command *command, uint64_t epoch)
+{
+    if (leads_all_slots(c->s))
+        return true;
+    return awaits_parts(c->s, epoch) && state_of(c->s)->latest.weight + weight_of(c, command) == 0;
+}
+
+/* A client may start a refused command again, with the nodes in another order. The parts that it has abandoned would
+ * then cancel out the first ones of the new command, so a random weight keeps the tally from ever being complete. */
+static void announce_refusal(server *s, uint64_t epoch)
+{
+    if (awaits_parts(s, epoch))
+        announce_part(s, epoch, fc_hash_next(&s->rng));
+}
+
 /* --- all three ---------------------------------------------------------------------------------------------------- */
 
-coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, bool is_start)
+static coverage decide(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, bool is_start)
 {
     server *s = c->s;
     uint64_t epoch = find_epoch(s);
     if (!epoch)
         return await_leaders(c);
     client_of(c)->wait_until_ms = 0;
+    if (is_start && !kvs_roll_call_is_answered(c)) {
+        c->pipeline.caught_up = false; /* A confirmation from before the wait would be outdated. */
+        kvs_client_hold(c, HELD_RETRY);
+        return (coverage){.must_wait = true};
+    }
     if (confirm_leaderships(c, command, args, argc))
         return (coverage){.must_wait = true};
     if (!is_start)
         return (coverage){.epoch = epoch};
-    if (follows_other_epoch(s, epoch))
+    if (follows_other_epoch(s, epoch)) {
+        announce_refusal(s, epoch);
         return (coverage){.error = LEADER_CHANGED};
-    if (!leads_all_slots(s) && kvs_may_lack_primary(c))
+    }
+    if (!completes_command(c, command, epoch) && kvs_may_lack_primary(c)) {
+        announce_refusal(s, epoch);
         return (coverage){.error = NEW_PRIMARY};
+    }
     return (coverage){.epoch = epoch};
+}
+
+coverage kvs_check_coverage(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, bool is_start)
+{
+    coverage decision = decide(c, command, args, argc, is_start);
+    if (!decision.must_wait)
+        kvs_roll_call_end(c);
+    return decision;
 }
 
 feature kvs_coverage_feature = {

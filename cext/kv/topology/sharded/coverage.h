@@ -7,7 +7,9 @@
 typedef struct coverage {
     bool must_wait;    /* The client is held, and its request is dispatched again later. */
     const char *error; /* Why the command must fail, or NULL. */
-    uint64_t epoch;    /* Otherwise it may run, under the leaders that this number identifies. */
+    /* Otherwise it may run, under the leaders that this number identifies. Its lower half is the sum of their terms.
+     * The upper half is their hash, because two nodes may each have seen another one of two changes. */
+    uint64_t epoch;
 } coverage;
 
 /* Decides whether a command on the whole keyspace may run now. Without `is_start` it continues a scan, whose caller

@@ -130,7 +130,7 @@ static uint64_t pack_cursor(scan_cursor cursor)
 }
 
 /* Returns a number from 1 to STAMPS - 1 that changes with the epoch. */
-static uint32_t stamp_of(uint64_t epoch) { return 1 + (uint32_t)(epoch % (STAMPS - 1)); }
+static uint32_t stamp_of(uint64_t epoch) { return 1 + (uint32_t)epoch % (STAMPS - 1); }
 
 /* Returns the cursor that follows a step of which the group's keyspace has returned `cursor.position`. */
 static uint64_t advance_cursor(const server *s, scan_cursor cursor)

@@ -17,6 +17,7 @@
 #include "leaderless_keys.h"
 #include "node_lists.h"
 #include "one_database.h"
+#include "roll_call.h"
 #include "sharded.h"
 #include "slots.h"
 
@@ -251,6 +252,10 @@ static void receive(server *s, uint64_t from, peer_message_type type, fc_slice p
         kvs_leaderless_receive(s, from, payload);
     else if (type == PEER_COVERAGE)
         kvs_coverage_receive(s, payload);
+    else if (type == PEER_ROLL_CALL)
+        kvs_roll_call_receive(s, from, payload);
+    else if (type == PEER_ROLL_CALL_ANSWER)
+        kvs_roll_call_receive_answer(s, from, payload);
     else if (type == PEER_TOPOLOGY_SENT)
         kvs_node_lists_receive(s, payload);
     else if (type == PEER_CLIENT_ADDRESSES)

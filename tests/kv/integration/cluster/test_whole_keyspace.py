@@ -15,7 +15,7 @@ import redis
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 
 from tests.kv.support.cluster import KvCluster, repeat_until_accepted
-from tests.kv.support.process import KvProcess
+from tests.kv.support.process import KvProcess, frozen
 from tests.kv.support.scripts import Pending
 from tests.support.waiting import eventually
 
@@ -266,6 +266,55 @@ def test_node_that_was_paused_does_not_count_the_groups_that_it_has_lost(cluster
         os.killpg(paused.process.pid, signal.SIGCONT)
         kind, value = pending.reply()
     assert kind == "-" or int(value) == 0
+
+
+@pytest.mark.full
+def test_command_that_begins_just_after_a_node_has_frozen_does_not_miss_its_keys(cluster: KvCluster) -> None:
+    """After a timeout, redis-py refreshes its list, and keeps the replies of the nodes that it has already asked."""
+    with connect(cluster.nodes[1], socket_timeout=4) as client:
+        last_port = client.get_primaries()[-1].port
+        (last,) = (node for node in cluster.nodes.values() if node.port == last_port)
+        with frozen(last), contextlib.suppress(redis.ResponseError):
+            assert count_keys(client) == len(NAMES)
+
+
+@pytest.mark.full
+def test_refused_command_does_not_complete_the_next_one(cluster: KvCluster) -> None:
+    first, second, returning = cluster.nodes.values()
+    returning.kill()
+    eventually(lambda: sum(node.get("/status")["led_groups"] for node in cluster.running) == GROUPS, "new leaders")
+    with Pending(first, ("CLUSTER", "SLOTS")) as outdated:
+        outdated.reply()
+        cluster.start()
+        cluster.wait_until_balanced()
+        with second.client() as on_second, returning.client() as on_returning, first.client() as on_first:
+            repeat_until_accepted(on_second.dbsize)
+            outdated.send(("DBSIZE",))
+            assert "joined or returned" in outdated.error()
+            # The client starts again with a new list, which has the nodes in another order.
+            repeat_until_accepted(on_first.dbsize)
+            repeat_until_accepted(on_returning.dbsize)
+            first.stop()
+            with pytest.raises(redis.ResponseError, match="has just changed its leader"):
+                on_second.dbsize()
+
+
+@pytest.mark.full
+def test_last_node_does_not_doubt_the_list_of_a_client_that_has_asked_all_others(cluster: KvCluster) -> None:
+    """redis-py would refresh its list, and return the other replies as the result if this node had left meanwhile."""
+    first, second, returning = cluster.nodes.values()
+    returning.kill()
+    eventually(lambda: sum(node.get("/status")["led_groups"] for node in cluster.running) == GROUPS, "new leaders")
+    with Pending(first, ("CLUSTER", "SLOTS")) as old_connection:
+        old_connection.reply()
+        cluster.start()
+        cluster.wait_until_balanced()
+        connect(second).close()
+        with second.client() as on_second, returning.client() as on_returning:
+            counted = on_second.dbsize() + on_returning.dbsize()
+        old_connection.send(("DBSIZE",))
+        kind, value = old_connection.reply()
+    assert kind == ":" and counted + int(value) == len(NAMES)
 
 
 @pytest.mark.full

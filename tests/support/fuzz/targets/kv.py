@@ -328,5 +328,5 @@ class Kv(Target):
         yield steps("p", bytes([1, 2, 14, 5, 1, 2, 1, 1, 1, 0, 0, 0, 1, 0, 1, 1, 0])), b""
         for kind in range(2, 6):  # These frames transfer a snapshot.
             yield steps("p", bytes([kind, 2, 1, 1, 1, 0])), b""
-        for kind in range(1, 20):  # These frames carry the messages of the KV layer, each in a single part.
+        for kind in range(1, 22):  # These frames carry the messages of the KV layer, each in a single part.
             yield steps("p", bytes([6, 0, kind, *[1] * 16])), b""
