@@ -168,7 +168,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         """Initialize the instance attributes that this class adds to gunicorn's GeventWorker."""
         self._stop_signals = 0
         self._is_quitting = False
-        self._quit_timer: gevent.Greenlet | None = None
+        self._quit_timer: gevent.Greenlet[..., Any] | None = None
         # Whether this worker starts as part of a reload that is rolled back if the worker exits with a boot error.
         self.can_refuse_reload = False
         self._abort_start: Callable[[], None] | None = None
