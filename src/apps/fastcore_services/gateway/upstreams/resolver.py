@@ -21,7 +21,7 @@ from fastcore._internal.proxy import Endpoint
 from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.host_addresses import is_unknown_name
 from fastcore_services.common.runtime import background
-from fastcore_services.gateway.config.model import Upstream
+from fastcore_services.gateway.config.model import Target, Upstream
 from fastcore_services.gateway.config.target_address import Service
 from fastcore_services.gateway.upstreams.dns_queries import CONCURRENT_HOSTS, TtlReader, is_refused
 from fastcore_services.gateway.upstreams.instances import ENDPOINTS_MAX, Instance, Known, is_numeric, list_endpoints
@@ -70,6 +70,7 @@ class Resolver:
         apply: Called with the list of endpoints whenever it changes.
         shared: The latest answers of all workers.
         known: Addresses already found by the resolver that this one replaces.
+        relocate: Returns a target with its present address, or None to leave it out. Call `update` when that changes.
     """
 
     def __init__(
@@ -79,6 +80,7 @@ class Resolver:
         apply: Callable[[list[Endpoint]], None],
         shared: SharedAnswers,
         known: Known | None = None,
+        relocate: Callable[[Target], Target | None] = lambda target: target,
     ):
         self.name = name
         self.errors: dict[str, str] = {}
@@ -88,6 +90,7 @@ class Resolver:
         self._dns_addresses = [target.address for target in upstream.targets if not is_numeric(target.address)]
         self._apply = apply
         self._shared = shared
+        self._relocate = relocate
         # A resolver that replaces another one publishes no endpoints until it has looked up every host name.
         self._replaces = known is not None
         self.known = dict(known or {})
@@ -112,7 +115,7 @@ class Resolver:
                 continue
             if instances := self._shared.get(address).instances:
                 self.known[address] = instances
-        self._update()
+        self.update()
         self._greenlets = [background.spawn(self._follow, address) for address in self._dns_addresses]
 
     def stop(self) -> None:
@@ -218,9 +221,10 @@ class Resolver:
             log.warning("upstream %s: cannot resolve %s: %s", self.name, name, problem)
             self.errors[name] = problem
         self._attempted.add(address)
-        self._update()
+        self.update()
 
-    def _update(self) -> None:
+    def update(self) -> None:
+        """Publish the endpoints, unless those of the resolver that this one replaces are still in use."""
         if len(self._attempted) == len(self._wanted):
             self.settled.set()
         if self.settled.is_set() or not self._replaces:
@@ -228,7 +232,8 @@ class Resolver:
 
     def _publish(self) -> None:
         """Pass the current endpoints of all targets to the `apply` callback, if they have changed."""
-        found = list_endpoints(self._upstream.targets, self.known)
+        targets = filter(None, map(self._relocate, self._upstream.targets))
+        found = list_endpoints(targets, self.known)
         has_too_many = len(found) > ENDPOINTS_MAX
         if has_too_many and not self._has_too_many:
             log.warning("upstream %s: using only %d of its %d addresses", self.name, ENDPOINTS_MAX, len(found))

@@ -14,8 +14,9 @@ import gevent
 from fastcore._internal.proxy import Endpoint, Proxy, Upstream
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
+from fastcore_services.common.process import web_location
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
-from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.model import Gateway, Target
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
 from fastcore_services.gateway.config.tls import upstream_context
 from fastcore_services.gateway.data.tls import HealthCheckTls
@@ -24,6 +25,7 @@ from fastcore_services.gateway.upstreams.event_log import EventLog
 from fastcore_services.gateway.upstreams.health import HealthChecker, engine_health
 from fastcore_services.gateway.upstreams.resolver import Resolver
 from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
+from fastcore_services.gateway.upstreams.web_follower import WebFollower
 
 # If a reload changes only these settings of an upstream, it keeps its connections and gets a new DNS resolver.
 RESOLVER_SETTINGS = ("targets", "resolve_interval")
@@ -60,6 +62,8 @@ class UpstreamSet:
         self._retired: weakref.WeakSet[Upstream] = weakref.WeakSet()
         self._events = EventLog()
         self._answers = SharedAnswers(region)
+        location = web_location.from_environment()
+        self._web = WebFollower(*location, self._update_endpoints) if location else None
 
     def __iter__(self) -> Iterator[ManagedUpstream]:
         return iter(self._members.values())
@@ -96,6 +100,8 @@ class UpstreamSet:
                 # Start the new DNS resolver here and not in `prepare`, because starting it changes the targets of a
                 # live upstream.
                 replacement.resolver.start()
+        if self._web:  # It may have moved since `prepare`.
+            self._update_endpoints()
 
     def cancel(self, prepared: Mapping[str, ManagedUpstream]) -> None:
         """Abandon a configuration change: stop the upstreams that `prepare` created for it.
@@ -130,6 +136,8 @@ class UpstreamSet:
 
     def stop(self) -> None:
         self.report(final=True)
+        if self._web:
+            self._web.stop()
         for member in self:
             member.stop()
 
@@ -149,7 +157,7 @@ class UpstreamSet:
             if _without_resolver_settings(old.model) == _without_resolver_settings(model):
                 # Keep the engine and its connections, and replace only the resolver, which `commit` starts.
                 apply = self._applier(old.engine, old.checker)
-                resolver = Resolver(name, model, apply, self._answers, old.resolver.known)
+                resolver = Resolver(name, model, apply, self._answers, old.resolver.known, self._relocate)
                 return replace(old, model=model, resolver=resolver)
         engine = self._proxy.upstream(
             name,
@@ -168,11 +176,18 @@ class UpstreamSet:
         )
         checker = self._checker(engine, model) if model.health_check else None
         known = old.resolver.known if old else None
-        resolver = Resolver(name, model, self._applier(engine, checker), self._answers, known)
+        resolver = Resolver(name, model, self._applier(engine, checker), self._answers, known, self._relocate)
         resolver.start()
         if checker:
             checker.start()
         return ManagedUpstream(model, global_settings, engine, resolver, checker)
+
+    def _relocate(self, target: Target) -> Target | None:
+        return self._web.relocate(target) if self._web else target
+
+    def _update_endpoints(self) -> None:
+        for member in self:
+            member.resolver.update()
 
     def _applier(self, engine: Upstream, checker: HealthChecker | None) -> Callable[[list[Endpoint]], None]:
         def apply(endpoints: list[Endpoint]) -> None:
