@@ -138,6 +138,14 @@ class Session(Shell):
         except OSError:
             return ""
 
+    def status(self, path: str) -> int:
+        try:
+            with urlopen(f"http://{self.host}{path}", timeout=3 * SECONDS) as response:
+                return int(response.status)
+        except HTTPError as error:
+            with error:
+                return error.code
+
     def failed_requests(self, project: Path) -> Any:
         headers = {"Authorization": f"Bearer {(project / 'var/control.secret').read_text().strip()}"}
         with urlopen(Request(f"http://127.0.0.1:{self._control}/requests/failed", headers=headers)) as response:
@@ -210,7 +218,7 @@ def test_gateway_does_not_forward_to_a_stranger_while_the_web_process_is_not_lis
     offered = int(re.findall(r"(\d+)\s+prompt> ", session.output)[0])
 
     def is_refused() -> bool:
-        return "connect-failed" in session.get("/") and processes(tmp_path)["web"]["state"] == "not listening"
+        return session.status("/") in (502, 503) and processes(tmp_path)["web"]["state"] == "not listening"
 
     with socket.create_server(("127.0.0.1", offered)):
         assert is_refused()

@@ -117,7 +117,10 @@ def test_second_stop_signal_kills_the_children_without_waiting(tmp_path: Path) -
 
 def relayed(script: str, capfd: pytest.CaptureFixture[str], *, is_json: bool) -> tuple[str, str]:
     with Supervisor(start_seconds=20, stop_seconds=10, relay=OutputRelay(is_json)) as supervisor:
-        assert supervisor.run_once(Child("app", ["sh", "-c", script]), 60) == 0
+        execution = supervisor.launch(Child("app", ["sh", "-c", script]))
+        supervisor.wait_for(execution.has_ended, 60)
+        execution.kill()
+    assert execution.process.returncode == 0
     return capfd.readouterr()
 
 

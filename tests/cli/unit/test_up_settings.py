@@ -16,10 +16,9 @@ from fastcore_services.cli import process_table
 from fastcore_services.cli.commands import up
 from fastcore_services.cli.main import main
 from fastcore_services.cli.up import stack
-from fastcore_services.cli.up.app_probe import AppInfo
 from fastcore_services.cli.up.banner import Banner
 from fastcore_services.cli.up.files import Files
-from fastcore_services.cli.up.routes import app_routes, demo_routes
+from fastcore_services.cli.up.routes import Mounts, demo_routes, development_routes, production_routes
 from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services
 from fastcore_services.common.process import accepted_files, listeners
 from fastcore_services.gateway.config import checked, load_settings
@@ -83,11 +82,23 @@ def test_generated_gateway_config_is_valid(tasks: Address | None) -> None:
     assert ("/tasks/jobs" in file.read_text()) == (tasks is not None)
 
 
-def test_directory_names_reach_the_gateway_unchanged() -> None:
+@pytest.mark.parametrize("routes", [production_routes, development_routes])
+def test_directory_names_reach_the_gateway_unchanged(routes: Callable[..., str]) -> None:
     directory = '/srv/${HOME} "é": #1'
-    info = AppInfo(static={"/": directory}, media={"/a.b/": directory})
-    file = Files(Path("var")).write_gateway(app_routes(DEFAULTS.app, DEFAULTS.realtime, info))
+    mounts = Mounts(static={"/": directory}, media={"/a.b/": directory})
+    file = Files(Path("var")).write_gateway(routes(DEFAULTS.realtime, mounts))
     assert [route.static.directory for route in checked(file).settings.routes if route.static] == [directory] * 2
+
+
+def test_production_route_keeps_the_limits_of_the_gateway_and_adds_compression() -> None:
+    file = Files(Path("var")).write_gateway(production_routes(None, Mounts({}, {})))
+    settings = checked(file).settings
+    plain = load_settings("plain", text="{upstreams: {web: {targets: ['a:1']}}, routes: [{path: /, upstream: web}]}")
+    [route] = settings.routes
+    assert {name for name, value in plain.settings.routes[0] if getattr(route, name) != value} == {"name", "compress"}
+    upstream = settings.upstreams["web"]
+    assert upstream.model_fields_set == {"targets", "retries"} and upstream.retries.attempts == 0
+    assert route.name == "web" and settings.timeouts == plain.settings.timeouts
 
 
 def test_gateway_config_is_regenerated_only_if_the_user_has_not_edited_it() -> None:
@@ -183,7 +194,7 @@ def start(monkeypatch: pytest.MonkeyPatch) -> Callable[..., stack.Stack]:
     monkeypatch.setattr(os, "environ", dict(os.environ))
     monkeypatch.setattr(stack, "_capture_output", lambda: None)
     monkeypatch.setattr(stack.Supervisor, "start", lambda *_: None)
-    monkeypatch.setattr(stack.Supervisor, "serve", lambda self, _: stacks.append(self._reload.__self__))
+    monkeypatch.setattr(stack.Supervisor, "serve", lambda self: stacks.append(self._reload.__self__))
 
     def run(*flags: str) -> stack.Stack:
         assert main(["up", *flags]) == 0
@@ -230,6 +241,8 @@ def test_hup_refuses_only_the_changes_that_it_cannot_apply(
     Path(file).write_text(f"{text}\n")
     running._reload()
     assert len(logged) == 1 and message in logged[0]
+    blamed = [name for name, child in running._service_children.items() if child.row.reload_error]
+    assert blamed == ([] if message.startswith("reloading") else [file])
 
 
 def test_edits_of_the_gateway_file_are_merged_with_the_supplied_settings(start: Callable[..., stack.Stack]) -> None:
@@ -274,7 +287,7 @@ def test_metrics_token_relies_on_the_control_token_of_another_service(
     running = start(*flags)
     settings = running._gateway if scraped == "gateway" else running._services.kv.settings
     assert (settings.control_token, settings.metrics_token) == (SecretStr("admin"), SecretStr("scraper"))
-    running._check_reloadable()
+    running._check_reloadable(scraped)
 
 
 def test_restart_reads_the_accepted_files_until_a_hup_finds_the_service_down(start: Callable[..., stack.Stack]) -> None:
@@ -321,12 +334,18 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
 @pytest.mark.parametrize(
     ("flags", "status", "message"),
     [
-        ("--app-workers 2", 2, "--app-workers requires --app"),
-        ("--app a:b -c own.yaml --static /s=.", 2, "add routes to own.yaml"),
-        ("--app a:b -c own.yaml", 78, "own.yaml has no upstream for the application"),
-        ("--app a:b -- true", 2, "either --app or a command"),
+        ("--app a:b --app-workers 2", 2, "fastcore up --production -- gunicorn --workers=2 --threads=64 a:b "),
+        ("--app a:b() --app-worker-class gevent --no-worker", 2, "gunicorn --worker-class=gevent 'a:b()'"),
+        ("--worker a:b -- true", 2, "worker: fastcore-client worker a:b"),
+        ("--no-worker", 2, "--no-worker: no longer supported"),
+        ("--production", 2, "--production requires a Procfile, or a command"),
+        ("--static /s=public", 2, "--static and --media require a command"),
+        ("-c own.yaml --static /s=. -- true", 2, "add routes to own.yaml"),
+        ("--production --static /s=. -- true", 2, "overlaps the data and secrets in --var"),
+        ("--media /s=var -- true", 2, "overlaps the data and secrets in --var"),
+        ("--production --media /s=var/kv -- true", 2, "overlaps the data and secrets in --var"),
+        ("--production -c own.yaml -- true", 78, "own.yaml has no upstream for the application"),
         ("-- missing-program", 66, "missing-program: no such program"),
-        ("--worker a:b -- true", 2, "add the worker to a Procfile"),
         ("--procfile missing", 66, "missing: No such file"),
         ("--without kv --kv-config own.yaml", 2, "--kv-config has no effect"),
         ("--kv-config own.yaml", 78, "own.yaml:1"),
@@ -359,7 +378,7 @@ def test_invalid_procfile_is_rejected_with_its_line(
 
 
 def test_services_leave_port_8000_to_the_web_process() -> None:
-    realtime = Services({"realtime": None}, Files(Path("var")), [], with_demo=False, in_development=True).realtime
+    realtime = Services({"realtime": None}, Files(Path("var")), [], with_demo=False, with_commands=True).realtime
     assert (realtime.address.port, realtime.settings.control.port) == (18000, 18001)
 
 

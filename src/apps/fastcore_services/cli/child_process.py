@@ -16,8 +16,8 @@ from fastcore_client._shared.exits import UNAVAILABLE, CommandError
 from fastcore_client._shared.units import Address
 from fastcore_services.cli import forked_command, terminal
 from fastcore_services.cli.child_output import OutputRelay
+from fastcore_services.cli.process_group import group_members, topmost_members
 from fastcore_services.cli.process_table import Row
-from fastcore_services.common.process.process_directory import is_alive
 
 
 @dataclass(slots=True, eq=False)
@@ -40,12 +40,21 @@ class Child:
     is_forked: bool = False
     """Whether `command` is `fastcore ...`, to be run in a fork of the supervisor, without exec."""
     is_user_command: bool = False
-    """A user's command may be a shell, so its whole group gets TERM. It is also restarted during start-up."""
+    """A user's command may be a shell, so its whole group counts. It is also restarted during start-up."""
     is_main: bool = False
     """The main child inherits the standard streams and owns the terminal. Its exit stops the supervisor."""
+    is_observed: bool = False
+    """Whether the caller records when the child is running, because only it knows where the child listens."""
     row: Row = field(default_factory=Row)
     """The child's entry in the process table. The supervisor fills in its name and state."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
+
+    def adopt_command(self, other: Child) -> None:
+        """Use the command line and the variables of `other` from the next start on."""
+        self.command = other.command
+        self.environment = other.environment
+        self.stop_seconds = other.stop_seconds
+        self.row.command = other.row.command
 
     def send_signal(self, number: int) -> None:
         """Send a signal to the child's main process, if it is running."""
@@ -101,11 +110,41 @@ class Run:
             raise CommandError(f"cannot start {child.name}: {error}", UNAVAILABLE) from None
         self.started_at = time.monotonic()
         self.restart_at: float | None = None
+        self.kill_reason: str | None = None
+        """Why the supervisor has killed the process, which its exit status would not tell."""
+        self._is_user_command = child.is_user_command
+        self._terminated: set[int] = set()
         self.loan = terminal.TerminalLoan(self.process.pid) if owns_terminal else None
         if self.loan is not None:
             self.loan.update()
         if relay is not None and output:
             relay.add(child.name, self.process)
+
+    def terminate(self) -> None:
+        """Ask the child to exit. Call this repeatedly until it has ended; no process gets TERM twice.
+
+        A master must stop its workers itself: those of Celery would drop their jobs on TERM. But a shell does not pass
+        the signal on, and a wrapper may exit without doing so, so their children get it from here.
+        """
+        is_first_call = not self._terminated
+        if self._is_user_command and self._kill_pipe:
+            # The commands that a shell starts later belong to its handler of TERM.
+            pids = topmost_members(self.process.pid, through_shells=is_first_call)
+        else:
+            pids = [self.process.pid] if self.process.poll() is None else []
+        for pid in pids:
+            if pid not in self._terminated:
+                self._terminated.add(pid)
+                with contextlib.suppress(ProcessLookupError, PermissionError):
+                    os.kill(pid, signal.SIGTERM)
+        if is_first_call and self._is_user_command:
+            self.signal_group(signal.SIGCONT)  # It may be suspended.
+
+    def has_ended(self) -> bool:
+        """Return whether the child has exited, including the whole group of a user's command."""
+        if self.process.poll() is None:
+            return False
+        return not (self._is_user_command and self._kill_pipe and group_members(self.process.pid))
 
     def signal_group(self, number: int) -> None:
         """Send a signal to the child's whole process group."""
@@ -124,13 +163,3 @@ class Run:
             self.process.stdin.close()
         if self.loan is not None:
             self.loan.end()
-
-
-def group_members(group: int) -> list[int]:
-    """Return the IDs of the live processes in a process group."""
-    members = []
-    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208
-        with contextlib.suppress(OSError):
-            if os.getpgid(pid) == group and is_alive(pid):
-                members.append(pid)
-    return members

@@ -19,7 +19,7 @@ EPILOG = f"""\
 first steps:
   fastcore up                            run all services and a demo application
   fastcore up -- COMMAND...              run all services and your development server
-  fastcore up --app MODULE:APP           run all services and your WSGI or ASGI application
+  fastcore up --production               run all services and your Procfile in production
   fastcore status                        show what `fastcore up` is running
   fastcore check -c gateway.yaml         validate a config file
   fastcore gateway -c gateway.yaml       run the API gateway

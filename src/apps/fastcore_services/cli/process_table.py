@@ -15,7 +15,7 @@ FILE_NAME = "processes.json"
 LOCK_NAME = "up.lock"
 VARIABLE = "FASTCORE_UP_PROCESSES"
 """Gives the gateway the absolute path of the file."""
-State = Literal["starting", "running", "not listening", "restarting", "exited"]
+State = Literal["starting", "running", "not listening", "not responding", "restarting", "exited"]
 
 log = logging.getLogger("fastcore")
 
@@ -35,6 +35,8 @@ class Row(msgspec.Struct):
     last_exit: str | None = None
     health: str | None = None
     """The address that serves /readyz."""
+    reload_error: str | None = None
+    """Why the latest HUP was refused or its new code failed. The next successful reload clears it."""
 
 
 def write(path: Path, rows: Iterable[Row]) -> None:

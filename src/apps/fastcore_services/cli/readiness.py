@@ -1,8 +1,10 @@
 """Probes that tell whether a local server is ready."""
 
 import contextlib
+import select
 import socket
 from collections.abc import Iterator
+from typing import Literal
 
 from fastcore_client._shared.units import Address
 
@@ -24,25 +26,72 @@ def passes_readyz(address: Address) -> bool:
 
 
 def has_worker(address: Address) -> bool:
-    """Return whether a process takes connections from the listening socket at `address`, without sending a request."""
-    with contextlib.suppress(OSError), _connect(address) as client:
-        client.shutdown(socket.SHUT_WR)
-        client.recv(1)
-        return True
-    return False
+    """Return whether a WorkerProbe of `address` is answered within a second."""
+    with contextlib.closing(WorkerProbe(address)) as probe:
+        return probe.poll(seconds=1) == "answered"
+
+
+class WorkerProbe:
+    """Tests whether a process takes connections from the listening socket at `address`, without sending a request.
+
+    The kernel completes a connection by itself. Only a server that reads the end of its input closes it in return.
+    """
+
+    def __init__(self, address: Address):
+        family, target = _destination(address)
+        self._socket = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self._socket.connect_ex(target)  # `poll` finds any error.
+        self._is_sent = False
+        with contextlib.suppress(OSError):
+            self._send(0)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def poll(self, seconds: float = 0) -> Literal["pending", "answered", "failed"]:
+        """Return the outcome so far, after waiting up to `seconds` for each of the connection and the answer."""
+        try:
+            if not self._is_sent:
+                self._send(seconds)
+            if not self._wait(select.POLLIN, seconds):
+                return "pending"
+            self._socket.recv(1)
+        except OSError:
+            return "failed"
+        return "answered" if self._is_sent else "failed"
+
+    def _send(self, seconds: float) -> None:
+        """End the output once the connection is complete, which takes a while only if the server's backlog is full."""
+        if self._wait(select.POLLOUT, seconds):
+            self._socket.getpeername()  # This raises OSError if the connection has failed.
+            self._socket.shutdown(socket.SHUT_WR)
+            self._is_sent = True
+
+    def _wait(self, event: int, seconds: float) -> bool:
+        poller = select.poll()
+        poller.register(self._socket, event)
+        return bool(poller.poll(seconds * 1000))
 
 
 @contextlib.contextmanager
 def _connect(address: Address) -> Iterator[socket.socket]:
-    if address.path:
-        family = socket.AF_UNIX
-    elif ":" in address.host:
-        family = socket.AF_INET6
-    else:
-        family = socket.AF_INET
-    # A wildcard address is reached through loopback.
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address.host, address.host)  # noqa: S104
+    family, target = _destination(address)
     with socket.socket(family, socket.SOCK_STREAM) as client:
         client.settimeout(1)
-        client.connect(address.path or (host, address.port))
+        client.connect(target)
         yield client
+
+
+def _destination(address: Address) -> tuple[socket.AddressFamily, str | tuple[str, int]]:
+    """Return the family of a client's socket, and the argument of its `connect`."""
+    if address.path:
+        return socket.AF_UNIX, address.path
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    return family, (through_loopback(address).host, address.port)
+
+
+def through_loopback(address: Address) -> Address:
+    """Return `address`, with a wildcard host replaced by the loopback address of its family."""
+    if not address.is_any:
+        return address
+    return Address("::1" if ":" in address.host else "127.0.0.1", address.port)

@@ -5,6 +5,7 @@ The services that accept traffic therefore stop before their dependencies.
 
 import contextlib
 import logging
+import math
 import os
 import select
 import signal
@@ -15,16 +16,18 @@ from pathlib import Path
 from fastcore_client._shared.exits import OK, UNAVAILABLE, CommandError
 from fastcore_services.cli import process_table
 from fastcore_services.cli.child_output import OutputRelay
-from fastcore_services.cli.child_process import Child, Run, group_members
+from fastcore_services.cli.child_process import Child, Run
+from fastcore_services.cli.drain import Drain
 from fastcore_services.cli.readiness import accepts_connections
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
 SIGNALS = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGCHLD)
-WATCH_SECONDS = 2.0
 POLL_SECONDS = 0.05
 # The delay before a restart doubles with each crash. It is reset once the child has run for the maximum delay.
 RESTART_SECONDS_MIN = 0.25
 RESTART_SECONDS_MAX = 30.0
+DRAIN_POLL_SECONDS = 1.0
+DRAINS_MAX = 3  # Of one child. Frequent reloads must not fill the memory with previous executions.
 
 log = logging.getLogger("fastcore")
 
@@ -60,10 +63,14 @@ class Supervisor:
         self._reload = reload
         self._runs: dict[Child, Run] = {}
         self._restart_delays: dict[Child, float] = {}
+        self._drains: dict[Drain, Child] = {}
+        self._drain_at = math.inf
+        self._watch: Callable[[], float] = lambda: math.inf
+        self._watch_at = math.inf
         self.status = OK
         """The exit status of the main child, as a shell would report it. Ctrl-C counts as success."""
         self._is_serving = False
-        self._is_reload_pending = False
+        self.is_reload_pending = False
         # HUP means a reload, unless it comes from a closing terminal. Under nohup, even that does not stop anything.
         self._stops_on_hangup = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
 
@@ -90,9 +97,9 @@ class Supervisor:
             with contextlib.suppress(_StopRequestedError):
                 # A second stop signal ends this loop, and the remaining children are killed below.
                 for child, run in reversed(self._runs.items()):
-                    self._stop(child, run)
+                    self._stop(child, run, *(drain.run for drain in self._drains_of(child)))
         finally:
-            for run in self._runs.values():
+            for run in (*self._runs.values(), *(drain.run for drain in self._drains)):
                 run.kill()
             if self._table is not None:
                 with contextlib.suppress(OSError):
@@ -116,27 +123,63 @@ class Supervisor:
         for child in children:
             if child in self._runs:
                 self._stop(child, self._runs[child])
-            self._runs[child] = Run(child, self._relay, self._original_mask)
+            self._runs[child] = self.launch(child)
             self._restart_delays[child] = RESTART_SECONDS_MIN
             self.record(child, "starting")
         for child in children:
             self._wait_until_ready(child)
-            # The state of the main child is left to the caller, who knows whether it listens.
-            if child.row.state == "starting" and not child.is_main:
+            if child.row.state == "starting" and not child.is_observed:
                 self.record(child, "running")
 
-    def run_once(self, child: Child, seconds: float) -> int | None:
-        """Run `child` to its end and return its exit status, or kill it after `seconds` and return None."""
-        run = Run(child, self._relay, self._original_mask)
-        try:
-            deadline = run.started_at + seconds
-            while True:
-                status = run.process.poll()
-                if status is not None or time.monotonic() >= deadline:
-                    return status
-                self._supervise()
-        finally:
-            run.kill()
+    def launch(self, child: Child) -> Run:
+        """Start an execution that the caller must kill or pass to `replace`. Raises CommandError."""
+        return Run(child, self._relay, self._original_mask)
+
+    def replace(self, child: Child, run: Run, is_busy: Callable[[], bool] | None) -> None:
+        """Make `run` the execution of `child`, and let the present one drain for as long as it `is_busy`."""
+        self._drain(child, is_busy)
+        self._runs[child] = run
+        self._restart_delays[child] = RESTART_SECONDS_MIN
+        child.process = run.process
+        self.record(child, "running")
+
+    def restart(self, children: list[Child], seconds: float) -> None:
+        """Send TERM to `children`, and start each again when it has ended, or after `seconds` while it drains.
+
+        Some programs must not run twice, such as a scheduler, and those end quickly. A task worker may need long for
+        its last jobs, but it takes no new ones, so its successor does not wait for that.
+        """
+        previous = {child: self._runs[child] for child in children}
+        for child, run in previous.items():
+            self._drain(child, None)
+            run.restart_at = math.inf  # Its exit is not a crash.
+
+        def start_successors(*, is_late: bool = False) -> bool:
+            for child, run in list(previous.items()):
+                if is_late or run.has_ended():
+                    del previous[child]
+                    self._restart_delays[child] = RESTART_SECONDS_MIN
+                    self._start_again(child, run)
+            return not previous
+
+        self.wait_for(start_successors, seconds)
+        start_successors(is_late=True)
+
+    def kill(self, child: Child, reason: str, *, restarts: bool) -> None:
+        """Kill a child, with `reason` as its last exit. Unless it `restarts`, it stays down until `start` is called."""
+        run = self._runs[child]
+        run.kill_reason = reason
+        run.kill()
+        if restarts:
+            self._handle_exit(child, run, run.process.returncode)
+        else:
+            self.record(child, "exited")
+            log.error("%s ended (%s)", child.name, reason)
+
+    def watch(self, check: Callable[[], float]) -> None:
+        """Call `check` after each change of the process table, and after the seconds that it has last returned."""
+        self._watch = check
+        self._watch_at = 0
 
     def wait_for(self, condition: Callable[[], object], seconds: float) -> None:
         """Supervise the children until `condition` returns a true value, or for at most `seconds`."""
@@ -144,38 +187,37 @@ class Supervisor:
         while not condition() and time.monotonic() < deadline:
             self._supervise(2 * POLL_SECONDS)
 
-    def serve(self, watch: Callable[[], object] | None = None) -> None:
-        """Restart each child that exits, until a stop signal arrives. Call `watch` every WATCH_SECONDS."""
+    def serve(self) -> None:
+        """Restart each child that exits, until a stop signal arrives."""
         self._is_serving = True
-        # `watch_at` stays 0 if there is no `watch`.
-        watch_at = 0.0
         while True:
-            if watch is not None and time.monotonic() >= watch_at:
-                watch()
-                watch_at = time.monotonic() + WATCH_SECONDS
-            if self._is_reload_pending and self._reload is not None:
-                self._is_reload_pending = False
+            self._check_children()
+            if self.is_reload_pending and self._reload is not None:
+                self.is_reload_pending = False
                 self._reload()
                 continue
-            self._check_children()
-            deadlines = [run.restart_at for run in self._runs.values() if run.restart_at]
-            if watch_at:
-                deadlines.append(watch_at)
-            seconds = max(0, min(deadlines) - time.monotonic()) if deadlines else None
-            self._pause(seconds)
+            restarts = [run.restart_at for run in self._runs.values() if run.restart_at]
+            deadline = min(self._watch_at, self._drain_at, *restarts)
+            self._pause(None if deadline == math.inf else max(0, deadline - time.monotonic()))
 
     def record(self, child: Child, state: process_table.State) -> None:
         """Update the child's row in the process table."""
         row = child.row
-        process = self._runs[child].process
+        run = self._runs[child]
+        process = run.process
         if process.returncode is not None:
             row.pid = None
-            row.last_exit = describe_exit(process.returncode)
+            row.last_exit = run.kill_reason or describe_exit(process.returncode)
         elif row.pid != process.pid:
             row.pid = process.pid
             row.started_at = time.time()
         row.name = child.name
         row.state = state
+        self._watch_at = 0
+        self.write_table()
+
+    def write_table(self) -> None:
+        """Save the rows of all children."""
         if self._table is not None:
             process_table.write(self._table, (each.row for each in self._runs))
 
@@ -200,7 +242,7 @@ class Supervisor:
         self._check_children()
 
     def _check_children(self) -> None:
-        """Restart the children whose delay has passed, and handle those that have exited."""
+        """Restart the children whose delay has passed, handle those that have exited, and do the periodic work."""
         for child, run in self._runs.items():
             if run.restart_at is not None:
                 if time.monotonic() >= run.restart_at:
@@ -212,13 +254,37 @@ class Supervisor:
                     run.loan.update()
             elif child.row.state != "exited":
                 self._handle_exit(child, run, status)
+        if time.monotonic() >= self._drain_at:
+            self._advance_drains()
+        if time.monotonic() >= self._watch_at:
+            self._watch_at = math.inf
+            seconds = self._watch()
+            # If the check has changed the table itself, `record` has asked for another one.
+            self._watch_at = min(self._watch_at, time.monotonic() + seconds)
+
+    def _drain(self, child: Child, is_busy: Callable[[], bool] | None) -> None:
+        """Begin to end the present execution of `child`."""
+        drain = Drain(child.name, self._runs[child], self._seconds_to_stop(child), is_busy)
+        self._drains[drain] = child
+        for oldest in self._drains_of(child)[:-DRAINS_MAX]:
+            oldest.hurry()
+        self._advance_drains()
+
+    def _drains_of(self, child: Child) -> list[Drain]:
+        return [drain for drain, owner in self._drains.items() if owner is child]
+
+    def _advance_drains(self) -> None:
+        for drain in list(self._drains):
+            if drain.advance():
+                del self._drains[drain]
+        self._drain_at = time.monotonic() + DRAIN_POLL_SECONDS if self._drains else math.inf
 
     def _handle_exit(self, child: Child, run: Run, status: int) -> None:
         """React to the exit of a child: stop everything if it is the main one, and otherwise schedule its restart.
 
         Raises CommandError if a service has exited during start-up.
         """
-        ended = f"{child.name} ended ({describe_exit(status)})"
+        ended = f"{child.name} ended ({run.kill_reason or describe_exit(status)})"
         if child.is_main:
             if status == -signal.SIGINT:
                 self.status = OK
@@ -244,16 +310,22 @@ class Supervisor:
 
     def _restart(self, child: Child, previous: Run) -> None:
         """Start a child that has crashed, and double the delay before its next restart."""
-        delay = min(2 * self._restart_delays[child], RESTART_SECONDS_MAX)
-        self._restart_delays[child] = delay
+        self._restart_delays[child] = min(2 * self._restart_delays[child], RESTART_SECONDS_MAX)
+        self._start_again(child, previous, is_after_crash=True)
+
+    def _start_again(self, child: Child, previous: Run, *, is_after_crash: bool = False) -> None:
         try:
-            self._runs[child] = Run(child, self._relay, self._original_mask)
-            child.row.restarts += 1
-            self.record(child, "running")
+            self._runs[child] = self.launch(child)
         except CommandError as error:
             # The cause, such as a lack of memory, may pass, so the other children keep running.
+            delay = self._restart_delays[child]
             previous.restart_at = time.monotonic() + delay
+            self.record(child, "restarting")
             log.error("%s; trying again in %g s", error, delay)
+            return
+        if is_after_crash:
+            child.row.restarts += 1
+        self.record(child, "starting" if child.is_observed else "running")
 
     def _pause(self, seconds: float | None) -> None:
         """Wait until a signal or output arrives, or for at most `seconds`, and handle it."""
@@ -273,7 +345,7 @@ class Supervisor:
                     if not child.is_user_command:
                         child.send_signal(signal.SIGUSR1)
             elif number == signal.SIGHUP and self._reload is not None and not self._has_hung_up():
-                self._is_reload_pending = True
+                self.is_reload_pending = True
             elif number in STOP_SIGNALS:
                 raise _StopRequestedError
 
@@ -281,21 +353,22 @@ class Supervisor:
         """Return whether the terminal has been closed, which also sends HUP."""
         return self._stops_on_hangup and not _has_terminal()
 
-    def _stop(self, child: Child, run: Run) -> None:
-        """Send TERM to a child, wait for its exit until the timeout, and then kill what is left of its group."""
-        if child.is_user_command:  # It may be a shell, which would not pass the signal on to its children.
-            run.signal_group(signal.SIGTERM)
-            run.signal_group(signal.SIGCONT)  # It may be suspended.
-        else:
-            run.process.terminate()
-        seconds = max(self._stop_seconds, child.stop_seconds)
+    def _stop(self, child: Child, *runs: Run) -> None:
+        """Send TERM to executions of a child, wait until the timeout, and then kill what is left of their groups."""
+        seconds = self._seconds_to_stop(child)
         deadline = time.monotonic() + seconds
-        while run.process.poll() is None or (child.is_user_command and group_members(run.process.pid)):
+        while remaining := [run for run in runs if not run.has_ended()]:
+            for run in remaining:
+                run.terminate()
             if time.monotonic() > deadline:
                 log.warning("%s did not stop within %g s; killing it", child.name, seconds)
                 break
             self._pause(POLL_SECONDS)
-        run.kill()
+        for run in runs:
+            run.kill()
+
+    def _seconds_to_stop(self, child: Child) -> float:
+        return max(self._stop_seconds, child.stop_seconds)
 
 
 def describe_exit(status: int) -> str:

@@ -100,7 +100,7 @@ def locate(address: str) -> tuple[float, float]:
     return (len(address) % 90, len(address) % 180)
 
 
-# The schedule stays in var/. Its own queue keeps these jobs from the worker of a later `fastcore up --app`.
+# The schedule stays in var/. Its own queue keeps these jobs from the worker of a later Procfile.
 @app.task(every=60, unique_for=86_400, queue="demo-maintenance")
 def tidy_up() -> None:
     """Demonstrate a periodic task, which runs once a minute and does nothing.

@@ -1,19 +1,58 @@
-"""Reads a Procfile, which has a line `NAME: COMMAND` for each process, and the variables in its .env file."""
+"""Reads the user's commands: a Procfile has a line `NAME: COMMAND` for each process, and variables in .env."""
 
+import contextlib
+import os
 import re
+from dataclasses import dataclass
 from pathlib import Path
 
 import dotenv
 
 from fastcore_client._shared.exits import CONFIG, NO_INPUT, CommandError
+from fastcore_services.cli.up.services import LOADERS
 
 ENTRY = re.compile(r"([\w-]+):\s*(.+)", re.ASCII)
+RESERVED_NAMES = frozenset({"up", "gateway", *LOADERS})
+
+type Command = list[str] | str
+"""A program with its arguments, or a line for the shell."""
 
 
-def read_procfile(file: str) -> dict[str, str]:
+@dataclass(frozen=True, slots=True)
+class Commands:
+    """What the user has asked `fastcore up` to run."""
+
+    web: Command | None
+    others: dict[str, str]
+    """The further entries of the Procfile, by the names of their processes."""
+    dotenv: dict[str, str]
+    directory: str
+    """The working directory. It keeps its symbolic links, so that a deploy can point one at a new release."""
+
+
+def read_commands(web: list[str], procfile: str | None, directory: str) -> Commands:
+    """Return the entries of `procfile`, where `web` takes precedence unless it is empty. Raises CommandError."""
+    if procfile is None:
+        return Commands(web or None, {}, {}, directory)
+    entries = _read_procfile(Path(directory, procfile), procfile)
+    own_web = entries.pop("web", None)
+    others = {f"{name}.1" if name in RESERVED_NAMES else name: command for name, command in entries.items()}
+    return Commands(web or own_web, others, _read_dotenv(Path(directory, ".env")), directory)
+
+
+def working_directory() -> str:
+    """Return the path by which the user's shell has reached the working directory."""
+    logical = Path(os.environ.get("PWD", ""))
+    with contextlib.suppress(OSError):
+        if logical.is_absolute() and logical.samefile("."):
+            return str(logical)
+    return str(Path.cwd())
+
+
+def _read_procfile(path: Path, file: str) -> dict[str, str]:
     """Return the shell commands by name, without the deployment step `release`. Raises CommandError."""
     try:
-        text = Path(file).read_text(encoding="utf-8-sig", errors="surrogateescape")
+        text = path.read_text(encoding="utf-8-sig", errors="surrogateescape")
     except OSError as error:
         raise CommandError(f"{file}: {error.strerror}", NO_INPUT) from None
     commands: dict[str, str] = {}
@@ -33,10 +72,10 @@ def read_procfile(file: str) -> dict[str, str]:
     return commands
 
 
-def read_dotenv() -> dict[str, str]:
-    """Return the variables in ./.env, if it exists. As in honcho, `$` has no special meaning. Raises CommandError."""
+def _read_dotenv(path: Path) -> dict[str, str]:
+    """Return the variables in `path`, if it exists. As in honcho, `$` has no special meaning. Raises CommandError."""
     try:
-        values = dotenv.dotenv_values(".env", interpolate=False)
+        values = dotenv.dotenv_values(path, interpolate=False)
     except (OSError, UnicodeError) as error:
         raise CommandError(f".env: {error}", CONFIG) from None
     return {name: value for name, value in values.items() if value is not None}

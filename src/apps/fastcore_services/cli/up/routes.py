@@ -2,11 +2,12 @@
 
 import json
 import re
+from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from fastcore_client._shared.units import Address
 from fastcore_services.cli.up import tracing
-from fastcore_services.cli.up.app_probe import AppInfo
 
 DEMO_TASK_ROUTES = """\
   # Only enqueueing and job status are exposed here. The queue's admin API has its own address.
@@ -30,25 +31,34 @@ APP_REALTIME_ROUTES = """\
   # A view that returns stream_response() hands its connection over to this route.
   - {name: stream, exact: /_fastcore/stream, internal: true, upstream: realtime}
 """
-APP_UPSTREAM = """\
+PRODUCTION_SETTINGS = "defaults: {compress: true}\n"
+PRODUCTION_UPSTREAM = """\
   # A request that has hung or crashed the application's process must not be sent to its replacement.
-  app: {{targets: ["{address}"], retries: {{attempts: 0}}}}
+  web: {targets: ["${FASTCORE_UP_APP_ADDRESS:-127.0.0.1:1}"], retries: {attempts: 0}}
 """
-WEB_SETTINGS = "log_level: warning\ntimeouts: {drain: 1s}\n"
-WEB_UPSTREAM = """\
+DEVELOPMENT_SETTINGS = "log_level: warning\ntimeouts: {drain: 1s}\n"
+DEVELOPMENT_UPSTREAM = """\
   # A development server closes its connections when it reloads, and a retry would run a view twice.
   web: {targets: ["${FASTCORE_UP_APP_ADDRESS:-127.0.0.1:1}"], keepalive: 0, retries: {attempts: 0}}
 """
-WEB_ROUTE = """\
-  # A request may wait at a breakpoint for any time.
-  - {name: web, path: /, upstream: web, timeouts: {first_byte: 0, between_bytes: 0}, limits: {body_bytes: 0}}
-"""
+# A request may wait at a breakpoint for any time.
+DEVELOPMENT_ROUTE = {"timeouts": {"first_byte": 0, "between_bytes": 0}, "limits": {"body_bytes": 0}}
 # An uploaded HTML or SVG file must not run scripts with the site's origin. Because of the sandbox, the gateway
 # treats the route as protected, and rejects paths such as /media/..%2F that reach the same files by another route.
 UPLOAD_HEADERS = {
     "set": {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"},
     "remove": ["Service-Worker-Allowed"],
 }
+
+
+@dataclass(frozen=True, slots=True)
+class Mounts:
+    """The directories that the gateway serves, by URL prefixes that end with a slash."""
+
+    static: Mapping[str, str]
+    """Directories of trusted files."""
+    media: Mapping[str, str]
+    """Directories of uploaded files."""
 
 
 def demo_routes(demo: Address, realtime: Address | None, tasks: Address | None) -> str:
@@ -66,38 +76,41 @@ def demo_routes(demo: Address, realtime: Address | None, tasks: Address | None) 
     return _settings(upstreams, routes + "  - {name: demo, path: /, upstream: demo}\n")
 
 
-def web_routes(realtime: Address | None, *, with_web: bool) -> str:
-    """Return the gateway's settings for the user's own commands. Without `with_web`, none of them serves requests."""
-    upstreams = _upstreams(realtime=realtime)
-    routes = APP_REALTIME_ROUTES if realtime else ""
-    if not with_web:
-        return _settings(upstreams, routes)
+def realtime_routes(realtime: Address | None) -> str:
+    """Return the gateway's settings for commands of which none serves requests."""
+    return _settings(_upstreams(realtime=realtime), APP_REALTIME_ROUTES if realtime else "")
+
+
+def production_routes(realtime: Address | None, mounts: Mounts) -> str:
+    """Return the gateway's settings for a web process in production."""
+    upstreams = _upstreams(realtime=realtime) + PRODUCTION_UPSTREAM
+    return PRODUCTION_SETTINGS + _settings(upstreams, _web_routes(realtime, mounts, {}))
+
+
+def development_routes(realtime: Address | None, mounts: Mounts) -> str:
+    """Return the gateway's settings for a development server."""
+    upstreams = _upstreams(realtime=realtime) + DEVELOPMENT_UPSTREAM
     # Unless the user has configured tracing, sample every request, so that the console lists each with a trace ID. The
     # application follows the gateway's sampling decision.
     traced = "" if tracing.is_enabled() else "tracing: {sample: 1}\n"
-    return WEB_SETTINGS + traced + _settings(upstreams + WEB_UPSTREAM, routes + WEB_ROUTE)
+    return DEVELOPMENT_SETTINGS + traced + _settings(upstreams, _web_routes(realtime, mounts, DEVELOPMENT_ROUTE))
 
 
-def app_routes(app: Address, realtime: Address | None, info: AppInfo) -> str:
-    """Return the gateway's settings for the user's application. It also gets the requests for missing files."""
+def _web_routes(realtime: Address | None, mounts: Mounts, options: Mapping[str, Any]) -> str:
+    """Return the routes of the site, each with `options`. The web process also gets the requests for missing files."""
     routes: dict[str, dict[str, Any]] = {}
-    for prefix, directory in info.static.items():
-        routes[prefix] = {"static": {"directory": directory, "precompressed": True}, "upstream": "app"}
-    for prefix, uploads in info.media.items():
-        static = {"static": {"directory": uploads, "index": False}} if uploads else {}
-        routes[prefix] = {**static, "upstream": "app", "response_headers": UPLOAD_HEADERS}
-    for prefix in info.private:
-        routes[prefix] = {"respond": {"status": 404, "body": "Not Found"}}
+    for prefix, directory in mounts.static.items():
+        routes[prefix] = {"static": {"directory": directory, "precompressed": True}}
+    for prefix, directory in mounts.media.items():
+        routes[prefix] = {"static": {"directory": directory, "index": False}, "response_headers": UPLOAD_HEADERS}
+    routes.setdefault("/", {})
     text = APP_REALTIME_ROUTES if realtime else ""
     text += "  # The application and its files.\n"
     for number, (prefix, route) in enumerate(routes.items()):
-        named_route = {"name": _route_name(prefix, number), "path": prefix, **route}
+        named_route = {"name": _route_name(prefix, number), "path": prefix, "upstream": "web", **route, **options}
         line = f"  - {json.dumps(named_route, ensure_ascii=False)}\n"
         text += line.replace("${", "$${")  # A path must not be taken for a reference to a variable.
-    if "/" not in routes:
-        text += "  - {name: app, path: /, upstream: app}\n"
-    upstreams = APP_UPSTREAM.format(address=app) + _upstreams(realtime=realtime)
-    return _settings(upstreams, text)
+    return text
 
 
 def _upstreams(**targets: Address | None) -> str:
@@ -112,5 +125,7 @@ def _settings(upstreams: str, routes: str) -> str:
 
 
 def _route_name(prefix: str, number: int) -> str:
+    if prefix == "/":
+        return "web"
     name = prefix.strip("/").replace("/", ".")
     return f"files.{name}" if re.fullmatch(r"[a-z_/-]{2,50}", prefix) else f"files-{number}"

@@ -45,7 +45,7 @@ TLS_UNSUPPORTED = (
     "`fastcore up` connects its services in cleartext on loopback and supports TLS only on the gateway. "
     "To use TLS on another service, start that service separately"
 )
-DEVELOPMENT_PORTS = range(8000, 8010)  # Development servers expect these to be free.
+APPLICATION_PORTS = range(8000, 8010)  # Application servers expect these to be free.
 DEMO_NAMESPACES = {
     # Only the application publishes to chat rooms, because it authenticates the sender.
     "chat": {
@@ -177,7 +177,8 @@ class Services:
     Args:
         config_files: The user's config file of each service to run, or None.
         taken: The addresses of other children, which no service may take.
-        in_development: Whether the user's own commands run. They have the first claim to the terminal and to port 8000.
+        with_commands: Whether the user's own commands run. They have the first claim to port 8000.
+        in_development: Whether they also have the first claim to the terminal.
     """
 
     def __init__(
@@ -187,10 +188,11 @@ class Services:
         taken: Iterable[Address],
         *,
         with_demo: bool,
+        with_commands: bool = False,
         in_development: bool = False,
     ):
         self._taken = list(taken)
-        self._in_development = in_development
+        self._with_commands = with_commands
         self.warnings: list[str] = []
         self.all = [Service(name, config_files[name], awaits_token=True) for name in config_files]
         by_name = {service.name: service for service in self.all}
@@ -225,16 +227,14 @@ class Services:
     def allocate(self, name: str) -> Address:
         """Return the default of the ServiceAddresses field `name` if it is available, and otherwise a free port."""
         preferred: Address = getattr(ServiceAddresses(), name)
-        if self._in_development and preferred.port in DEVELOPMENT_PORTS:
-            # Leave the port to the user's development server.
+        if self._with_commands and preferred.port in APPLICATION_PORTS:
+            # Leave the port to the user's server.
             preferred = Address(preferred.host, preferred.port + 10_000)
         address = preferred
         try:
             listeners.probe([*self._taken, preferred])
         except CommandError:
-            with socket.socket() as probe:
-                probe.bind((preferred.host, 0))
-                address = Address(preferred.host, probe.getsockname()[1])
+            address = free_address(preferred.host)
             self.warnings.append(f"{preferred} is in use, so {name.replace('_', ' ')} listens on {address}")
         self._taken.append(address)
         return address
@@ -311,6 +311,13 @@ def load_awaiting_token(load: Callable[..., Loaded[Any]], prefix: str, environ: 
         if loaded.settings is not None:
             loaded.settings = loaded.settings.model_copy(update={"control_token": None})
     return loaded
+
+
+def free_address(host: str) -> Address:
+    """Return an address of the IPv4 `host` whose port is not in use."""
+    with socket.socket() as probe:
+        probe.bind((host, 0))
+        return Address(host, probe.getsockname()[1])
 
 
 def reachable(address: Address) -> Address:

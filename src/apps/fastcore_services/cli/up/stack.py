@@ -11,6 +11,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -25,13 +26,13 @@ from fastcore_services.cli.child_process import Child
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.readiness import passes_readyz
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.cli.supervisor import Supervisor
-from fastcore_services.cli.up import app_tasks, routes, tracing
-from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
-from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
+from fastcore_services.cli.supervisor import Supervisor, describe_exit
+from fastcore_services.cli.up import routes
+from fastcore_services.cli.up.application import DEMO_WORKER, Application
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.files import Files
-from fastcore_services.cli.up.procfile import read_dotenv
+from fastcore_services.cli.up.procfile import read_commands, working_directory
+from fastcore_services.cli.up.production_web import ProductionWeb
 from fastcore_services.cli.up.services import (
     LOADERS,
     ServiceAddresses,
@@ -39,23 +40,24 @@ from fastcore_services.cli.up.services import (
     load_awaiting_token,
     url,
 )
-from fastcore_services.cli.up.web_address import WebAddress
+from fastcore_services.cli.up.watchdog import count_responses
+from fastcore_services.cli.up.web import DevelopmentWeb, Web
 from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.process import accepted_files, listeners
+from fastcore_services.common.process import accepted_files, listeners, web_location
 from fastcore_services.common.process.process_directory import create_process_directory, memory_directory
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.config.model import Gateway
 
 START_SECONDS = 60.0
-LISTEN_SECONDS = 10.0  # How long the start of the gateway waits for the web process to open its port.
+HANDOVER_SECONDS = 5.0  # How long a reloaded process waits for the end of its predecessor.
+TRIAL_SECONDS = 10.0  # If a reloaded process exits within this time, its new code counts as broken.
 STOP_SECONDS_MIN = 35.0  # By default, gunicorn waits 30 s for requests, and a task worker waits 25 s for jobs.
-APP_VARIABLE = "FASTCORE_UP_APP_ADDRESS"
+APP_VARIABLE = web_location.NAME_VARIABLE
 REALTIME_VARIABLE = "FASTCORE_UP_REALTIME_ADDRESS"
 EXPORTED_VARIABLE = "FASTCORE_UP_EXPORTED"
 """Has a digest of each variable in var/env, so that the next start can tell them from the user's own settings."""
-NOWHERE = "127.0.0.1:1"  # A port that the web process has not opened may belong to another project.
 NO_WEB = "none, so the gateway has no site; in the Procfile, call your server `web`"
 NO_WORKER = "none; to run tasks, add a worker to a Procfile and pass --procfile (see `fastcore up --help`)"
 
@@ -67,18 +69,19 @@ class Stack:
 
     Args:
         config: The user's own config file for the gateway, or None to generate one.
-        procfile: The shell commands of the Procfile, by name.
+        procfile: The name of the Procfile, if one applies.
     """
 
-    def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files, procfile: Mapping[str, str]):
+    def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files, procfile: str | None):
         self._arguments = arguments
         self._config = config
         self._files = files
+        self._read_commands = functools.partial(read_commands, arguments.command, procfile, working_directory())
+        self._commands = self._read_commands()
+        self._mounts = routes.Mounts(dict(arguments.static), dict(arguments.media))
+        self._check_mounts()
         # The demos run if the user has named nothing else to run.
-        self._with_demo = not (config or arguments.app or arguments.command or procfile)
-        self._other_commands = dict(procfile)
-        web = self._other_commands.pop("web", None)
-        self._web_command = None if arguments.app else (arguments.command or web)
+        self._with_demo = not (config or arguments.command or procfile)
         # Drop the variables that `source var/env` has set, so that they do not count as the user's settings.
         exported = os.environ.pop(EXPORTED_VARIABLE, "").split()
         for name, value in list(os.environ.items()):
@@ -91,7 +94,7 @@ class Stack:
         self._user_token = self._gateway.control_token
         self._reloadable: list[Child] = []
         self._others: list[Child] = []
-        self._dotenv = read_dotenv() if procfile else {}
+        self._web: Web | None = None
 
     def run(self, lock: int) -> int:
         """Run everything until it is stopped, and return the exit status. The descriptor `lock` locks the directory."""
@@ -104,18 +107,20 @@ class Stack:
         listeners.probe(front_addresses)
         service_names = [name for name in LOADERS if name not in self._arguments.without]
         config_files = {name: getattr(self._arguments, f"{name}_config") for name in service_names}
-        with_web = bool(self._web_command)
-        runs_own_commands = with_web or bool(self._other_commands and not self._arguments.app)
+        with_commands = bool(self._commands.web or self._commands.others)
         self._services = Services(
-            config_files, self._files, front_addresses, with_demo=self._with_demo, in_development=runs_own_commands
+            config_files,
+            self._files,
+            front_addresses,
+            with_demo=self._with_demo,
+            with_commands=with_commands,
+            in_development=with_commands and not self._arguments.production,
         )
         self._realtime = self._services.realtime.address if self._services.realtime else None
         self._app_address = chosen_app_address or self._services.allocate("app")
         self._configure_gateway()
-        if self._with_demo:
-            self._write_demo_routes()
-        elif not (self._config or self._arguments.app):
-            self._files.write_gateway(routes.web_routes(self._realtime, with_web=with_web))
+        if self._config is None:
+            self._files.write_gateway(self._routes())
         # The services are forks of this process, and share what it has imported.
         for name in ("gateway", *service_names):
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
@@ -132,26 +137,42 @@ class Stack:
         )
         for warning in self._services.warnings:
             log.warning("%s", warning)
-        self._application = Application(self._arguments, self._export_variables(), self._dotenv)
-        with _private_directory() as self._accepted_directory, self._supervisor as supervisor:
+        self._application = Application(self._commands, self._export_variables(), self._arguments.production)
+        with (
+            _temporary_directory(0o700) as self._accepted_directory,
+            _temporary_directory(0o755) as public_directory,  # The gateway's workers may run as another user.
+            self._supervisor as supervisor,
+        ):
             # The services start first, because an application may connect to them when it is imported.
             config_file_by_child = {service.child(): service.file for service in self._services.all}
             for child in config_file_by_child:
                 self._prepare_service(child, lock)
             supervisor.start(*config_file_by_child)
-            banner_rows = self._start_application() | self._start_other_commands()
-            self._gateway_child = self._create_gateway(lock)
-            config_file_by_child[self._gateway_child] = self._config
-            if self._web_command:
-                banner_rows = (
-                    self._start_web(self._web_command, is_address_fixed=bool(chosen_app_address)) | banner_rows
-                )
-            supervisor.start(self._gateway_child)
+            banner_rows = self._start_demo() if self._with_demo else self._start_other_commands()
+            if self._commands.web:
+                location = public_directory / "web"
+                self._gateway_variables[web_location.FILE_VARIABLE] = str(location)
+                banner_rows = self._start_web(location, is_address_fixed=bool(chosen_app_address)) | banner_rows
+            gateway_child = self._create_gateway(lock)
+            config_file_by_child[gateway_child] = self._config
+            supervisor.start(gateway_child)
+            self._service_children = {child.name: child for child in config_file_by_child}
             self._reloadable += [child for child, file in config_file_by_child.items() if file]
             banner = Banner(self._gateway, self._services, self._files)
             print(banner.format(banner_rows, with_demo=self._with_demo), flush=True)
-            supervisor.serve(self._follow_web if with_web else None)
+            supervisor.serve()
         return self._supervisor.status
+
+    def _check_mounts(self) -> None:
+        """Raise CommandError if --static or --media has no site, or if the gateway would serve --var."""
+        for directory in (*self._mounts.static.values(), *self._mounts.media.values()):
+            if not self._commands.web:
+                raise CommandError("--static and --media require a command, or `web` in a Procfile", USAGE)
+            served = Path(directory).resolve()
+            private = self._files.directory.resolve()
+            if private.is_relative_to(served) or served.is_relative_to(private):
+                message = f"the gateway must not serve {directory}, because it overlaps the data and secrets in --var"
+                raise CommandError(f"{message}; choose a directory that has only public files", USAGE)
 
     def _load_gateway(self, variables: Mapping[str, str]) -> tuple[Gateway, str]:
         """Return the gateway's settings, and the `token_source` of its config file."""
@@ -186,14 +207,11 @@ class Stack:
         variables["OTEL_SERVICE_NAME"] = "fastcore-gateway"
         variables["STATE_DIRECTORY"] = str(self._files.directory.absolute() / "gateway")
         self._gateway, _ = self._load_gateway(variables)
-        upstream_ports: set[int] = set()
-        for upstream in self._gateway.upstreams.values():
-            addresses = [target.address for target in upstream.targets]
-            upstream_ports.update(address.port for address in addresses if isinstance(address, Address))
-        if self._config and self._arguments.app and self._app_address.port not in upstream_ports:
+        targets = [target.address for upstream in self._gateway.upstreams.values() for target in upstream.targets]
+        if self._config and self._arguments.production and self._commands.web and self._app_address not in targets:
             raise CommandError(
-                f"{self._config} has no upstream for the application, which listens on {self._app_address}; "
-                f'add `upstreams: {{app: {{targets: ["${{{APP_VARIABLE}}}"]}}}}` and a route to it',
+                f"{self._config} has no upstream for the application; "
+                f'add `upstreams: {{web: {{targets: ["${{{APP_VARIABLE}}}"]}}}}` and a route to it',
                 CONFIG,
             )
 
@@ -212,111 +230,57 @@ class Stack:
         self._files.write_environment({**variables, EXPORTED_VARIABLE: digests})
         return for_clients
 
-    def _write_demo_routes(self) -> None:
-        tasks = self._services.tasks
-        jobs = None
-        if tasks and is_private(self._gateway):
-            jobs = tasks.settings.control
-        self._files.write_gateway(routes.demo_routes(self._app_address, self._realtime, jobs))
+    def _routes(self) -> str:
+        """Return the generated settings of the gateway."""
+        if self._with_demo:
+            tasks = self._services.tasks
+            jobs = tasks.settings.control if tasks and is_private(self._gateway) else None
+            return routes.demo_routes(self._app_address, self._realtime, jobs)
+        if not self._commands.web:
+            return routes.realtime_routes(self._realtime)
+        if self._arguments.production:
+            return routes.production_routes(self._realtime, self._mounts)
+        return routes.development_routes(self._realtime, self._mounts)
 
-    def _start_application(self) -> dict[str, str]:
-        """Start the application and its worker, and return their descriptions for the banner."""
-        application = self._application
-        arguments = self._arguments
-        info = AppInfo()
-        worker_target = arguments.worker
+    def _start_demo(self) -> dict[str, str]:
+        """Start the demo application and its worker, and return the worker's description for the banner."""
         children = []
         rows = {}
-        if self._with_demo:
-            children.append(application.demo(self._app_address))
-            worker_target = worker_target or DEMO_WORKER
-        elif arguments.app:
-            info = application.probe(self._supervisor)
-            if tracing.is_enabled() and not (info.has_otel_sdk or tracing.can_instrument()):
-                log.warning("the application is not traced; install opentelemetry-distro and the instrumentations")
-            if self._config is None:
-                self._write_app_routes(info)
-            children.append(application.server(info, self._app_address))
-            rows["application"] = f"{arguments.app} ({info.interface.upper()})"
-            if not worker_target and len(info.task_apps) == 1:
-                [task_app] = info.task_apps
-                # `app_tasks.TARGET` is a stand-in that finds the task app by importing the user's application.
-                worker_target = task_app if task_app.startswith(DJANGO_TASKS) else app_tasks.TARGET
-        wants_worker = not arguments.no_worker and (self._services.tasks or arguments.worker)
-        if worker_target and wants_worker:
-            children.insert(0, application.worker(worker_target, info, self._services.allocate("worker_health")))
-            rows["task worker"] = info.task_apps[0] if worker_target == app_tasks.TARGET else worker_target.split()[0]
-        elif arguments.app and wants_worker:
-            rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
+        if self._services.tasks:
+            children.append(self._application.demo_worker(self._services.allocate("worker_health")))
+            rows["task worker"] = DEMO_WORKER
+        children.append(self._application.demo(self._app_address))
         self._supervisor.start(*children)
         self._reloadable += children
-        self._is_preloaded = info.is_preloaded
         return rows
 
     def _start_other_commands(self) -> dict[str, str]:
         """Start the Procfile's entries other than `web`, and return their descriptions for the banner."""
-        taken = {"up", "gateway", *LOADERS, *(child.name for child in self._reloadable)}
-        rows = {}
-        for name, command in self._other_commands.items():
-            unique_name = f"{name}.1" if name in taken else name
-            rows[unique_name] = command
-        self._others = [
-            self._application.user_command(name, command, 5000 + 100 * number)  # These are the ports of honcho.
-            for number, (name, command) in enumerate(rows.items(), 1)
-        ]
+        self._others = self._application.others()
         self._supervisor.start(*self._others)
+        rows = self._commands.others
         # If a web process or a task worker seems to be missing, add a hint to the banner.
-        if rows and not (self._web_command or self._arguments.app or self._config):
+        if rows and not (self._commands.web or self._config):
             return {"web": NO_WEB} | rows
-        if self._web_command and self._services.tasks and not rows:
+        if self._commands.web and self._services.tasks and not rows:
             return {"task worker": NO_WORKER}
         return rows
 
-    def _start_web(self, command: list[str] | str, *, is_address_fixed: bool) -> dict[str, str]:
-        """Start the web process, wait briefly for its port, and return its description for the banner."""
-        web = self._application.web(command, self._app_address)
-        self._web = web
-        self._web_address = WebAddress(self._app_address, is_fixed=is_address_fixed)
-        self._supervisor.start(web)
-        self._supervisor.wait_for(self._follow_web, LISTEN_SECONDS)
-        return {"web": f"{web.row.command}   ({web.row.address or 'not listening yet'}, behind the gateway)"}
-
-    def _follow_web(self) -> bool:
-        """Point the gateway at the address where the web process listens, and return whether it does."""
-        web = self._web
-        gateway = self._gateway_child
-        assert web.process is not None
-        is_listening = self._web_address.update(web.process.pid)
-        state: process_table.State = "running" if is_listening else "not listening"
-        address = str(self._web_address.found) if self._web_address.found else None
-        if (state, address) != (web.row.state, web.row.address):
-            web.row.address = address
-            self._supervisor.record(web, state)
-        if gateway.environment[APP_VARIABLE] != (address or NOWHERE):
-            gateway.environment = {**gateway.environment, APP_VARIABLE: address or NOWHERE}
-            if gateway.process is not None:  # A running gateway must be restarted to see the new variable.
-                self._supervisor.start(gateway)
-                log.info(
-                    "the gateway now forwards to %s", address or "nothing, because another program took web's port"
-                )
-        return is_listening
-
-    def _write_app_routes(self, info: AppInfo) -> None:
-        """Write the gateway's config for the application and its files. Raises CommandError if it would serve --var."""
-        info.static |= dict(self._arguments.static)
-        info.media |= dict(self._arguments.media)
-        for directory in filter(None, [*info.static.values(), *info.media.values()]):
-            if self._files.directory.resolve().is_relative_to(Path(directory).resolve()):
-                message = f"the gateway must not serve {directory}, which contains the secrets in --var"
-                raise CommandError(f"{message}; choose a directory that has only public files", USAGE)
-        for warning in info.warnings:
-            log.warning("%s", warning)
-        for prefix, uploads in info.media.items():
-            # A prefix without a directory goes to the application. Say so, unless the gateway serves a part of it.
-            serves_a_part = any(other.startswith(prefix) and path for other, path in info.media.items())
-            if uploads is None and not serves_a_part:
-                log.info("the application handles %s; if all uploads are public, pass --media %s=DIR", prefix, prefix)
-        self._files.write_gateway(routes.app_routes(self._app_address, self._realtime, info))
+    def _start_web(self, location: Path, *, is_address_fixed: bool) -> dict[str, str]:
+        """Start the web process, wait for it for a while, and return its description for the banner."""
+        common = self._supervisor, self._application, self._app_address, location
+        if self._arguments.production:
+            counter = functools.partial(count_responses, self._gateway)
+            self._web = ProductionWeb(*common, counter, is_fixed=is_address_fixed)
+        else:
+            self._web = DevelopmentWeb(*common, is_fixed=is_address_fixed)
+        self._web.start()
+        row = self._web.child.row
+        if row.state == "running":
+            return {"web": f"{row.command}   ({row.address}, behind the gateway)"}
+        if row.last_exit:
+            return {"web": f"{row.command}   (NOT RUNNING: {row.last_exit})"}
+        return {"web": f"{row.command}   (not listening yet, behind the gateway)"}
 
     def _create_gateway(self, lock: int) -> Child:
         """Return the gateway's process, which gets the gateway flags of this command. It inherits `lock`."""
@@ -346,50 +310,95 @@ class Stack:
         child.environment = {**child.environment, accepted_files.VARIABLE: str(self._accepted_directory / child.name)}
 
     def _reload(self) -> None:
-        """Reload the application's code, and the services that have a config file of the user's."""
-        worker_environment = None
+        """Reload the services that have a config file of the user's, then the web process, and then the others.
+
+        Each step happens only if those before it have succeeded, so that the application's processes run the same code.
+        """
+        web = [self._web.child] if isinstance(self._web, ProductionWeb) else []
+        commands = [*web, *self._others]
         try:
-            with translate_settings_errors():
-                self._check_reloadable()
-            if self._arguments.app:
-                # gunicorn would exit if its new workers failed to import the application.
-                info = self._application.probe(self._supervisor)
-                worker_environment = self._application.worker_environment(info)
+            for name, child in self._service_children.items():
+                with self._blaming(child), translate_settings_errors():
+                    self._check_reloadable(name)
+            if commands:
+                with self._blaming(commands[0]):
+                    self._application = self._read_application()
+            log.info("reloading %s", ", ".join(child.name for child in (*self._reloadable, *commands)) or "nothing")
+            self._reload_services()
+            if isinstance(self._web, ProductionWeb):
+                with self._blaming(self._web.child):
+                    self._web.reload(self._application)
         except CommandError as error:
             log.error("the reload is cancelled, and the previous code keeps running: %s", error)
             return
-        log.info("reloading %s", ", ".join(child.name for child in (*self._reloadable, *self._others)) or "nothing")
+        for child in (*self._service_children.values(), *commands):
+            child.row.reload_error = None
+        self._supervisor.write_table()
+        self._restart_others()
+
+    @contextlib.contextmanager
+    def _blaming(self, child: Child) -> Iterator[None]:
+        """Record a CommandError of the block in the row of `child`."""
+        try:
+            yield
+        except CommandError as error:
+            child.row.reload_error = str(error)
+            self._supervisor.write_table()
+            raise
+
+    def _check_reloadable(self, name: str) -> None:
+        """Raise CommandError if the config file of a service has a change that needs a restart of `fastcore up`."""
+        changed = []
+        if name == "gateway":
+            variables = self._gateway_variables
+            # This first load only validates the file.
+            self._load_gateway(variables)
+            # `variables` supplies a token, which would hide a change of the user's own. So load again with only the
+            # addresses.
+            gateway, _ = self._load_gateway({key: variables[key] for key in (APP_VARIABLE, REALTIME_VARIABLE)})
+            if gateway.control_token != self._user_token:
+                changed.append("the gateway's control_token")
+        for service in self._services.all:
+            if service.name == name and service.file:
+                changed += [f"{key} in {service.file}" for key in service.changes_needing_restart()]
+        if changed:
+            raise CommandError(f"changing {', '.join(changed)} needs a restart of `fastcore up`", CONFIG)
+
+    def _read_application(self) -> Application:
+        """Read the Procfile and its variables again. Raises CommandError if it is invalid or has other processes."""
+        commands = self._read_commands()
+        if commands.others.keys() != self._commands.others.keys() or bool(commands.web) != bool(self._commands.web):
+            raise CommandError("adding or removing a process in the Procfile needs a restart of `fastcore up`", CONFIG)
+        return replace(self._application, commands=commands)
+
+    def _reload_services(self) -> None:
         for child in self._reloadable:
             accepted_copy = child.environment.get(accepted_files.VARIABLE)
             if accepted_copy and child.process is not None and child.process.poll() is not None:
                 # A service that is down cannot receive the signal, so its next start must read the current files.
                 Path(accepted_copy).unlink(missing_ok=True)
-            # The supervisor starts a child again after TERM.
-            if child.name == "app" and self._is_preloaded:
-                log.warning("restarting app, because gunicorn cannot reload an application with preload_app")
-                child.send_signal(signal.SIGTERM)
-            elif child.name == "worker" and worker_environment and worker_environment != child.environment:
-                log.warning("restarting worker, because the variables that the application sets have changed")
-                child.environment = worker_environment
-                child.send_signal(signal.SIGTERM)
-            else:
-                child.send_signal(signal.SIGHUP)
-        self._supervisor.start(*self._others)
+            child.send_signal(signal.SIGHUP)
 
-    def _check_reloadable(self) -> None:
-        """Raise CommandError if a config file has a change that only a restart of `fastcore up` can apply."""
-        variables = self._gateway_variables
-        # This first load only validates the file.
-        self._load_gateway(variables)
-        # `variables` supplies a token, which would hide a change of the user's own. So load again with only the
-        # addresses.
-        gateway, _ = self._load_gateway({name: variables[name] for name in (APP_VARIABLE, REALTIME_VARIABLE)})
-        changed = [] if gateway.control_token == self._user_token else ["the gateway's control_token"]
-        for service in self._services.all:
-            if service.file:
-                changed += [f"{key} in {service.file}" for key in service.changes_needing_restart()]
-        if changed:
-            raise CommandError(f"changing {', '.join(changed)} needs a restart of `fastcore up`", CONFIG)
+    def _restart_others(self) -> None:
+        """Restart the Procfile's entries other than `web`, and report those whose new code exits at once."""
+        if not self._others:
+            return
+        current = {child.name: child for child in self._application.others()}
+        for child in self._others:
+            child.adopt_command(current[child.name])
+        self._supervisor.restart(self._others, HANDOVER_SECONDS)
+        on_trial = {child: child.process for child in self._others}
+
+        def report_exits() -> bool:
+            for child, process in list(on_trial.items()):
+                if process is not None and process.returncode is not None:
+                    del on_trial[child]
+                    ended = f"the new {child.name} ended during start-up ({describe_exit(process.returncode)})"
+                    child.row.reload_error = f"{ended}; its log has the cause"
+                    self._supervisor.write_table()
+            return not on_trial or self._supervisor.is_reload_pending
+
+        self._supervisor.wait_for(report_exits, TRIAL_SECONDS)
 
 
 def _digest(name: str, value: str) -> str:
@@ -411,10 +420,11 @@ def _chosen_app_address() -> Address | None:
 
 
 @contextlib.contextmanager
-def _private_directory() -> Iterator[Path]:
-    """Yield a temporary directory for copies of secrets, in memory if possible."""
+def _temporary_directory(mode: int) -> Iterator[Path]:
+    """Yield a temporary directory with the permissions `mode`, in memory if possible."""
     directory = create_process_directory("fastcore-up-", memory_directory())
     try:
+        directory.chmod(mode)
         yield directory
     finally:
         shutil.rmtree(directory, ignore_errors=True)

@@ -1,11 +1,17 @@
-"""The tracing variables of the application and its worker under `fastcore up`."""
+"""The tracing variables of the application's processes under `fastcore up`."""
 
-import importlib.util
 import os
-import re
 
-from fastcore_client._shared import auto_instrumentation, trace_log
+from fastcore_client._shared import trace_log
 from fastcore_services.common.config.otel_environment import PROTOCOL, endpoint_variable, service_name
+
+DEFAULTS = {
+    # OpenTelemetry's distribution defaults to gRPC, but one endpoint must also work for the services, which use HTTP.
+    "OTEL_EXPORTER_OTLP_PROTOCOL": PROTOCOL,
+    # Trace backends such as Jaeger reject logs and metrics.
+    "OTEL_LOGS_EXPORTER": "none",
+    "OTEL_METRICS_EXPORTER": "none",
+}
 
 
 def is_enabled() -> bool:
@@ -13,24 +19,17 @@ def is_enabled() -> bool:
     return endpoint_variable(os.environ) is not None
 
 
-def application_variables(target: str, suffix: str = "") -> dict[str, str]:
+def application_variables(default_name: str, suffix: str = "") -> dict[str, str]:
     """Return the tracing variables for a process that runs application code.
 
     Args:
-        target: The application as MODULE:APP. Its top-level module is the default service name.
+        default_name: The service name, unless the environment has one.
         suffix: Distinguishes the service name of this process.
     """
     if not is_enabled():
         return {}
+    name = default_name
     if configured := service_name(os.environ):
         _, name = configured
-    else:
-        name = re.split(r"[.: ]", target)[0]
-    defaults = {"OTEL_EXPORTER_OTLP_PROTOCOL": PROTOCOL, auto_instrumentation.VARIABLE: str(can_instrument()).lower()}
-    variables = {key: os.environ.get(key) or value for key, value in defaults.items()}
+    variables = {key: os.environ.get(key) or value for key, value in DEFAULTS.items()}
     return variables | {"OTEL_SERVICE_NAME": name + suffix, trace_log.VARIABLE: "1"}
-
-
-def can_instrument() -> bool:
-    """Return whether OpenTelemetry's automatic instrumentation is installed."""
-    return all(map(importlib.util.find_spec, ("opentelemetry", "opentelemetry.distro")))

@@ -1,17 +1,14 @@
 """Finds the address at which the web process listens, because most development servers ignore PORT."""
 
 import contextlib
-import ipaddress
 import os
-import struct
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 from fastcore_client._shared.units import Address
-from fastcore_services.cli.child_process import group_members
+from fastcore_services.cli.process_group import open_files
+from fastcore_services.cli.readiness import through_loopback
+from fastcore_services.cli.up import tcp_table
 
-LISTENING = "0A"  # The state TCP_LISTEN in /proc/net/tcp.
 USUAL_PORTS = 8000, 5000, 3000
 SETTLE_SECONDS = 30.0  # An unusual port may be a debugger's, so the search goes on for this long.
 
@@ -34,6 +31,8 @@ class WebAddress:
         """These ports remain open while the server reloads, and must not be chosen then."""
         self.found = offered if is_fixed else None
         """The chosen address. It is kept while the server reloads, unless another program takes the port."""
+        self.exposed: Address | None = None
+        """The address at which other machines can reach the chosen port, if there is one."""
 
     def update(self, group: int) -> bool:
         """Update `found` for the process group `group`, and return whether it is listening there."""
@@ -43,8 +42,8 @@ class WebAddress:
             # Once the choice is settled, it is enough that the chosen socket is still open.
             if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
                 return True
-        all_listeners = list(_listening())
-        link_by_socket = dict(_open_sockets(group))
+        all_listeners = list(tcp_table.listening())
+        link_by_socket = dict(open_files(group))
         own_listeners = {
             address: name
             for address, name in all_listeners
@@ -52,7 +51,9 @@ class WebAddress:
         }
         if own_listeners:
             best = min(own_listeners, key=self._rank)
-            self.found = best
+            self.found = through_loopback(best)
+            exposed = [address for address in own_listeners if address.port == best.port and not address.is_loopback]
+            self.exposed = exposed[0] if exposed else None
             self._link = link_by_socket[own_listeners[best]]
             self._target = own_listeners[best]
             # The other ports stay open while the server reloads, and must not be chosen then.
@@ -65,39 +66,3 @@ class WebAddress:
 
     def _rank(self, address: Address) -> tuple[object, ...]:
         return address.port != self._offered.port, address.port not in USUAL_PORTS, address.port, ":" in address.host
-
-
-def _open_sockets(group: int) -> Iterator[tuple[str, str]]:
-    """Yield the name, such as "socket:[1234]", and the path in /proc of each socket of a group or its descendants."""
-    pids = group_members(group)
-    for pid in pids:  # The list grows as the loop finds descendants.
-        with contextlib.suppress(OSError):
-            for file in Path(f"/proc/{pid}/task").glob("*/children"):
-                children = set(map(int, file.read_text().split()))
-                pids.extend(children - set(pids))
-            for name in os.listdir(f"/proc/{pid}/fd"):  # noqa: PTH208
-                with contextlib.suppress(OSError):
-                    link = f"/proc/{pid}/fd/{name}"
-                    target = os.readlink(link)  # noqa: PTH115
-                    if target.startswith("socket:"):
-                        yield target, link
-
-
-def _parse_host(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """Parse an address of /proc/net/tcp, which consists of hexadecimal 32-bit words in the machine's byte order."""
-    words = struct.iter_unpack(">I", bytes.fromhex(text))
-    return ipaddress.ip_address(b"".join(struct.pack("=I", word) for (word,) in words))
-
-
-def _listening() -> Iterator[tuple[Address, str]]:
-    """Yield the name of each listening socket, after the address at which a local client reaches it (proc_net(5))."""
-    for table, loopback in (("tcp", "127.0.0.1"), ("tcp6", "::1")):
-        with contextlib.suppress(OSError):  # IPv6 may be disabled.
-            for line in Path("/proc/net", table).read_text().splitlines():
-                _, local_address, _, state, _, _, _, _, _, inode, *_ = line.split()
-                if state != LISTENING:
-                    continue
-                hex_host, hex_port = local_address.split(":")
-                address = _parse_host(hex_host)
-                host = loopback if address.is_unspecified else str(address)
-                yield Address(host, int(hex_port, 16)), f"socket:[{inode}]"

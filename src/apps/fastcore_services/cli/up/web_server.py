@@ -1,0 +1,73 @@
+"""Observes one execution of the web command in production."""
+
+import subprocess
+from collections.abc import Callable
+
+from fastcore_client._shared.units import Address
+from fastcore_services.cli.process_table import State
+from fastcore_services.cli.up.watchdog import Watchdog
+from fastcore_services.cli.up.web_address import WebAddress
+
+SILENT_SECONDS = 8.0  # The probe may have been sent up to one period after the server froze.
+
+
+class WebServer:
+    """The server in the group of `process`, which has been offered the address `offered`. See WebAddress."""
+
+    def __init__(
+        self,
+        process: subprocess.Popen[bytes],
+        offered: Address,
+        count_responses: Callable[[Address], int | None],
+        *,
+        is_fixed: bool,
+    ):
+        self.process = process
+        self.state: State = "starting"
+        self.silent_seconds = 0.0
+        """How long the server has not answered. This stays 0 during its start-up, which may take any time."""
+        self._offered = offered
+        self._is_fixed = is_fixed
+        self._count_responses = count_responses
+        self._finder = WebAddress(offered, is_fixed=is_fixed)
+        self._watchdog: Watchdog | None = None
+
+    @property
+    def address(self) -> Address | None:
+        """Where the server listens, or has listened last."""
+        return self._finder.found
+
+    @property
+    def exposed(self) -> Address | None:
+        """The address at which other machines can reach the server, if there is one."""
+        return self._finder.exposed
+
+    @property
+    def has_fixed_port(self) -> bool:
+        """Whether the server listens on a port of its own choice, which no second execution could open."""
+        return self._is_fixed or (self.address is not None and self.address.port != self._offered.port)
+
+    def close(self) -> None:
+        if self._watchdog is not None:
+            self._watchdog.close()
+
+    def update(self) -> None:
+        """Update the attributes, without waiting for the server."""
+        is_listening = self._finder.update(self.process.pid)
+        if self.address is not None and (self._watchdog is None or self._watchdog.address != self.address):
+            self.close()
+            self._watchdog = Watchdog(self.address, self._count_responses)
+        if self._watchdog is None:
+            return
+        silent_seconds = self._watchdog.measure_silence()
+        if not self._watchdog.has_answered:
+            self.state = "starting"
+            self.silent_seconds = 0
+            return
+        self.silent_seconds = silent_seconds
+        if not is_listening:
+            self.state = "not listening"
+        elif silent_seconds >= SILENT_SECONDS:
+            self.state = "not responding"
+        else:
+            self.state = "running"
