@@ -6,7 +6,7 @@ from typing import Any
 import falcon
 
 from fastcore_client.realtime import RealtimeError
-from fastcore_services.common.control import problems
+from fastcore_services.common.control import problem_details
 from fastcore_services.demo import answers, chat, pages
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.diagnostics import Bytes, Echo, Slow
@@ -16,7 +16,7 @@ from fastcore_services.demo.settings import Settings
 def create_app(settings: Settings) -> falcon.App[Any, Any]:
     """Return the demo application."""
     app: falcon.App[Any, Any] = falcon.App()
-    problems.install(app)
+    problem_details.install(app)
     app.add_route("/echo", Echo())
     app.add_route("/bytes/{size:int(min=0)}", Bytes())
     app.add_route("/slow", Slow())

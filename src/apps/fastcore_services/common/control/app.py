@@ -11,7 +11,7 @@ from fastcore.metrics import OPENMETRICS
 from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.config.loader import Loaded, describe_settings
 from fastcore_services.common.config.service_settings import ProcessSettings
-from fastcore_services.common.control import openapi, problems
+from fastcore_services.common.control import openapi, problem_details
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard, ScopedToken, is_scrape
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime import background
@@ -141,7 +141,7 @@ def create_control_app(
     open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token] + console.open_paths
     guard = Guard(tokens, settings.control, settings.control_hosts, open_paths, data_plane, all_scoped_tokens)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])
-    problems.install(app)
+    problem_details.install(app)
     openapi.add_routes(app, table)
     console.add_routes(app)
     return app

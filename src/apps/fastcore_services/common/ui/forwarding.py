@@ -6,21 +6,17 @@ data is passed back, never anything that a browser would execute or follow.
 """
 
 import re
-import socket
-import ssl
 from http import HTTPStatus
-from typing import Any
 from urllib.parse import unquote
 
 import falcon
 import gevent
 import gevent.lock
 
-from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.http import WIRE_BYTES_MAX, Connection, Response
+from fastcore_services.common.clients.instance import InstanceConnector
 from fastcore_services.common.config.console import Instance
 from fastcore_services.common.control.guard import CLIENT_HEADER, LOCAL_NAMES, host_name
-from fastcore_services.common.runtime.threads import in_thread
 
 STATUS_SECONDS = 4.0  # Browsers open only six connections per server, so polls of hung instances must end soon.
 READ_SECONDS = 15.0
@@ -51,10 +47,8 @@ class Forwarder:
         self._instance = instance
         self._prefix = prefix
         self._has_token = has_token
-        self._address = instance.address
+        self._connector = InstanceConnector(instance)
         self._permits = gevent.lock.BoundedSemaphore(CONCURRENT_MAX)
-        self._tls: ssl.SSLContext | None = None
-        self._lookup: gevent.Greenlet[..., Any] | None = None
 
     def forward(self, req: falcon.Request, resp: falcon.Response) -> None:
         """Send `req` to the instance, and copy its response to `resp`."""
@@ -116,33 +110,11 @@ class Forwarder:
             headers.setdefault("Forwarded", "for=unknown")
         if not all(map(_is_header_safe, headers.values())):
             raise falcon.HTTPBadRequest(description="header values must not contain control characters")
-        headers["Host"] = "localhost" if self._address.path else str(self._address)
+        headers["Host"] = self._connector.host_header
         headers[CLIENT_HEADER] = req.env.get("REMOTE_ADDR") or "unix"
-        with self._connect(seconds) as connection:
+        with self._connector.connect(seconds) as connection:
             response = connection.request(req.method, target, headers.items(), body)
             self._copy_response(response, connection, resp)
-
-    def _connect(self, seconds: float) -> Connection:
-        """Connect to the instance. If its name has several IP addresses, try each in turn."""
-        if self._address.path:
-            return Connection(self._address, seconds)
-        if self._instance.uses_tls and self._tls is None:
-            self._tls = in_thread(lambda: ssl.create_default_context(cafile=self._instance.ca_file))
-        # A timeout does not stop a DNS lookup. Requests share one, so that they cannot fill the worker's thread pool.
-        if self._lookup is None or self._lookup.ready():
-            self._lookup = gevent.spawn(_resolve, self._address)
-        addresses: list[Address] | OSError = self._lookup.get()
-        if isinstance(addresses, OSError):
-            raise addresses
-        # The last address is tried outside the loop, so that its error reaches the caller.
-        for address in addresses[:-1]:
-            try:
-                return Connection(address, seconds, self._tls, self._address.host)
-            except ssl.SSLError:  # The instance was reached, so another address would not help.
-                raise
-            except OSError:
-                continue
-        return Connection(addresses[-1], seconds, self._tls, self._address.host)
 
     def _copy_response(self, response: Response, body: Connection, resp: falcon.Response) -> None:
         """Copy the status, body and harmless headers to `resp`. Raises ValueError for anything but plain data."""
@@ -191,12 +163,3 @@ def _check_request(req: falcon.Request) -> None:
 
 def _is_header_safe(text: str) -> bool:
     return re.search(r"[\x00-\x1f\x7f]", text) is None
-
-
-def _resolve(address: Address) -> list[Address] | OSError:
-    """Return the IP addresses of `address`. An error is returned, because gevent would print a raised one."""
-    try:
-        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    except OSError as error:
-        return error
-    return [Address(str(socket_address[0]), address.port) for *_, socket_address in found]

@@ -10,7 +10,7 @@ from typing import Any
 import falcon
 
 from fastcore_services.common.config.credentials import accepted_values, is_accepted
-from fastcore_services.common.control import openapi, problems
+from fastcore_services.common.control import openapi, problem_details
 from fastcore_services.common.control.inputs import Parameter
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.failed_logins import failed_logins
@@ -40,7 +40,7 @@ class ServerApi:
         self._names = {f"/api/{name}": name for name in self._methods.table}
         self._guard = KeyGuard(node)
         self._falcon: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), self._guard, ErrorMode()])
-        problems.install(self._falcon)
+        problem_details.install(self._falcon)
         document = node.settings.collab.limits.document if node.settings.collab else 0
         limits = {"collab_write": BODY_BYTES + document * 4 // 3}  # It can carry a whole document in base64.
         openapi.add_routes(self._falcon, _endpoints(self._methods, tracer, limits))
