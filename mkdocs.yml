@@ -59,6 +59,7 @@ nav:
       - Tutorial: tutorial.md
       - development.md
       - up.md
+      - problems.md
       - console.md
       - troubleshooting.md
       - changelog.md
@@ -231,6 +232,7 @@ nav:
       - deployment/scaling.md
       - Runbooks:
           - deployment/runbooks/index.md
+          - deployment/runbooks/common.md
           - deployment/runbooks/gateway.md
           - deployment/runbooks/tasks.md
           - deployment/runbooks/realtime.md

@@ -64,7 +64,7 @@ def test_landing_page_shows_a_crashed_application_if_the_gateway_is_the_only_ser
     try:
         with closing(Browser(tmp_path / "browser")) as browser:
             browser.open(f"http://127.0.0.1:{control}/")
-            for text in ("signal KILL", "1\ntarget down", "Healthy instances: 1 of 1"):
+            for text in ("signal KILL", "1\ntarget down", "The process web"):
                 browser.wait_for(text)
             audit(browser.page)
     finally:

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import selectors
 import signal
 from collections.abc import Iterator
@@ -113,7 +114,8 @@ def card(browser: Browser, name: str) -> Locator:
 
 def test_landing_page_shows_the_state_and_numbers_of_every_instance(browser: Browser, stack: Stack) -> None:
     for name in ("tasks", "gateway", "realtime", "kv"):
-        expect(card(browser, name).locator(".badge")).to_have_text("ready")
+        # The host observes the instances that do not answer, which become its problems after a while.
+        expect(card(browser, name).locator(".badge")).to_have_text(re.compile("ready|problem"))
         expect(card(browser, name)).to_contain_text(f"version {__version__} · up ")
         expect(card(browser, name).locator(".chart")).to_be_visible()
     for name, text in {"tasks": "1ready", "kv": "2keys", "realtime": "1connection", "gateway": "1worker"}.items():
@@ -132,24 +134,35 @@ def test_landing_page_gives_the_reasons_for_an_unhealthy_state(browser: Browser,
     finally:
         stack.gateway.post("/drain", {"on": False})
     expect(card(browser, "hung")).to_contain_text("did not respond")
-    status = {**stack.kv.get("/status"), "degraded": [HOSTILE, *[""] * 200_000]}
-    browser.page.route("**/instances/kv/status", lambda route: route.fulfill(json=status))
-    try:
-        expect(card(browser, "kv").locator(".head .badge")).to_have_text("degraded")
-        expect(card(browser, "kv")).to_contain_text(HOSTILE)
+
+
+def test_problems_head_the_landing_page_as_text_and_mark_their_instances(browser: Browser, stack: Stack) -> None:
+    problem = {
+        "name": "GatewayErrors",
+        "subject": HOSTILE,
+        "severity": "critical",
+        "summary": f"Requests for `{HOSTILE}` fail.",
+        "advice": HOSTILE,
+        "since": "2027-01-01T00:00:00Z",
+        "runbook": "javascript:alert(1)",
+        "instances": ["gateway"],
+    }
+    with browser.page.route("**/problems", lambda route: route.fulfill(json={"problems": [problem]})):
+        expect(browser.page.locator("#verdict")).to_have_text("1 problem")
+        expect(browser.page.locator("#problems code").first).to_have_text(HOSTILE)
+        expect(browser.page.locator("#problems a")).to_have_attribute("href", "/instances/gateway/#/requests/failed")
+        expect(card(browser, "gateway").locator(".head .badge")).to_have_text("1 problem")
+        expect(card(browser, "kv").locator(".head .badge")).to_have_text("ready")
         audit(browser.page)
-    finally:
-        browser.page.unroute_all(behavior="ignoreErrors")
 
 
 @pytest.mark.parametrize(
-    ("path", "status", "state"),
-    [("diagnostics", 401, "sign-in required"), ("diagnostics", 403, "access denied"), ("status", 421, "misconfigured")],
+    ("status", "state"), [(401, "sign-in required"), (403, "access denied"), (421, "misconfigured")]
 )
 def test_instance_that_refuses_a_request_is_not_shown_as_ready(
-    signed_in: Browser, stack: Stack, path: str, status: int, state: str
+    signed_in: Browser, stack: Stack, status: int, state: str
 ) -> None:
-    with signed_in.page.route(f"**/instances/kv/{path}", lambda route: route.fulfill(status=status, json={})):
+    with signed_in.page.route("**/instances/kv/status", lambda route: route.fulfill(status=status, json={})):
         signed_in.open(stack.url)
         expect(card(signed_in, "kv").locator(".head .badge")).to_have_text(state)
 

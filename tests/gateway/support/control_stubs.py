@@ -42,6 +42,7 @@ class ControlOnly:
     """A data plane that has settings but no traffic. A test that needs a store sets `fleet`."""
 
     fleet: StoreOnly
+    monitor = None
 
     def __init__(self, settings: Gateway):
         self.settings = settings
@@ -50,9 +51,6 @@ class ControlOnly:
         self.history = TrafficHistory(counts, SharedCache(capacity=1 << 20), lambda: True)
 
     def not_ready(self) -> list[str]:
-        return []
-
-    def degraded(self) -> list[str]:
         return []
 
     def share(self, feature: str) -> str | None:

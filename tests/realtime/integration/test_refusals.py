@@ -331,11 +331,11 @@ class TestFinalOrTemporary:
                 issuer.mode = "fail"
                 issuer.keys = [*issuer.keys, jwk(rsa_key(1), kid="b")]
 
-                def is_degraded() -> bool:
+                def is_reported() -> bool:
                     assert outcome(server.url, login(issued(1, "b"))) == 100
-                    return bool(server.get("/readyz").get("degraded"))
+                    return "RealtimeKeysUnavailable" in str(server.get("/conditions"))
 
-                eventually(is_degraded, "a fetch has failed")
+                eventually(is_reported, "a fetch has failed")
                 assert outcome(server.url, login(issued(0, "a"))) == 0
                 issuer.mode = "ok"
                 eventually(lambda: outcome(server.url, login(issued(1, "b"))) == 0, "the new key is known")

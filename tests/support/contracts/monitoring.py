@@ -1,5 +1,6 @@
-"""Contract tests for the alert rules, dashboard and metrics of every service."""
+"""Contract tests for the runbook, dashboard and metrics of every service."""
 
+import importlib
 import json
 import re
 import subprocess
@@ -7,12 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, ClassVar
 
-import pytest
 from ruamel.yaml import YAML
 
+from fastcore_services.common.problems.conditions import ConditionTable
 from tests.support.processes import ROOT
 
 SERVICES = ROOT / "src/apps/fastcore_services"
+CHECKED_NAME = re.compile(r'(?:series\("|\{(?:prefix|PREFIX)\}_)(\w+)')
 NAME = re.compile(r"fastcore_[a-z0-9_]+")
 
 
@@ -23,6 +25,18 @@ def promtool(*arguments: object, text: str | None = None) -> subprocess.Complete
 def write_rules(file: Path, rules: list[dict[str, Any]]) -> None:
     with file.open("w") as stream:
         YAML(typ="safe").dump({"groups": [{"name": "written", "rules": rules}]}, stream)
+
+
+def read_runbook(page: str) -> dict[str, str]:
+    """Return the entries of a runbook by their names, and verify that each has all parts."""
+    entries = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## |\Z)", (ROOT / page).read_text(), re.M | re.S))
+    for name, text in entries.items():
+        assert re.findall(r"^- \*\*(\w+):", text, re.M) == ["Meaning", "Impact", "Diagnosis", "Remedy"], name
+    return entries
+
+
+def verify_runbook(table: ConditionTable) -> None:
+    assert list(read_runbook(table.runbook)) == [condition.name for condition in table]
 
 
 class MonitoringContract:
@@ -41,10 +55,6 @@ class MonitoringContract:
     def runbook(self) -> str:
         return f"docs/deployment/runbooks/{self.service}.md"
 
-    def rules(self) -> list[dict[str, Any]]:
-        rules: list[dict[str, Any]] = YAML(typ="safe").load(self.directory / "alerts.yaml")["groups"][0]["rules"]
-        return rules
-
     def panels(self) -> list[dict[str, Any]]:
         panels: list[dict[str, Any]] = json.loads((self.directory / "dashboard.json").read_text())["panels"]
         return panels
@@ -55,34 +65,9 @@ class MonitoringContract:
             for target in panel.get("targets", ()):
                 yield target["expr"].replace("$__rate_interval", "5m").replace("$instance", ".*")
 
-    def test_alert_rules_are_valid_and_pass_their_promtool_tests(self) -> None:
-        for command, file in (("check", "alerts.yaml"), ("test", "alerts_test.yaml")):
-            checked = promtool(command, "rules", self.directory / file)
-            assert checked.returncode == 0, checked.stdout + checked.stderr
-
-    @pytest.mark.full
-    @pytest.mark.parametrize("value", ["vector(1)", "vector(1) > 1"], ids=["always", "never"])
-    def test_promtool_tests_fail_if_an_alert_is_changed_to_fire_always_or_never(
-        self, value: str, tmp_path: Path
-    ) -> None:
-        rules = self.rules()
-        write_rules(tmp_path / "alerts.yaml", [{**rule, "expr": value, "for": "0s"} for rule in rules])
-        (tmp_path / "alerts_test.yaml").write_text((self.directory / "alerts_test.yaml").read_text())
-        tested = promtool("test", "rules", tmp_path / "alerts_test.yaml")
-        reported = set(re.findall(r"\w+", tested.stdout + tested.stderr))  # promtool names each alert whose test fails.
-        assert reported >= {rule["alert"] for rule in rules}
-
-    def test_every_alert_has_summary_runbook_and_severity(self) -> None:
-        for rule in self.rules():
-            assert rule["annotations"].keys() == {"summary", "runbook_url"}, rule["alert"]
-            assert rule["labels"]["severity"] in ("page", "ticket"), rule["alert"]
-
-    def test_every_alert_links_to_a_complete_runbook_entry(self) -> None:
-        entries = dict(re.findall(r"^## (\w+)\n(.*?)(?=^## |\Z)", (ROOT / self.runbook).read_text(), re.M | re.S))
-        assert list(entries) == [rule["alert"] for rule in self.rules()]
-        for rule in self.rules():
-            assert rule["annotations"]["runbook_url"] == f"{self.runbook}#{rule['alert'].lower()}"
-            assert re.findall(r"\*\*(\w+):", entries[rule["alert"]]) == ["Meaning", "Impact", "Diagnosis", "Remedy"]
+    def test_every_condition_has_a_complete_runbook_entry(self) -> None:
+        table = importlib.import_module(f"fastcore_services.{self.service}.problems.conditions").CONDITIONS
+        verify_runbook(table)
 
     def test_dashboard_queries_are_valid_promql(self, tmp_path: Path) -> None:
         rules = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(self.expressions())]
@@ -101,12 +86,18 @@ class MonitoringContract:
             assert not cells & occupied and position["x"] + position["w"] <= 24, panel["title"]
             occupied |= cells
 
-    def test_every_metric_used_by_alerts_dashboard_and_runbook_is_exported(self, exposition: str) -> None:
+    def test_every_metric_used_by_checks_dashboard_and_runbook_is_exported(self, exposition: str) -> None:
         names = {line.partition("{")[0].partition(" ")[0] for line in exposition.splitlines() if line[:1] != "#"}
-        for expression in [*(rule["expr"] for rule in self.rules()), *self.expressions()]:
+        for expression in self.expressions():
             assert set(NAME.findall(expression)) <= names, expression
         for name in re.findall(r"[` ](fastcore_\w+)", (ROOT / self.runbook).read_text()):
             assert names & {name, f"{name}_bucket"}, name
+        # A check whose metric has been renamed would never observe anything.
+        checks = "".join(file.read_text() for file in (SERVICES / self.service / "problems").glob("*.py"))
+        for name in CHECKED_NAME.findall(checks):
+            full_name = f"fastcore_{self.service}_{name}"
+            assert names & {full_name, f"{full_name}_total", f"{full_name}_bucket"}, full_name
+        assert "fastcore_problem_checks_total" in names
 
     def test_metrics_pass_promtool_lint(self, exposition: str) -> None:
         checked = promtool("check", "metrics", text=exposition)

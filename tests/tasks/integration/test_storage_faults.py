@@ -124,19 +124,19 @@ def test_broker_restarted_on_a_full_disk_delivers_its_jobs_and_later_accepts_new
             eventually(lambda: spare.exists() and spare.stat().st_size == 128 << 10, "the log's reserve")
             disk.fill()
             pushed = next(number for number in range(1000) if not accepts(f"job-{number}"))
-            eventually(lambda: "the disk is full" in "".join(broker.log), "the error")
+            eventually(lambda: "problem DiskFull opened" in "".join(broker.log), "the error")
             broker.kill()
             disk.fill()
             broker.log.clear()
             broker.start()
-            eventually(lambda: "the disk is full" in "".join(broker.log), "the error")
+            eventually(lambda: "problem DiskFull opened" in "".join(broker.log), "the error")
             with broker.connect("worker") as worker:
                 for _ in range(pushed):
                     job = worker.fetch("default")
                     assert job and worker.call("ACK", {"jid": job["jid"]}) == "OK"
             assert broker.counts() == {}
             disk.free()
-            eventually(lambda: "the disk is no longer full" in "".join(broker.log), "the recovery")
+            eventually(lambda: "DiskFull" not in str(broker.get("/conditions")), "the recovery")
             assert all(accepts(f"new-{number}") for number in range(5))
             broker.stop()
             broker.start()

@@ -17,6 +17,7 @@ from fastcore_services.tasks.metrics import MetricsPublisher
 from fastcore_services.tasks.service import TaskService
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import StoreRules
+from fastcore_services.tasks.summary import CachedQuery, summarize
 
 NOW = 1_800_000_000_000  # 2027-01-15T08:00:00Z
 
@@ -35,6 +36,7 @@ class ControlPlane:
         self.service.publisher = MetricsPublisher(self.store, self.service.metrics)
         self.service.history = History(self.store, self.server.executor.lock, self.server.clock)
         self.history = self.service.history
+        self.service.summary = CachedQuery(summarize, self.store, self.server.executor.lock, self.server.clock)
         self.client = falcon.testing.TestClient(create_app(self.service), headers={"Host": "localhost"})
 
     def request(self, method: str, path: str, sent: Any = None, **headers: str) -> falcon.testing.Result:

@@ -116,7 +116,7 @@ def test_read_only_store_is_reported_by_write_errors_readiness_and_metrics() -> 
     assert api.request("DELETE", "/jobs/a").status_code == 503
     response = api.request("GET", "/readyz")
     assert response.status_code == 503 and "read-only" in response.json["reasons"][0]
-    assert "fastcore_tasks_store_read_only 1" in api.request("GET", "/metrics").text
+    assert "fastcore_tasks_store_up 0" in api.request("GET", "/metrics").text
     assert api.get("/jobs?state=ready")[0]["jid"] == "a", "reads must still work"
 
 

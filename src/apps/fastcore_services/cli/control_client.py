@@ -74,9 +74,16 @@ class ControlClient:
         with self._exchange(method, path, payload, timeout, {}) as (_, stream):
             yield stream
 
-    def call(self, method: str, path: str, payload: Any = None, headers: Mapping[str, str] | None = None) -> Any:
+    def call(
+        self,
+        method: str,
+        path: str,
+        payload: Any = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float = STORE_TIMEOUT,
+    ) -> Any:
         """Send a request, and return the decoded JSON of the response. Raises CommandError."""
-        with self._exchange(method, path, payload, STORE_TIMEOUT, headers or {}) as (_, stream), self._reaching():
+        with self._exchange(method, path, payload, timeout, headers or {}) as (_, stream), self._reaching():
             return json.load(stream)
 
     def pages(self, path: str) -> Iterator[list[Any]]:

@@ -76,6 +76,12 @@ def connect(arguments: argparse.Namespace, file: str | None, *, accepts_consumer
         return ControlClient(_settings_of(full), arguments, "gateway")
 
 
+def find_control_tls(file: str, arguments: argparse.Namespace) -> Tls | None:
+    """Return the `control_tls` setting in `file`. Raises CommandError if it is invalid."""
+    with translate_settings_errors():
+        return _settings_of(_load(_Endpoint, file, arguments)).control_tls
+
+
 def find_store(arguments: argparse.Namespace) -> SecretStr | None:
     """Return the `store` setting. Raises CommandError if it is invalid."""
     with translate_settings_errors():

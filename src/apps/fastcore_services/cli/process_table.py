@@ -35,6 +35,10 @@ class Row(msgspec.Struct):
     last_exit: str | None = None
     health: str | None = None
     """The address that serves /readyz."""
+    control: str | None = None
+    """For the gateway, the address of the control plane that lists the problems of all processes."""
+    tls_config: str | None = None
+    """The config file, if that control plane uses TLS."""
     reload_error: str | None = None
     """Why the latest HUP was refused or its new code failed. The next successful reload clears it."""
 

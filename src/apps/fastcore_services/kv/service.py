@@ -18,12 +18,12 @@ from fastcore._internal.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.control.history import History
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.process import unsaved_data
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.process.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.process.shutdown_request import request_shutdown
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
@@ -44,6 +44,7 @@ from fastcore_services.kv.limits import log_limits, log_refusals, measure_disk
 from fastcore_services.kv.load_log import log_evictions, log_slowness
 from fastcore_services.kv.loading import reject_clients
 from fastcore_services.kv.metrics import CHARTED, NodeMetrics
+from fastcore_services.kv.problems.monitor import create_monitor
 from fastcore_services.kv.repair.directory import check_no_pending_repair, check_snapshot_versions, repair_command
 from fastcore_services.kv.storage_errors import log_storage_errors
 
@@ -73,6 +74,7 @@ class KvService:
         self.node: Node | None = None
         self.cluster: ClusterRuntime | None = None
         self.history: History | None = None
+        self.monitor: Monitor | None = None
         self.draining = False
         self._are_writes_paused = False
         self._is_pacing_drain = False
@@ -97,11 +99,11 @@ class KvService:
         if self.settings.peer_tls is not None:
             self._peer_tls = PeerTlsWatcher(self.settings.peer_tls, worker.region)
         repair = repair_command(self.settings.data)
-        self._monitor = ApplyMonitor(worker.region, repair)
+        self._apply_monitor = ApplyMonitor(worker.region, repair)
         # Loading the data can take long. Until it ends, these greenlets keep gunicorn from timing out the worker,
         # forward the server's log events, and warn about an entry that hangs.
         startup_tasks = [background.spawn(_send_heartbeats, worker), background.spawn(forward_events)]
-        startup_tasks.append(background.spawn(self._monitor.watch_startup))
+        startup_tasks.append(background.spawn(self._apply_monitor.watch_startup))
         if clustered:
             uses_tls = tls is not None
             startup_tasks.append(background.spawn(reject_clients, clients, uses_tls))
@@ -109,8 +111,8 @@ class KvService:
             in_thread(make_ignored_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
             check_snapshot_versions(Path(self.settings.data))
-            self._monitor.check_predecessor()
-            with worker.interruptible(before_exit=self._monitor.record_interruption):
+            self._apply_monitor.check_predecessor()
+            with worker.interruptible(before_exit=self._apply_monitor.record_interruption):
                 self.node = self._open(self._lock_timeout(worker))
             self.cluster = create_runtime(self.settings, self.node) if clustered else None
         except BlockingIOError:  # Another process holds the directory's lock.
@@ -138,10 +140,11 @@ class KvService:
         for sock in clients:
             self.node.listen(sock, None if sock.family == socket.AF_UNIX else tls)
         self.history.start()
+        self.monitor = create_monitor(self.node, self.cluster, self.settings, worker.region, worker.metrics)
+        self.monitor.start()
         self._greenlets = [
             background.spawn(log_storage_errors, self.node, self.settings.data),
             background.spawn(log_refusals, self.node),
-            background.spawn(log_disk_space, self.settings.data, self._is_disk_full),
             background.spawn(forward_events),
             background.spawn(log_slowness, self.node),
             background.spawn(log_evictions, self.node),
@@ -194,9 +197,6 @@ class KvService:
                 self.resume_writes()
             gevent.sleep(SAVE_POLL_SECONDS)
 
-    def _is_disk_full(self) -> bool:
-        return self.node is not None and bool(self.node.stats()["full"])
-
     def _on_message(self, sender: int, payload: bytes) -> None:
         if self.cluster is not None:
             self.cluster.receive(sender, payload)
@@ -214,7 +214,9 @@ class KvService:
         until = time.monotonic() + lock_timeout
         while True:
             try:
-                return in_thread(open_node, self.settings, self._on_message, self._peer_tls, self._monitor.current)
+                return in_thread(
+                    open_node, self.settings, self._on_message, self._peer_tls, self._apply_monitor.current
+                )
             except BlockingIOError:  # The directory is still locked.
                 if time.monotonic() > until:
                     raise
@@ -278,6 +280,8 @@ class KvService:
 
     def stop(self) -> None:
         """Stop the background work and close the node."""
+        if self.monitor is not None:
+            self.monitor.stop()
         if self.history is not None:
             self.history.stop()
             self._statsd.stop()

@@ -155,7 +155,7 @@ class RealtimeMetrics:
         self.streams_fill: Callable[[], float] = lambda: 0.0
 
     def backend_calls(self, name: str) -> LabelledCounters:
-        """Return the counters of a webhook by outcome. Those that alerts use are exported as 0 at once."""
+        """Return the counters of a webhook by outcome. Those of failures are exported as 0 at once."""
         metric = f"{PREFIX}_backend_calls"
         text = "Calls of webhooks, by outcome"
         counters = LabelledCounters(lambda value: self._metrics.counter(metric, text, name=name, outcome=value))

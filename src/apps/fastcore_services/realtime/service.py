@@ -18,11 +18,10 @@ from fastcore.reactor import Reactor, descriptor_share
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_client._shared import stream_grants
 from fastcore_services.common.control.history import History
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.process.service_app import ServiceApp
 from fastcore_services.common.process.stock_gunicorn.worker import StockWorker
-from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
@@ -47,6 +46,7 @@ from fastcore_services.realtime.engine.embedded.streams import EmbeddedStreams
 from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.engine.streams import StreamLimits
 from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
+from fastcore_services.realtime.problems.checks import create_checks
 from fastcore_services.realtime.streams.endpoint import StreamEndpoint
 
 log = logging.getLogger("fastcore.realtime")
@@ -82,7 +82,7 @@ class RealtimeService:
         self.history: History | None = None
         self.rooms: RoomManager | None = None
         self.draining = False
-        self._disk_logger: gevent.Greenlet[..., None] | None = None
+        self.monitor: Monitor | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Start serving WebSocket clients and the server API in this worker.
@@ -144,6 +144,9 @@ class RealtimeService:
         for listener in taken:
             self._server.listen(listener, None if listener.family == socket.AF_UNIX else tls)
         self._statsd = StatsdExporter("realtime", settings.statsd, worker, lambda: metrics.flush(self.fanout))
+        checks = create_checks(self.node, worker.metrics)
+        self.monitor = Monitor("realtime", lambda: settings, worker.region, worker.metrics, checks, engine.lease)
+        self.monitor.start()
         metrics.serving_workers.set(1)
         return taken
 
@@ -183,8 +186,6 @@ class RealtimeService:
         except StoreUnavailableError as error:
             log.critical("collab.store: %s", error)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
-        if collab.directory is not None:
-            self._disk_logger = background.spawn(log_disk_space, collab.directory)
 
     def _disconnect_clients(self) -> None:
         """Disconnect this worker's clients, spread over `timeouts.drain` while another worker can take them over."""
@@ -214,8 +215,8 @@ class RealtimeService:
 
     def stop(self) -> None:
         """Stop the parts that have been started. The node stops after the rooms, which use its engine."""
-        if self._disk_logger is not None:
-            self._disk_logger.kill()
+        if self.monitor is not None:
+            self.monitor.stop()
         if self.history is not None:
             self.history.stop()
         if self.node is not None:

@@ -15,6 +15,7 @@ from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Size, SocketAddress, Timeout, Whole
+from fastcore_services.tasks.problems.conditions import CONDITIONS
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
 
 PREFIX = "FASTCORE_TASKS_"
@@ -147,6 +148,6 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
         yield ("data",), f"{settings.data} is not a directory"
 
 
-_settings = ServiceSettings(Tasks, PREFIX, _validate, ("password", "password_alternate"))
+_settings = ServiceSettings(Tasks, PREFIX, _validate, ("password", "password_alternate"), conditions=CONDITIONS)
 load_settings = _settings.load
 checked = _settings.checked

@@ -5,6 +5,7 @@ from collections import Counter
 from fastcore.metrics import Metrics
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.interface import STATES, JobStore, QueueStats
+from fastcore_services.tasks.summary import Summary
 
 PREFIX = "fastcore_tasks"
 
@@ -39,32 +40,34 @@ class MetricsPublisher:
             state: metrics.gauge(f"{PREFIX}_jobs", "Number of jobs by state", state=state) for state in STATES
         }
         self._workers = metrics.gauge(f"{PREFIX}_workers", "Number of live workers")
-        self._read_only = metrics.gauge(f"{PREFIX}_store_read_only", "1 if the store has failed and rejects writes")
+        self._store_up = metrics.gauge(f"{PREFIX}_store_up", "1 if the broker can use its database or data directory")
 
-    def publish(self, now: int, failed: bool) -> None:
-        """Update all metrics from the store. `failed` is whether the store is unusable."""
+    def publish(self, summary: Summary | None, *, is_store_up: bool) -> None:
+        """Update all metrics. During an outage, `summary` is the last known one, or None."""
+        self._store_up.set(int(is_store_up))
+        if summary is None:
+            return
+        now = summary.now
         label_of = self._store.counters.labels
         queues_by_label: dict[str, list[QueueStats]] = {label: [] for label in self._labels}
-        for queue in self._store.queues(now):
+        for queue in summary.queues:
             queues_by_label.setdefault(label_of(queue.name), []).append(queue)
         self._labels |= queues_by_label.keys()
         for name, text in COUNTERS.items():
             self._count(name, text)
-        live_workers = self._store.list_workers(now)
         workers_by_label: Counter[str] = Counter()
-        for worker in live_workers:
+        for worker in summary.workers:
             if not worker.quiet:
                 workers_by_label.update({label_of(queue) for queue in worker.queues})
         for label, stats in queues_by_label.items():
             self._publish(label, stats, workers_by_label[label], now)
-        for state, number in self._store.counts(now).items():
+        for state, number in summary.counts.items():
             self._states[state].set(number)
         for name, task in self._store.counters.tasks.items():
             if task.last["done"]:
                 text = "Unix time at which a job of the task last succeeded"
                 self._set("last_success_timestamp_seconds", text, task.last["done"] // 1000, task=name)
-        self._workers.set(len(live_workers))
-        self._read_only.set(int(failed))
+        self._workers.set(len(summary.workers))
 
     def _count(self, name: str, text: str) -> None:
         """Raise the Prometheus counter `name` of each queue label to the store's total. `text` is its help text."""

@@ -12,12 +12,12 @@ from fastcore import lsm
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.config.credentials import accepted_values
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.process import live_update
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.process.plan import values_of
 from fastcore_services.common.process.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
 from fastcore_services.common.runtime.statsd_exporter import StatsdExporter
@@ -26,13 +26,14 @@ from fastcore_services.common.runtime.tls import control_context, watched_contex
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
-from fastcore_services.tasks.control.store_access import StoreAccess
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.metrics import MetricsPublisher
+from fastcore_services.tasks.problems.broker import BrokerWatch
 from fastcore_services.tasks.rpc.process import GrpcProcess, server_settings
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
+from fastcore_services.tasks.summary import CachedQuery, summarize
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -69,7 +70,7 @@ class TaskService:
         self.history: History | None = None
         self.grpc: GrpcProcess | None = None
         self.draining = False
-        self._disk_logger: gevent.Greenlet[..., None] | None = None
+        self.monitor: Monitor | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Open the store, start serving, and return the listeners used for the Faktory protocol.
@@ -104,8 +105,10 @@ class TaskService:
         self.server.start(reactor, sockets)
         self.history = History(self._store, self.server.executor.lock, self.server.clock)
         self.history.start()
-        if isinstance(self._store, EmbeddedStore):
-            self._disk_logger = background.spawn(log_disk_space, settings.data, self._store.is_disk_full)
+        self.summary = CachedQuery(summarize, self._store, self.server.executor.lock, self.server.clock)
+        self._watch = BrokerWatch(self.server, self.summary, lambda: self.settings, worker.region, worker.metrics)
+        self.monitor = self._watch.monitor
+        self.monitor.start()
         self._statsd = StatsdExporter("tasks", settings.statsd, worker, self.publish_metrics)
         background.spawn(live_update.serve, worker)
         return data_listeners
@@ -132,10 +135,9 @@ class TaskService:
         return True
 
     def publish_metrics(self) -> None:
-        """Update the metrics that are computed from the store. Raises falcon.HTTPError if it is unavailable."""
-        access = StoreAccess(self)
-        failed = bool(access.server.executor.failed)
-        access.read(lambda store, now: self.publisher.publish(now, failed))
+        """Update the metrics that are computed from the store. During an outage, they keep their last values."""
+        assert self.server is not None
+        self.publisher.publish(self.summary.refresh(), is_store_up=self.server.is_store_available)
 
     def _open_store(self, rules: StoreRules, is_first: bool) -> JobStore:
         """Open the configured job store, or exit the process if that fails.
@@ -192,13 +194,14 @@ class TaskService:
 
     def stop(self) -> None:
         """Stop serving and close the store. The gRPC process stops last, so that its workers keep their jobs."""
-        if self._disk_logger is not None:
-            self._disk_logger.kill()
+        if self.monitor is not None:
+            self._watch.stop()
         if self.history is not None:
             self.history.stop()
         if self.server is not None:
             self.server.stop()
             self._statsd.stop()
+            self.summary.stop()
             self._store.close()
         if self.grpc is not None:
             self.grpc.stop()

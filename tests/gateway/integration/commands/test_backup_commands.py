@@ -17,7 +17,7 @@ from tests.gateway.support.store_fleet import StoreFleet, call, create_consumer,
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
 
-RUNTIME_TABLES = {"gateway_counters", "gateway_journals", "gateway_instances"}
+RUNTIME_TABLES = {"gateway_counters", "gateway_journals", "gateway_instances", "gateway_leases"}
 SETTINGS = """
 auth: {providers: {keys: {api_keys: {consumers: true}}}}
 plans: {free: {quota: 3/month}}

@@ -88,7 +88,6 @@ def tiles(browser: Browser, *names: str) -> list[str]:
 
 def test_overview_and_route_views_show_the_numbers_of_all_workers(gateway: Gateway, browser: Browser) -> None:
     visit(browser, gateway, "overview", "Busiest routes")
-    eventually(lambda: browser.page.inner_text("#state") == "degraded", "the Redis outage is reported")
     assert tiles(browser, "workers", "total", "errors", "refused", "cached") == ["2", "5", "1", "1", "50%"]
     assert browser.page.locator(".chart").count() == 5
     audit(browser.page)

@@ -175,9 +175,9 @@ def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> Non
             (server.stop, server.start, False),
         ):
             begin()
-            expected = {f"Redis is unavailable for {feature}" for feature in ("cache", "rate limits")}
             with traffic(a):
-                eventually(lambda names=expected: names <= set(a.get("/status")[1].get("degraded", ())), "the outage")
+                eventually(lambda: a.metrics()["limit_redis_unreachable"], "the outage of the rate limits")
+                eventually(lambda: a.metrics()['redis_unavailable{feature="cache"}'], "the outage of the cache")
             path = new_path()
             skipped = operations(a, "skipped")
             assert fetch(a, path).body == fetch(a, path).body

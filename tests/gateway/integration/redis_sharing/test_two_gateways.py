@@ -306,9 +306,8 @@ def test_disconnected_gateway_catches_up_and_keeps_its_other_entries(a: Gateway,
     revoke(a, token=credential)
     eventually(lambda: not accepts(b, credential), "the revocation, which does not need Redis")
     assert fetch(b, path).body == body
-    status, health = b.get("/readyz")
-    assert (status, health["status"], health["degraded"]) == (200, "ready", True)
-    assert "Redis is unavailable for purges" in health["reasons"]
+    assert b.get("/readyz") == (200, {"status": "ready"})
+    eventually(lambda: "Redis is unavailable for purges" in str(b.get("/conditions")), "the condition")
     b.wait_log("purges: Redis is unavailable")
     relay.restore()
     eventually(lambda: fetch(b, path).body != body and not accepts(b, credential), "the gateway has caught up")

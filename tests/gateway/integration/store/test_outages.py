@@ -43,8 +43,8 @@ def fleet(tmp_path, postgres, relay):
         yield instance
 
 
-def await_degraded(gateway, is_degraded=True):
-    eventually(lambda: ("degraded" in gateway.get("/readyz")[1]) == is_degraded, "the state of the store")
+def await_outage(gateway, is_out=True):
+    eventually(lambda: gateway.metrics()["store_unavailable"] == is_out, "the state of the store")
 
 
 def refuses_connections(gateway):
@@ -57,7 +57,7 @@ def test_gateway_keeps_serving_and_counting_and_refuses_changes(fleet, relay):
     key = create_consumer(gateway, "acme", "free")
     unused = create_consumer(gateway, "unused", "paid")
     relay.cut()
-    await_degraded(gateway)
+    await_outage(gateway)
     assert [status_with(gateway, key) for _ in range(11)] == [200] * 10 + [429]
     assert (status_with(gateway, unused), status_with(gateway, "unknown-key")) == (200, 401)
     assert (gateway.get("/readyz")[0], gateway.metrics()["store_unavailable"]) == (200, 1)
@@ -80,7 +80,7 @@ def test_gateway_keeps_serving_and_counting_and_refuses_changes(fleet, relay):
     relay.restore()
     eventually(lambda: stored_usage(gateway, "acme") == (10, 10), "the usage of the outage")
     eventually(lambda: (status_with(late, unused), status_with(late, key)) == (200, 429), "the new gateway")
-    await_degraded(gateway, False)
+    await_outage(gateway, False)
 
 
 @pytest.mark.full
@@ -92,7 +92,7 @@ def test_new_workers_have_everything_while_the_store_is_away(fleet, relay, event
     revoked = create_consumer(gateway, "revoked", "paid")
     call(gateway, "POST", "/tokens/revoke", {"token": revoked})
     relay.cut()
-    await_degraded(gateway)
+    await_outage(gateway)
     assert [status_with(gateway, key) for _ in range(6)] == [200] * 6
     old_workers = set(children(gateway.process.pid))
     if event == "hup":
@@ -104,7 +104,7 @@ def test_new_workers_have_everything_while_the_store_is_away(fleet, relay, event
     assert [status_with(gateway, key) for _ in range(5)] == [200] * 4 + [429]
     assert status_with(gateway, revoked) == 401
     relay.restore()
-    await_degraded(gateway, False)
+    await_outage(gateway, False)
     eventually(lambda: stored_usage(gateway, "acme") == (10, 10), "the usage of the outage")
 
 
@@ -113,7 +113,7 @@ def test_gateway_that_stops_during_a_short_outage_waits_to_send_its_usage(fleet,
     gateway = fleet.start(SETTINGS, state=tmp_path / "state")
     key = create_consumer(gateway, "acme", "free")
     relay.cut()
-    await_degraded(gateway)
+    await_outage(gateway)
     assert status_with(gateway, key) == 200
     gateway.process.terminate()
     gateway.wait_log("waiting to send the last usage")
@@ -209,7 +209,7 @@ def test_running_gateway_sends_the_usage_that_its_predecessor_has_saved(fleet, r
     old, new = (fleet.start(SETTINGS, state=tmp_path / "state") for _ in range(2))
     key = create_consumer(old, "acme", "free")
     relay.cut()
-    await_degraded(old)
+    await_outage(old)
     assert status_with(old, key) == 200
     workers = children(old.process.pid)
     old.process.terminate()
@@ -229,7 +229,7 @@ def test_gateway_that_can_neither_send_nor_save_its_usage_logs_it(fleet, relay):
     assert status_with(gateway, key) == 200
     assert stored_usage(gateway, "acme") == (1, 1)
     relay.cut()
-    await_degraded(gateway)
+    await_outage(gateway)
     assert [status_with(gateway, key) for _ in range(3)] == [200] * 3
     gateway.stop()
     assert "cannot be saved" in "".join(gateway.log)
@@ -336,7 +336,7 @@ def test_gateway_keeps_its_state_if_the_database_is_emptied_until_a_backup_is_re
     assert (status_with(gateway, None), status_with(gateway, key)) == (401, 200)
     assert call(gateway, "POST", "/consumers", {"name": "new", "plan": "free"})[0] == 503
     backup.restore(new, saved, lambda restored, total: None)
-    await_degraded(gateway, False)
+    await_outage(gateway, False)
     assert stored_usage(gateway, "acme") == (2, 2)
     old.disconnect()
     new.disconnect()

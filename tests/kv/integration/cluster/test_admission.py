@@ -77,7 +77,7 @@ def test_node_with_less_access_control_joins_only_once_it_has_the_same(
     second.launch()
     eventually(lambda: "cannot join" in second.log_text() or second.ready(), "the node's decision")
     assert not second.ready()
-    assert reason in second.get("/diagnostics")[0]["problem"]
+    assert reason in second.get("/conditions")[0]["summary"]
     # Without the cluster's ID, the node has no connection over which it could receive keys or messages.
     assert second.get("/cluster")["cluster_id"] == ""
     assert len(first.get("/cluster")["nodes"]) == 1
@@ -114,7 +114,7 @@ def test_password_is_removed_and_added_by_rolling_restarts_with_a_warning_meanwh
         node.token = "pw"
 
     def list_problems() -> str:
-        return " ".join(diagnostic["problem"] for diagnostic in cluster.nodes[3].get("/diagnostics"))
+        return " ".join(condition["summary"] for condition in cluster.nodes[3].get("/conditions"))
 
     for password, warning in (("", "Node 1 lacks `password`"), ("pw", "Node 3 lacks `password`")):
         for number, node in cluster.nodes.items():

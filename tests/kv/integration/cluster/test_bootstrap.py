@@ -68,7 +68,7 @@ def node_ids(node: KvProcess) -> set[int]:
 def assert_is_waiting(node: KvProcess) -> None:
     node.wait_for_line("waiting for a cluster")
     assert not node.ready()
-    assert "waiting for a cluster" in node.get("/diagnostics")[0]["problem"]
+    assert "waiting for a cluster" in node.get("/conditions")[0]["summary"]
     with node.client() as client:
         for command in (["SET", "key", "1"], ["GET", "key"], ["SET", "any:key", "1"]):
             with pytest.raises(redis.RedisError):
@@ -164,7 +164,7 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
     cluster.nodes[1].wait_for_line("cannot connect to node 3 .*different cluster")
     cluster.nodes[1].wait_for_line("refusing node 3")
     assert not misplaced.ready()
-    assert "cluster ID mismatch" in misplaced.get("/diagnostics")[0]["problem"]
+    assert "cluster ID mismatch" in misplaced.get("/conditions")[0]["summary"]
     new |= write_keys(cluster, "later", 1)
     assert not count_readable(misplaced, new)
 
@@ -195,7 +195,7 @@ def test_node_whose_cluster_id_differs_from_that_of_its_peers_refuses_reads_and_
             with pytest.raises(redis.RedisError, match="belongs to a different cluster"):
                 client.execute_command(*command.split())
 
-    assert "move the directory away" in node.get("/diagnostics")[0]["advice"]
+    assert "move the directory away" in node.get("/conditions")[0]["advice"]
     node.stop()
     node.data.rename(node.data.with_suffix(".moved"))
     node.start()

@@ -72,7 +72,7 @@ def test_replica_with_diverged_data_is_reported_until_it_is_replaced(cluster: Kv
     forge_snapshots(diverged.data, b"original value", b"modified value")
     diverged.start()
 
-    eventually(lambda: "Diverged node(s): 3." in str(healthy.get("/diagnostics")), "the background check finds it", 60)
+    eventually(lambda: "Diverged node(s): 3." in str(healthy.get("/conditions")), "the background check finds it", 60)
     assert any("different data: checksum mismatch in group 1" in line for line in healthy.log)
     assert "\nfastcore_kv_diverged_groups 1" in healthy.get("/metrics")
     for name in "status", "verify":
@@ -100,9 +100,9 @@ def test_cluster_can_be_rebuilt_from_one_good_replica_if_all_replica_checksums_d
     cluster.start()
     good = cluster.nodes[1]
     eventually(
-        lambda: "Diverged node(s): 1, 2, 3." in str(good.get("/diagnostics")), "the background check finds it", 60
+        lambda: "Diverged node(s): 1, 2, 3." in str(good.get("/conditions")), "the background check finds it", 60
     )
-    assert "`fastcore kv repair --force-new-cluster` on the one that is right" in str(good.get("/diagnostics"))
+    assert "`fastcore kv repair --force-new-cluster` on the one that is right" in str(good.get("/conditions"))
 
     def read_locally(node: KvProcess) -> object:
         with node.client() as client:

@@ -39,7 +39,7 @@ def cluster(tmp_path: Path, policy: str) -> Iterator[KvCluster]:
 
 
 def problems(node: KvProcess) -> str:
-    return str(node.get("/diagnostics"))
+    return str(node.get("/conditions"))
 
 
 def run(command: str, node: KvProcess, *arguments: str) -> int:

@@ -1,4 +1,4 @@
-"""Follows the instructions about nodes and membership in the documentation and in `/diagnostics`."""
+"""Follows the instructions about nodes and membership in the documentation and in the problems."""
 
 import re
 import resource
@@ -52,8 +52,7 @@ def join(member: KvProcess, directory: Path) -> KvProcess:
 def wait_for_advice(node: KvProcess, problem: str, advice: str) -> None:
     eventually(
         lambda: any(
-            problem in diagnostic["problem"] and advice in diagnostic["advice"]
-            for diagnostic in node.get("/diagnostics")
+            problem in condition["summary"] and advice in condition["advice"] for condition in node.get("/conditions")
         ),
         problem,
         60,
@@ -219,7 +218,7 @@ def test_cluster_survives_and_reports_clocks_that_are_a_day_off(tmp_path: Path, 
         clock.set(0)
         cluster.retry("SET", "key", "written with the vote of node 2")
         first.wait_for_line("the clock of node 2 is synchronized again")
-        eventually(lambda: "Clock skew" not in str(first.get("/diagnostics")))
+        eventually(lambda: "Clock skew" not in str(first.get("/conditions")))
     finally:
         cluster.kill()
 
@@ -255,7 +254,7 @@ def test_node_joins_only_after_its_wrong_peer_secret_is_corrected(cluster: KvClu
     new.file.write_text(new.file.read_text().replace("a typo", "a secret"))
     new.start()
     cluster.wait_until_replicated()
-    eventually(lambda: "usable node(s)" not in str(first.get("/diagnostics")))
+    eventually(lambda: "usable node(s)" not in str(first.get("/conditions")))
     assert_recovers(cluster, new)
 
 

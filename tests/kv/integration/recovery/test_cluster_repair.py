@@ -230,7 +230,7 @@ def test_surviving_node_can_start_a_new_cluster_after_quorum_is_lost(start: Star
         node.kill()
     shutil.rmtree(wiped.data)
     eventually(
-        lambda: "--force-new-cluster" in str(survivor.get("/diagnostics")), "the diagnostics to recommend a new cluster"
+        lambda: "--force-new-cluster" in str(survivor.get("/conditions")), "the advice to recommend a new cluster"
     )
     survivor.stop()
 
@@ -245,7 +245,7 @@ def test_surviving_node_can_start_a_new_cluster_after_quorum_is_lost(start: Star
 
     stale.launch()
     stale.wait_for_line("cluster ID mismatch")
-    assert "--force-new-cluster" not in str(stale.get("/diagnostics")), "that would create a third cluster"
+    assert "--force-new-cluster" not in str(stale.get("/conditions")), "that would create a third cluster"
     assert [node["id"] for node in survivor.get("/cluster")["nodes"]] == [1]
     stale.stop()
     assert kv_command("repair", "-c", stale.file, "--replace").returncode == 0

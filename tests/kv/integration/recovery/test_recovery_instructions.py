@@ -52,8 +52,7 @@ def new_cluster_settings(data: Path) -> str:
 def wait_for_advice(node: KvProcess, problem: str, advice: str) -> None:
     eventually(
         lambda: any(
-            problem in diagnostic["problem"] and advice in diagnostic["advice"]
-            for diagnostic in node.get("/diagnostics")
+            problem in condition["summary"] and advice in condition["advice"] for condition in node.get("/conditions")
         ),
         problem,
         60,
@@ -146,7 +145,7 @@ def test_snapshot_and_repair_fail_on_a_full_disk_and_succeed_once_space_is_freed
                 wait_for_advice(node, "last snapshot failed", "no space")
                 disk.free()
                 client.save()
-                eventually(lambda: not node.get("/diagnostics"))
+                eventually(lambda: not node.get("/conditions"))
             node.stop()
 
             flip_byte(disk.path, "*.copy", b"this record")

@@ -125,7 +125,7 @@ def test_node_that_restarts_without_a_majority_does_not_use_the_rules_of_its_sna
             with Session(node.port) as session:
                 assert session("CONSISTENCY READ any") == "OK"
                 assert session(line).startswith("LOADING")
-        for path in ("/livez", "/metrics", "/diagnostics", "/cluster"):
+        for path in ("/livez", "/metrics", "/conditions", "/cluster"):
             node.get(path)
         for path in ("/slowlog", "/clients"):
             with pytest.raises(HTTPError) as refusal:

@@ -21,8 +21,8 @@ DAY = 86_400
 LEADERLESS = "leaderless: [{prefix: 'free:', kind: register}]\n"
 
 
-def diagnostics(node: KvProcess) -> str:
-    return str(node.get("/diagnostics"))
+def conditions(node: KvProcess) -> str:
+    return str(node.get("/conditions"))
 
 
 def expires_on_time(run: Any, key: str) -> None:
@@ -83,8 +83,8 @@ def test_keys_expire_on_time_after_a_clock_that_was_ahead_is_corrected(
         client.expire("too-long", 1)  # This is the documented remedy.
         eventually(lambda: not client.exists("too-long"), "the repaired key to expire")
         assert client.xadd("stream", {"n": 2}) > last_id
-    eventually(lambda: "The clock jumped back by 86" in diagnostics(node), "the report")
-    assert "reset other TTLs with EXPIRE" in diagnostics(node)
+    eventually(lambda: "The clock jumped back by 86" in conditions(node), "the report")
+    assert "reset other TTLs with EXPIRE" in conditions(node)
     eventually(lambda: "the clock jumped back by 86" in "".join(node.log), "the log line")
     assert "fastcore_kv_clock_jumps_total 0" not in node.get("/metrics")
 
@@ -168,14 +168,14 @@ def test_cluster_uses_the_majority_time_when_the_leaders_clock_is_wrong(
     with closing(RedirectingClient(cluster)) as run:
         run("SET", "session", 1, "EX", HOUR)
         clock.set(offset)
-        eventually(lambda: "the node uses the cluster's time" in diagnostics(leader), "the report")
+        eventually(lambda: "the node uses the cluster's time" in conditions(leader), "the report")
         assert 0 < run("TTL", "session") <= HOUR
         for now in run("TIME")[0], run("EVAL", "return redis.call('time')[1]", 1, "session"):
             assert abs(int(now) - time.time()) < HOUR
         expires_on_time(run, "during")
         expires_on_time(run, "free:during")
         clock.set(0)
-        eventually(lambda: "the node uses the cluster's time" not in diagnostics(leader), "the report to end")
+        eventually(lambda: "the node uses the cluster's time" not in conditions(leader), "the report to end")
         expires_on_time(run, "after")
         assert run("EXISTS", "session", "session") == 2
 
@@ -187,7 +187,7 @@ def test_replicas_agree_after_all_clocks_were_ahead(cluster: KvCluster, clocks: 
         for clock in clocks.values():
             clock.set(DAY)
         eventually(lambda: run("GET", "short") is None, "the cluster to accept the new time")
-        eventually(lambda: all("jumped forward" in diagnostics(node) for node in cluster.running), "the reports")
+        eventually(lambda: all("jumped forward" in conditions(node) for node in cluster.running), "the reports")
         run("SET", "free:key", "ahead")
     for number, node in cluster.nodes.items():
         node.kill()

@@ -41,7 +41,7 @@ def metric(node: KvProcess, name: str) -> float:
 
 
 def problems(node: KvProcess) -> str:
-    return " ".join(f"{found['problem']} {found['advice']}" for found in node.get("/diagnostics"))
+    return " ".join(f"{found['summary']} {found['advice']}" for found in node.get("/conditions"))
 
 
 @pytest.mark.sampled

@@ -92,7 +92,7 @@ class Store:
         return stored
 
     def is_reported_full(self) -> bool:
-        return any("disk is full" in str(node.get("/diagnostics")) for node in self.nodes)
+        return any("disk is full" in str(node.get("/conditions")) for node in self.nodes)
 
     def wait_until_writable(self) -> None:
         probes = [("SET", f"probe:{number}", VALUE) for number in range(100)]
@@ -210,7 +210,7 @@ def test_disk_is_reported_before_it_is_full(stack: contextlib.ExitStack, tmp_pat
     (node,) = store.nodes
     node.wait_for_line("MB of the disk free")
     names = (f"key:{number}" for number in itertools.count())
-    while "disk is nearly full" not in str(node.get("/diagnostics")):
+    while "disk is nearly full" not in str(node.get("/conditions")):
         assert node.get("/status")["keys"] * len(VALUE) < 24 * MB
         store.send(("SET", key, VALUE) for key in itertools.islice(names, PIPELINE_LENGTH))
     eventually(lambda: not store.is_reported_full(), "the disk is not full yet")

@@ -218,7 +218,7 @@ def test_full_disk_is_reported_until_writes_are_accepted(tmp_path: Path, disk: S
     node = KvProcess(tmp_path, SMALL + cluster, data=disk.path)
 
     def has_recovered() -> bool:
-        is_reported = "The disk is full" in str(node.get("/diagnostics"))
+        is_reported = "The disk is full" in str(node.get("/conditions"))
         is_accepted = accepts_writes(node)
         assert is_reported or is_accepted
         return is_accepted

@@ -274,7 +274,7 @@ def check_accepted(node: KvProcess, ours: redis.Redis) -> None:
     """Check that the store has only the source's key, and that keys expire."""
     ours.set("lock", 1, px=1)
     eventually(lambda: ours.keys() == [b"a"], "the expiry of the lock")
-    assert node.get("/diagnostics") == []
+    assert node.get("/conditions") == []
 
 
 def test_copy_is_accepted_if_the_source_stops_when_it_is_safe_to_switch(
@@ -283,8 +283,8 @@ def test_copy_is_accepted_if_the_source_stops_when_it_is_safe_to_switch(
     source.client().set("a", 1)
     importer = follow(source.url)
     importer.wait_for("safe to switch")
-    [diagnostic] = node.get("/diagnostics")
-    assert "No key expires" in diagnostic["problem"]
+    [condition] = node.get("/conditions")
+    assert "No key expires" in condition["summary"]
     source.stop()
     importer.finish()
     assert "accepted as it is" in importer.output and "complete" not in importer.output
@@ -306,7 +306,7 @@ def test_source_that_stops_during_writes_is_accepted_only_on_request(
     assert importer.stop() == 1 and "add --accept" in importer.output
     importer = follow(source.url)
     assert importer.process.wait(60) != 0 and "add --accept" in importer.output
-    assert "kv import --accept" in node.get("/diagnostics")[0]["advice"]
+    assert "kv import --accept" in node.get("/conditions")[0]["advice"]
     importer = follow(source.url, "--accept")
     assert importer.process.wait(60) == 0 and "may lack the source's last writes" in importer.output
     check_accepted(node, ours)

@@ -197,10 +197,10 @@ def test_full_disk_and_recovery_are_logged(tmp_path: Path) -> None:
                 with pytest.raises(redis.ResponseError):
                     for number in range(2000):
                         client.set(str(number), "x" * 60_000)
-                eventually(lambda: "the disk is full" in "".join(node.log), "the error")
-                assert any("free other disk space" in diagnostic["advice"] for diagnostic in node.get("/diagnostics"))
+                eventually(lambda: "problem DiskFull opened" in "".join(node.log), "the error")
+                assert any("free other disk space" in condition["advice"] for condition in node.get("/conditions"))
                 disk.free()
-                eventually(lambda: "the disk is no longer full" in "".join(node.log), "the recovery")
+                eventually(lambda: "DiskFull" not in str(node.get("/conditions")), "the recovery")
                 assert client.set("again", "x" * 60_000)
         finally:
             node.kill()

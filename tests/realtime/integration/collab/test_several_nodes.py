@@ -285,7 +285,7 @@ def test_edits_survive_a_database_crash_that_loses_commits(cluster: Cluster) -> 
             editors[1].do("insert", 0, "b")
             reply = cluster.nodes[0].call("collab_read", {"room": "crash"})
             assert reply["error"]["code"] == 100 and "store is unavailable" in reply["error"]["message"]
-            assert cluster.nodes[0].get("/readyz")["degraded"]
+            assert cluster.nodes[0].get("/readyz")["status"] == "ready"
             cluster.nodes[0].kill()
             cluster.nodes[0].start()  # A node starts without its database.
         finally:

@@ -29,6 +29,10 @@ def launched(directory: Path, redis: object) -> Iterator[RealtimeProcess]:
         server.stop()
 
 
+def wait_for_condition(server: RealtimeProcess, text: str) -> None:
+    eventually(lambda: any(text in condition["summary"] for condition in server.get("/conditions")), text)
+
+
 def wait_for_state(server: RealtimeProcess, state: str) -> None:
     line = f'fastcore_realtime_backbone_workers{{state="{state}"}} 1\n'
     eventually(lambda: server.readiness()[0] and line in server.get("/metrics"), f"the backbone is {state}")
@@ -40,12 +44,11 @@ def test_outage_degrades_readiness_then_fails_it_and_does_not_affect_liveness(tm
         wait_for_state(server, "up")
         assert server.readiness() == (200, {"status": "ready"})
         redis.stop()
-        eventually(lambda: server.readiness()[1].get("degraded"), "degraded")
         eventually(lambda: server.readiness()[0] == 503, "not ready")
         wait_for_state(server, "down")
         assert server.get("/livez") == {"status": "alive"}
-        status = server.get("/status")
-        assert status["backbone"] == "down" and f"Redis at 127.0.0.1:{redis.port}" in status["degraded"][0]
+        assert server.get("/status")["backbone"] == "down"
+        wait_for_condition(server, f"Redis at 127.0.0.1:{redis.port}")
         redis.start()
         eventually(lambda: server.readiness() == (200, {"status": "ready"}), "ready")
         assert [worker["backbone"] for worker in server.get("/status")["workers"]] == ["up"]
@@ -56,7 +59,7 @@ def test_worker_that_only_listens_notices_that_its_primary_has_been_demoted(tmp_
         wait_for_state(server, "up")
         redis.client().replicaof("127.0.0.1", *free_ports(1))
         wait_for_state(server, "down")
-        assert "the server is a replica" in server.get("/status")["degraded"][0]
+        wait_for_condition(server, "the server is a replica")
 
 
 @pytest.mark.full
@@ -72,7 +75,7 @@ def test_state_after_the_loss_of_a_shard_depends_on_whether_the_others_serve(
         wait_for_state(server, "up")
         cluster.nodes[-1].stop()
         wait_for_state(server, state)
-        assert f"127.0.0.1:{cluster.nodes[-1].port}" in server.get("/status")["degraded"][0]
+        wait_for_condition(server, f"127.0.0.1:{cluster.nodes[-1].port}")
 
 
 @pytest.mark.full
@@ -152,4 +155,4 @@ def test_misconfiguration_fails_readiness_and_names_the_setting(
     with launched(tmp_path, settings) as server:
         server.wait_log(advice)
         eventually(lambda: server.readiness()[0] == 503, "not ready")
-        eventually(lambda: advice in str(server.get("/status")["degraded"]), "the advice in /status")
+        wait_for_condition(server, advice)

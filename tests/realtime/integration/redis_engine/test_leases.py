@@ -131,7 +131,7 @@ def test_call_succeeds_if_it_has_waited_for_the_connection_to_redis(
     start(redis.url)
     for _ in range(3):
         relay.cut()
-        eventually(lambda: caller.readiness()[1].get("degraded"), "the connection is lost")
+        eventually(lambda: caller.get("/status")["backbone"] == "down", "the connection is lost")
         with ThreadPoolExecutor() as pool:
             reply = pool.submit(caller.api, "disconnect", user="nobody")
             relay.restore()

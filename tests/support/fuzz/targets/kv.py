@@ -263,7 +263,7 @@ class Kv(Target):
         for script in SCRIPTS:
             yield steps("c", f"EVAL\t{script}\t1\ta"), b"\r\n$"
         token = f"Authorization: Bearer {SECRET}"
-        pages = (request(path, token) for path in ("/diagnostics", "/slowlog", "/clients", "/status", "/metrics"))
+        pages = (request(path, token) for path in ("/conditions", "/slowlog", "/clients", "/status", "/metrics"))
         yield steps("c", "PING") + steps("m", *pages), b"fastcore_kv"
         for path, fields in (
             ("/keys/scan", {"pattern": "a*"}),

@@ -7,7 +7,7 @@ SUMMARIES = {
     "realtime": "Run the real-time server (Centrifugo and Yjs protocols).",
     "kv": "Run the Redis-compatible key-value store.",
     "up": "Run all services on this machine, with your application or demos.",
-    "status": "Show the processes of a running `fastcore up`.",
+    "status": "Say what is wrong with a running system, and list the processes of `fastcore up`.",
     "check": "Check a settings file and print every error with its line.",
     "api-key": "Generate an API key and its gateway config entry.",
     "demo": "Run the demo application (Falcon, served by FastcoreWorker).",

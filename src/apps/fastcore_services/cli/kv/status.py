@@ -10,9 +10,11 @@ import msgspec
 from fastcore_client._shared.exits import FAILED, OK
 from fastcore_services.cli.commands.common import command, format_table
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
+from fastcore_services.common.problems.conditions import CRITICAL, Observation
 from fastcore_services.common.runtime.progress import readable_bytes
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
-from fastcore_services.kv.control.diagnostics import diagnose_cluster
+from fastcore_services.kv.problems.cluster import observe_cluster, observe_full_nodes
+from fastcore_services.kv.problems.conditions import DEGRADED, LINK_BROKEN, NODE_DOWN
 
 WATCH_SECONDS = 1.0
 LINES_MAX = 10
@@ -68,7 +70,7 @@ def assess_health(cluster: ClusterView) -> str:
     """
     if cluster.membership_error or not all(group.leader for group in cluster.data_groups):
         return "unavailable"
-    if any(diagnostic.severe or diagnostic.degraded for diagnostic in diagnose_cluster(cluster)):
+    if any(map(_is_degrading, _observe(cluster))):
         return "degraded"
     return HEALTHY
 
@@ -78,14 +80,27 @@ def format_status(cluster: ClusterView) -> Iterator[str]:
     if cluster.groups:
         yield f"Cluster {cluster.cluster_id}"
         yield from _describe_replicated(cluster) if cluster.replicated else _describe_sharded(cluster)
-    for diagnostic in diagnose_cluster(cluster):
-        prefix = "" if diagnostic.severe or diagnostic.degraded else "Warning: "
-        yield prefix + diagnostic.problem
-        yield f"  {diagnostic.advice}"
+    for observation in _observe(cluster):
+        prefix = "" if _is_degrading(observation) else "Warning: "
+        yield prefix + observation.summary
+        yield f"  {observation.advice}"
     if cluster.membership_error:
         yield "The cluster is unavailable through this node."
     else:
         yield f"The cluster is {assess_health(cluster)}."
+
+
+def _observe(cluster: ClusterView) -> list[Observation]:
+    return [*observe_cluster(cluster), *observe_full_nodes(cluster)]
+
+
+def _is_degrading(observation: Observation) -> bool:
+    """Return whether the cluster tolerates fewer failures than it should, so that no other node may be stopped.
+
+    Differing settings are not a reason, because they are normal during the rolling restart that they would halt.
+    """
+    condition = observation.condition
+    return condition.severity == CRITICAL or condition in (NODE_DOWN, LINK_BROKEN, DEGRADED)
 
 
 def _describe_replicated(cluster: ClusterView) -> Iterator[str]:

@@ -80,6 +80,14 @@ class Files:
         except OSError as error:
             raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
 
+    def read_environment(self) -> dict[str, str]:
+        """Return the variables that `write_environment` has written."""
+        try:
+            words = shlex.split(self.environment.read_text())
+        except OSError as error:
+            raise CommandError(f"{self.environment}: {error.strerror}", NO_PERMISSION) from None
+        return dict(word.split("=", 1) for word in words if "=" in word)
+
     def ensure_secret(self, name: str) -> str:
         """Return the random secret in the file `<name>.secret`. It is created once, and stays valid across restarts."""
         path = self.directory.absolute() / f"{name}.secret"

@@ -297,6 +297,8 @@ class Stack:
         addresses = [*(listener.address for listener in gateway.listen), gateway.control]
         child = Child("gateway", command, addresses, environment, is_forked=True)
         child.row = process_table.Row(command="fastcore gateway", address=str(gateway.addresses()[0]))
+        child.row.control = str(gateway.control)
+        child.row.tls_config = str(Path(config).absolute()) if gateway.control_tls else None
         self._prepare_service(child, lock)
         # Wait for /readyz only with the generated config, because a user's upstreams may not be running. The probe does
         # not support TLS.

@@ -67,6 +67,11 @@ def instance_names(instances: Sequence[Instance]) -> Iterator[str]:
         yield instance.name or default_name
 
 
+def own_name(service: str, instances: Sequence[Instance]) -> str:
+    """Return the name of the instance of `service` that hosts a console with `instances`."""
+    return f"{service} (console)" if service in instance_names(instances) else service
+
+
 def check_console(instances: Sequence[Instance], control: Address, has_token: bool) -> Iterator[Finding]:
     """Yield the errors in the `console` setting of a control plane that listens on `control`."""
     names = list(instance_names(instances))

@@ -12,6 +12,7 @@ from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, S
 from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
 from fastcore_services.common.config.credentials import WEAK, is_weak
 from fastcore_services.common.config.loader import InvalidSettingsError, Layout, Loaded, load
+from fastcore_services.common.config.problems import Problems, check_ignored
 from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.statsd import Statsd
@@ -19,6 +20,7 @@ from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.config.units import SocketAddress
 from fastcore_services.common.config.user import account_of, check_created_files, worker_account
 from fastcore_services.common.config.yaml_source import Document, Path, Problem
+from fastcore_services.common.problems.conditions import Condition
 from fastcore_services.common.process.privileges import acting_as
 
 
@@ -53,6 +55,8 @@ class ProcessSettings(Section):
     console: Annotated[tuple[Instance, ...], Field(max_length=INSTANCES_MAX)] = ()
     """The other service instances that this control plane's web console shows. All must have the same
     `control_token`."""
+    problems: Problems = Problems()
+    """How the service reports [problems](../problems.md)."""
     statsd: Annotated[Statsd, short_for("address")] | None = None
     """Send metrics to [statsd](../statsd.md), in addition to serving them at `/metrics`."""
 
@@ -71,6 +75,7 @@ class ServiceSettings[Model: Section]:
         scoped_tokens: Names of the further tokens that, like `metrics_token`, open only a part of the control plane.
         partial_findings: Like `findings`, but called with the `Loaded` result even if some settings are invalid.
         layout: See `load`.
+        conditions: The service's own conditions, which `problems.ignore` may name.
     """
 
     def __init__(
@@ -82,7 +87,9 @@ class ServiceSettings[Model: Section]:
         scoped_tokens: Sequence[str] = (),
         partial_findings: Callable[[Loaded[Model], Mapping[str, str]], Iterable[Finding]] = lambda loaded, environ: (),
         layout: Callable[[Loaded[Model]], Layout] | None = None,
+        conditions: Iterable[Condition] = (),
     ):
+        self._conditions = conditions
         self._partial_findings = partial_findings
         self._layout = layout
         self._model = model
@@ -148,6 +155,7 @@ class ServiceSettings[Model: Section]:
         settings = loaded.settings
         if isinstance(settings, ProcessSettings):
             findings += check_console(settings.console, settings.control, settings.control_token is not None)
+            findings += check_ignored(settings.problems, self._conditions)
             for token_name in self._scoped_tokens:
                 findings += (((token_name,), message) for message in self._check_scoped_token(settings, token_name))
         loaded.add_problems(loaded.problem(path, message) for path, message in findings)

@@ -14,6 +14,8 @@ from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.control import openapi, problem_details
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard, ScopedToken, is_scrape
 from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.common.control.problems import ProblemViews
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.runtime import background
 from fastcore_services.common.ui.console import Console
 
@@ -30,6 +32,11 @@ class Plane(Protocol):
     @property
     def started(self) -> float:
         """The service's start time, in seconds since the Unix epoch."""
+        ...
+
+    @property
+    def monitor(self) -> Monitor | None:
+        """The source of the problems, or None until the service has started."""
         ...
 
     def not_ready(self) -> list[str]:
@@ -53,7 +60,6 @@ def create_control_app(
     loaded: Callable[[], Loaded[Any]] | None = None,
     outer: Sequence[Any] = (),
     data_plane: DataPlaneAuth | None = None,
-    degraded: Callable[[], list[str]] = list,
     scoped_tokens: Sequence[ScopedToken] = (),
 ) -> falcon.App[Any, Any]:
     """Return the Falcon application for a service's control plane.
@@ -64,7 +70,6 @@ def create_control_app(
         loaded: Returns the settings for /config. Omit it if the service defines that endpoint itself.
         outer: Middleware that runs before access control.
         data_plane: The credentials that data plane clients need, if any.
-        degraded: Returns the problems that /readyz and /status show without failing.
         scoped_tokens: The service's own tokens for parts of the API, in addition to `metrics_token`.
     """
 
@@ -77,14 +82,11 @@ def create_control_app(
     def readyz(req: falcon.Request, resp: falcon.Response) -> None:
         """Respond with 503 if the service is not ready. Only an authorized client learns the reasons."""
         reasons = not_ready()
-        warnings = degraded()
         resp.media = {"status": "not ready" if reasons else "ready"}
-        if warnings:
-            resp.media["degraded"] = True
         if reasons:
             resp.status = falcon.HTTP_503
-        if (reasons or warnings) and guard.is_authorized(req):
-            resp.media["reasons"] = reasons + warnings
+        if reasons and guard.is_authorized(req):
+            resp.media["reasons"] = reasons
 
     def metrics(req: falcon.Request, resp: falcon.Response) -> None:
         resp.content_type, resp.data = plane.exposition(req.get_header("Accept"))
@@ -97,8 +99,6 @@ def create_control_app(
             "uptime_seconds": round(max(0.0, time.time() - plane.started), 3),
             "ready": not not_ready(),
         }
-        if warnings := degraded():
-            report["degraded"] = warnings
         resp.media = {**report, **plane.status()}
 
     def config(req: falcon.Request, resp: falcon.Response) -> None:
@@ -131,6 +131,7 @@ def create_control_app(
             {"type": "string"},
         ),
         Endpoint("/status", "Get the version, uptime and state of the service.", status),
+        *ProblemViews(lambda: plane.monitor).endpoints,
         *config_endpoints,
         *endpoints,
         console.endpoint,

@@ -30,7 +30,9 @@ SECURITY_HEADERS = {
 }
 DENY_ALL_POLICY = "default-src 'none'; frame-ancestors 'none'"
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
-MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "/instances", "/openapi.json"})
+MONITORING_PATHS = frozenset(
+    {"/metrics", "/status", "/problems", "/conditions", "/statistics", "/config", "/instances", "/openapi.json"}
+)
 """Read-only endpoints that expose no client data or secrets, so local clients need no data plane password for them."""
 CLIENT_HEADER = "Fastcore-Console-Client"
 """The address of the client for which a console forwards a request, or `unix`. Any peer can send this header, so it

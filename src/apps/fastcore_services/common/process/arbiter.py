@@ -23,7 +23,7 @@ from fastcore._internal import logformat
 from fastcore.worker.logger import use_formatter
 from fastcore_client._shared.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.process import live_update, unsaved_data
+from fastcore_services.common.process import live_update, reload_refusal, unsaved_data
 from fastcore_services.common.process.container_init import remove_stale_pid_file
 from fastcore_services.common.process.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
@@ -321,6 +321,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             self._roll_back(pending, str(error))
             return
         self._finish(pending, pending.old_workers, pending.listeners, pending.pidfile)
+        reload_refusal.record(self.worker_class.region, "")
         self.app.plan.log_limits()
         log.info("reload complete; listening at %s", ", ".join(map(str, self.app.plan.addresses)))
 
@@ -347,6 +348,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.pidfile = pending.pidfile
         self._abandon_generation(pending)
         self._finish(pending, pending.new_workers, rejected_listeners, rejected_pidfile)
+        reload_refusal.record(self.worker_class.region, reason)
         pending.plan.refuse_reload(reason)
 
     def _finish(self, pending: PendingReload, workers: set[int], listeners: list[Any], pidfile: Any) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import falcon
 import msgspec
 
-from fastcore_services.common.config.console import instance_names
+from fastcore_services.common.config.console import instance_names, own_name
 from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.ui import pages
@@ -30,6 +30,7 @@ class Console:
 
     def __init__(self, service: str, settings: ProcessSettings):
         self._service = service
+        self._own_name = own_name(service, settings.console)
         self._has_token = settings.control_token is not None
         self._instances = dict(zip(instance_names(settings.console), settings.console, strict=True))
         self._files = {}
@@ -59,9 +60,8 @@ class Console:
         app.add_sink(self._respond, re.compile(r"/instances/(?P<name>[^/]+)"))
 
     def _list(self, req: falcon.Request, resp: falcon.Response) -> None:
-        own_name = f"{self._service} (console)" if self._service in self._instances else self._service
         others = [ConsoleInstance(name, one.service, f"/instances/{name}/") for name, one in self._instances.items()]
-        resp.media = msgspec.to_builtins([ConsoleInstance(own_name, self._service, "/"), *others])
+        resp.media = msgspec.to_builtins([ConsoleInstance(self._own_name, self._service, "/"), *others])
 
     def _respond(self, req: falcon.Request, resp: falcon.Response, **params: Any) -> None:
         """Serve a static file of another instance's console, or forward an API request to that instance."""

@@ -33,6 +33,7 @@ from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.store import check_store
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
+from fastcore_services.gateway.problems.conditions import CONDITIONS
 
 PREFIX = "FASTCORE_GATEWAY_"
 
@@ -226,7 +227,12 @@ def _address(value: Any) -> Address | None:
 
 
 _settings = ServiceSettings(
-    Gateway, PREFIX, scoped_tokens=("consumers_token",), partial_findings=_located_findings, layout=RouteTree
+    Gateway,
+    PREFIX,
+    scoped_tokens=("consumers_token",),
+    partial_findings=_located_findings,
+    layout=RouteTree,
+    conditions=CONDITIONS,
 )
 load_settings = _settings.load
 checked = _settings.checked

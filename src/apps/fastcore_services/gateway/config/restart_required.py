@@ -20,6 +20,7 @@ LIVE = frozenset(
         "consumers_token",
         "control_hosts",
         "console",
+        "problems",
         "audit_log",
         "auth.providers",
         "ip_filter",

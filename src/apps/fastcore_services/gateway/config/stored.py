@@ -33,7 +33,7 @@ STORED: tuple[Path, ...] = (
 PER_GATEWAY = frozenset({"listen", "control", "control_hosts", "workers", "pid_file", "console"})
 # The hash leaves these out too, because anyone who can read the metrics could otherwise try to guess them.
 _CREDENTIALS = frozenset(
-    {"control_token", "control_token_alternate", "metrics_token", "consumers_token", "store", "redis"}
+    {"control_token", "control_token_alternate", "metrics_token", "consumers_token", "store", "redis", "problems"}
 )
 
 

@@ -4,10 +4,7 @@ The handlers get plain data from a `Service`. Any worker may handle a request, s
 over all workers.
 """
 
-import json
-import os
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any, Protocol
 
 import falcon
@@ -28,6 +25,7 @@ from fastcore_services.gateway.control.consumers import ConsumerViews, is_for_co
 from fastcore_services.gateway.control.explain import explain_endpoint
 from fastcore_services.gateway.control.statistics import StatisticsService, StatisticsViews
 from fastcore_services.gateway.control.usage import UsageViews
+from fastcore_services.gateway.problems.processes import supervised_processes
 from fastcore_services.gateway.reload.rollouts import Rollouts
 
 
@@ -53,10 +51,6 @@ class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
 
     @property
     def settings(self) -> Gateway: ...
-
-    def degraded(self) -> list[str]:
-        """Return the problems with which the gateway still serves traffic."""
-        ...
 
     def routes(self) -> list[dict[str, Any]]:
         """Return the name and the non-default settings of each route, in file order."""
@@ -96,7 +90,6 @@ def create_app(service: Service, rollouts: Rollouts) -> falcon.App[Any, Any]:
         DrainableService(service, rollouts),
         _Control(service, rollouts).endpoints,
         outer=[AuditTrail(service.settings.audit_log)],
-        degraded=service.degraded,
         scoped_tokens=[ScopedToken(accepted_values(service.settings, "consumers_token"), is_for_consumers)],
     )
 
@@ -109,27 +102,18 @@ class DrainableService:
         self._reloader = rollouts.reloader
         self.settings = service.settings
         self.started = service.started
+        self.monitor = service.monitor
         self.exposition = service.exposition
 
     def status(self) -> dict[str, Any]:
         status = self._service.status()
-        if processes := _supervised_processes():
+        if processes := supervised_processes():
             return status | {"processes": processes}
         return status
 
     def not_ready(self) -> list[str]:
         reasons = ["draining: requested by POST /drain"] if self._reloader.draining else []
         return [*reasons, *self._service.not_ready()]
-
-
-def _supervised_processes() -> list[dict[str, Any]]:
-    """Return the process table of `fastcore up`, or nothing if the gateway runs alone or the file has been removed."""
-    try:
-        file = Path(os.environ["FASTCORE_UP_PROCESSES"])
-        table = json.loads(file.read_bytes())
-        return list(table["processes"])
-    except KeyError, OSError, ValueError:
-        return []
 
 
 class _Control:
@@ -176,7 +160,7 @@ class _Control:
 
     def upstreams(self, req: falcon.Request, resp: falcon.Response) -> None:
         """List the upstreams. A target that `fastcore up` supervises also gets the state of its process."""
-        states = {process["address"]: process["state"] for process in _supervised_processes()}
+        states = {process["address"]: process["state"] for process in supervised_processes()}
         resp.media = self._service.upstreams()
         for upstream in resp.media:
             for target in upstream["targets"]:

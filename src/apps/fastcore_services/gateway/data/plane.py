@@ -17,6 +17,7 @@ from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.config import up_environment
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins
@@ -34,6 +35,11 @@ from fastcore_services.gateway.data.routing import RouteSource, describe_routes
 from fastcore_services.gateway.data.tls import ListenerTls
 from fastcore_services.gateway.fleet.member import FleetMember
 from fastcore_services.gateway.metrics import EngineMetrics
+from fastcore_services.gateway.problems.certificates import CertificateCheck
+from fastcore_services.gateway.problems.fleet import FleetCheck
+from fastcore_services.gateway.problems.metric_checks import metric_checks
+from fastcore_services.gateway.problems.processes import ProcessCheck
+from fastcore_services.gateway.problems.traffic import RouteCheck, UpstreamCheck
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.statistics.counts import RouteCounts
@@ -73,6 +79,7 @@ class DataPlane:
         self._is_under_up = up_environment.VARIABLE in os.environ
         self.auth: AuthService | None = None
         self.cache: SharedCache | None = None
+        self.monitor: Monitor | None = None
         self._hooks: HookRunner | None = None
         self._sharing: Coordinator | None = None
         self._quotas: QuotaClient | None = None
@@ -149,6 +156,8 @@ class DataPlane:
         self._cleanup = SeriesCleanup(self.metrics_registry, PREFIX)
         self._follow_routes()
         self.history.start()
+        self.monitor = self._create_monitor()
+        self.monitor.start()
         self._publisher = background.spawn(self._publish_forever)
         self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
         return data_listeners
@@ -200,7 +209,7 @@ class DataPlane:
         self._publisher.kill(block=False)
         self.history.stop()
         self._upstreams.stop()
-        for component in (self._sharing, self.auth, self._quotas, self._tls, self._acme):
+        for component in (self.monitor, self._sharing, self.auth, self._quotas, self._tls, self._acme):
             if component is not None:
                 component.stop()
         self.proxy.stop()
@@ -232,13 +241,6 @@ class DataPlane:
         """
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
         return reasons + self.fleet.not_ready() + self._pending_first_checks()
-
-    def degraded(self) -> list[str]:
-        """Return the problems with which the gateway still serves traffic."""
-        features = self._sharing.unavailable() if self._sharing else []
-        if self._quotas is not None and self._quotas.queue.unreachable:
-            features.append("rate limits")
-        return [*self.fleet.degraded(), *(f"Redis is unavailable for {feature}" for feature in features)]
 
     def share_purges(self) -> str | None:
         return self._sharing.flush_purges() if self._sharing else None
@@ -303,6 +305,18 @@ class DataPlane:
         return self.metrics_registry.exposition(accept)
 
     # --- Internals ---
+
+    def _create_monitor(self) -> Monitor:
+        metrics = self.metrics_registry
+        checks = [
+            ProcessCheck(),
+            FleetCheck(self.fleet),
+            UpstreamCheck(lambda: (member.engine for member in self._upstreams), metrics, PREFIX),
+            RouteCheck(self.history.counts, self._recent.read, metrics, PREFIX),
+            CertificateCheck(metrics, PREFIX),
+            *metric_checks(metrics, PREFIX),
+        ]
+        return Monitor("gateway", lambda: self.settings, self._region, metrics, checks, self.fleet.lease)
 
     def _pending_first_checks(self) -> list[str]:
         """Return a /readyz message for each upstream whose targets still await their first health check after

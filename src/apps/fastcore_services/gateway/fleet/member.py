@@ -35,10 +35,10 @@ from fastcore_services.gateway.fleet.reports import combine, describe_missing_pl
 from fastcore_services.gateway.fleet.usage_exchange import TIME_SLICE_SECONDS, UsageExchange
 from fastcore_services.gateway.legacy.importer import import_at_start
 from fastcore_services.gateway.reload.shared_directory import SharedDirectory
-from fastcore_services.gateway.store import instances, maintenance, usage
+from fastcore_services.gateway.store import instances, leases, maintenance, usage
 from fastcore_services.gateway.store.database import TIMEOUT_SECONDS, Session
 from fastcore_services.gateway.store.instances import Instance, Report
-from fastcore_services.gateway.store.opening import open_database
+from fastcore_services.gateway.store.opening import open_database, sqlite_path
 from fastcore_services.gateway.store.records import Version
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -73,6 +73,10 @@ class FleetMember:
         has_plans: Callable[[], bool],
     ):
         self.database = open_database(settings.store)
+        self.path = sqlite_path(settings.store)
+        """The store's file, or None if it is in PostgreSQL."""
+        self.members: list[Instance] = []
+        """The gateways that used the store when this worker last reported to it."""
         with in_thread(directory.lock, "replica"):
             self.replica = Replica(directory.path / "replica.db", region)
         self.meter = _open_meter(region, ACCOUNTS_PER_LIMIT_KEY * settings.rate_limit_keys)
@@ -97,7 +101,6 @@ class FleetMember:
         self._folding = gevent.lock.Semaphore()
         self._next_exchange = 0.0
         self._next_report = 0.0
-        self._logged_problems: list[str] = []
         self._version = metrics.gauge(f"{prefix}_config_version", "The store's version that the gateway serves")
         self._hash = metrics.gauge(f"{prefix}_config_hash", "Hash of the configuration, equal on gateways that agree")
         self._unavailable = metrics.gauge(f"{prefix}_store_unavailable", "1 while the gateway cannot use its store")
@@ -185,6 +188,7 @@ class FleetMember:
                 self._usage.exchange()
             if with_report and (reports := in_thread(self._directory.reports)):
                 self._register(combine(reports.values()))
+                self.members = instances.list_all(self.database)
         elif not self._directory.is_loaded:
             self._directory.set_version(Version())
         if not self._directory.is_loaded and self._uses_store():
@@ -221,7 +225,6 @@ class FleetMember:
             self._next_exchange = now + USAGE_SECONDS
         if has_succeeded and with_report:
             self._next_report = now + instances.REPORT_SECONDS
-            self._log_new_problems()
 
     def _last_round(self) -> float:
         noted = self._turn.notes.get(self._round_key)
@@ -300,16 +303,14 @@ class FleetMember:
         missing = report.plans and describe_missing_plans(report.plans, self.replica.consumers_by_plan())
         return [f"plans: the configuration lacks {missing}, whose requests receive 503"] if missing else []
 
-    def degraded(self) -> list[str]:
-        """Return the problems with which the gateway still serves traffic."""
-        problems = []
-        if self.error and self._directory.is_loaded and not self.error.startswith(DIVERGENCES):
-            problems.append(
-                f"the store is unavailable, so changes are refused and usage is kept in memory: {self.error}"
-            )
-        if self.meter.fullness >= 1:
-            problems.append("the usage meter is full, so further consumers receive 503; raise rate_limit_keys")
-        return problems
+    def lease(self, name: str, holder: str, seconds: float) -> bool:
+        """Implement `problems.webhook.Lease`."""
+        if not self._uses_store():
+            return True
+        if self.error:
+            raise StoreUnavailableError(self.error)
+        with self.database.writing(is_durable=False) as session:
+            return leases.take(session, name, holder, seconds)
 
     def status(self) -> dict[str, Any]:
         report = self._report()
@@ -342,14 +343,6 @@ class FleetMember:
             log.info("store: available again")
         if error != previous:
             self._turn.notes.set(self._error_key, error.encode()[:2000])
-
-    def _log_new_problems(self) -> None:
-        """Log the problems that have no event of their own."""
-        problems = self._missing_plans(self.own_report) + self.degraded()
-        for problem in problems:
-            if problem not in self._logged_problems:
-                log.error("%s", problem)
-        self._logged_problems = problems
 
 
 @contextlib.contextmanager

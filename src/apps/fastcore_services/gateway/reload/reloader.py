@@ -31,7 +31,7 @@ from fastcore_services.common.config.damage import EMPTY_CONFIG, is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import file_version, sync_files
 from fastcore_services.common.config.settings_file import FileError, read_settings
-from fastcore_services.common.process import accepted_files, listeners
+from fastcore_services.common.process import accepted_files, listeners, reload_refusal
 from fastcore_services.common.process.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.file_watch import WriterCheck
@@ -93,6 +93,7 @@ class Reloader:
     ):
         self._config_source = config_source
         self._plane = plane
+        self._region = metrics.region
         self._on_control_change = on_control_change
         self._directory = config_source.directory
         self.compiler = Compiler(config_source.file, config_source.flags)
@@ -273,6 +274,7 @@ class Reloader:
                 in_thread(accepted_files.save, compiled.files(self._config_source.file))
             if is_applied:
                 self._record_entry(entry)
+        reload_refusal.record(self._region, "")
         if is_changed:
             for warning in compiled.warnings:
                 log.warning("%s", warning)
@@ -358,6 +360,7 @@ class Reloader:
                 return
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
                 log.error(REFUSAL_MESSAGE, f"{file}: {EMPTY_CONFIG}")
+                reload_refusal.record(self._region, f"{file}: {EMPTY_CONFIG}")
                 return
             in_thread(sync_files, [file])
             compiled = self.compiler.compile(text)
@@ -378,10 +381,15 @@ class Reloader:
             file_versions = getattr(error, "versions", {})
             for key, version in file_versions.items():
                 versions.setdefault(key, version)
-            self.rejected.inc()
-            log.error(REFUSAL_MESSAGE, error)
+            self._refuse(error)
         except OSError as error:
             log.error("cannot load the new settings: %s; keeping the active configuration", error)
+            reload_refusal.record(self._region, str(error))
+
+    def _refuse(self, error: Exception) -> None:
+        self.rejected.inc()
+        log.error(REFUSAL_MESSAGE, error)
+        reload_refusal.record(self._region, str(error))
 
     # --- Following the shared directory ---
 
@@ -418,8 +426,7 @@ class Reloader:
             try:
                 self._apply(in_thread(self._directory.load_proposal))
             except InvalidSettingsError as error:
-                self.rejected.inc()
-                log.error(REFUSAL_MESSAGE, error)
+                self._refuse(error)
             self._directory.remove_proposal()
 
     def _follow_file(self) -> bool:
@@ -439,6 +446,7 @@ class Reloader:
             if isinstance(error, OSError) and error.errno in TRANSIENT_ERRNOS:
                 raise
             self._failures.inc()
+            reload_refusal.record(self._region, f"a worker cannot apply it, although others may have: {error}")
             log.exception(
                 "settings: failed to apply configuration %d; this worker still runs %d", entry.number, self._own_number
             )

@@ -65,10 +65,6 @@ class Coordinator:
         attempt.join(FLUSH_SECONDS)
         return str(attempt.get()) if attempt.ready() else f"no reply within {FLUSH_SECONDS:g} s"
 
-    def unavailable(self) -> list[str]:
-        """Return the features that any worker of this machine cannot share."""
-        return [feature for feature, outage in self._outages.items() if outage.workers.value]
-
     def stop(self) -> None:
         """Try to send the remaining purges, and then stop all exchanges and close the connections."""
         if self._purges is not None and self._purges.has_unsent() and (error := self.flush_purges()):

@@ -1,4 +1,4 @@
-"""Reports that a feature cannot use Redis, in the log, the metrics and the health endpoints."""
+"""Reports that a feature cannot use Redis, in the log and the metrics."""
 
 import logging
 
@@ -17,7 +17,7 @@ class Outage:
 
     def __init__(self, feature: str, metrics: Metrics, prefix: str):
         self._feature = feature
-        self.workers = metrics.gauge(f"{prefix}_redis_unavailable", "Workers that cannot use Redis", feature=feature)
+        self._workers = metrics.gauge(f"{prefix}_redis_unavailable", "Workers that cannot use Redis", feature=feature)
         self.error = ""
 
     def report(self, error: str) -> None:
@@ -27,4 +27,4 @@ class Outage:
         elif self.error and not error:
             log.info("%s: Redis is available again", self._feature)
         self.error = error
-        self.workers.set(int(bool(error)))
+        self._workers.set(int(bool(error)))

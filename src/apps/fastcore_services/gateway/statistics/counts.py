@@ -103,6 +103,10 @@ class RouteCounts:
             checkpoint()
         return total
 
+    def buckets(self, counts: Counts) -> Iterable[tuple[float, int]]:
+        """Return the upper bound and the count of each bucket of the latency histogram in `counts`."""
+        return zip(self._bounds, counts[len(COUNTERS) :], strict=True)
+
     def row(self, counts: Counts, seconds: float = 1) -> list[float]:
         """Return the values of COLUMNS, with the counters divided by `seconds`. Quantiles of no requests are NaN."""
         counters = counts[: len(COUNTERS)]

@@ -28,6 +28,7 @@ def maintain(database: Database, maybe_yield: usage.YieldCallback) -> None:
             journal.set_counter(session, f"{name} prunable", journal.counter_value(session, counter))
         now = session.now
         session.run(f"DELETE FROM fastcore.gateway_revocations WHERE expires < {now}")
+        session.run(f"DELETE FROM fastcore.gateway_leases WHERE expires < {now}")
         session.run(f"DELETE FROM fastcore.gateway_instances WHERE seen < {now} - %s", instances.FORGET_SECONDS)
         session.run(f"DELETE FROM fastcore.gateway_writers WHERE seen < {now} - %s", WRITER_SECONDS)
 

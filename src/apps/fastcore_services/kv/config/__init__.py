@@ -19,6 +19,7 @@ from fastcore_services.kv.config.data_api import DataApi
 from fastcore_services.kv.config.leaderless import PREFIXES_MAX, Leaderless, check_prefixes
 from fastcore_services.kv.config.peer_tls import PeerTls, check_peer_tls
 from fastcore_services.kv.config.peers import PeerAddress
+from fastcore_services.kv.problems.conditions import CONDITIONS
 
 PREFIX = "FASTCORE_KV_"
 CONFIG_VARIABLE = "FASTCORE_KV_CONFIG"
@@ -374,6 +375,8 @@ def _check_peers(settings: Kv) -> Iterator[Finding]:
         yield ("peer_listen",), "must be a specific address that other nodes can reach, unless peer_announce is set"
 
 
-_settings = ServiceSettings(Kv, PREFIX, _check_settings, ("password", "password_alternate", *PEER_SECRETS))
+_settings = ServiceSettings(
+    Kv, PREFIX, _check_settings, ("password", "password_alternate", *PEER_SECRETS), conditions=CONDITIONS
+)
 load_settings = _settings.load
 checked = _settings.checked

@@ -1,1 +1,1 @@
-"""The control plane of the key-value store: HTTP API, diagnostics and web console."""
+"""The control plane of the key-value store: HTTP API and web console."""

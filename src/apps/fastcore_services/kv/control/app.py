@@ -9,6 +9,7 @@ from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.common.control.statistics import statistics
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.ui import pages
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.control.cluster import ClusterViews
@@ -24,7 +25,7 @@ STATISTICS = (
 )
 NO_LEADER = "there is no leader: an election is in progress, or a majority of the nodes is unreachable"
 NO_GROUP_LEADER = "some groups have no leader: a majority of their replicas is unreachable"
-STARTUP_PATHS = frozenset({"/cluster", "/cluster/bootstrap", "/diagnostics"})
+STARTUP_PATHS = frozenset({"/cluster", "/cluster/bootstrap"})
 """Endpoints that are needed before there is a leader. They expose no client data and change no existing cluster."""
 
 
@@ -73,6 +74,10 @@ class Plane:
         self._service = service
         self.settings = service.settings
         self.started = service.started
+
+    @property
+    def monitor(self) -> Monitor | None:
+        return self._service.monitor
 
     def not_ready(self) -> list[str]:
         """Return the reasons why this node should get no traffic. The list is empty if it is ready."""

@@ -1,4 +1,4 @@
-"""The endpoints for this node's diagnostics, slow log and clients."""
+"""The endpoints for this node's slow log and clients."""
 
 import re
 from datetime import UTC, datetime
@@ -9,8 +9,6 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.kv.control import diagnostics
-from fastcore_services.kv.control.diagnostics import Diagnostic
 from fastcore_services.kv.control.local_client import NAME, LocalCommandError, execute
 from fastcore_services.kv.control.state import ServiceState
 
@@ -53,12 +51,6 @@ class NodeViews:
         self._service = service
         self.endpoints = [
             Endpoint(
-                "/diagnostics",
-                "List the current problems, with advice on each.",
-                self._diagnostics,
-                schema=list[Diagnostic],
-            ),
-            Endpoint(
                 "/slowlog",
                 "List the most recent slow commands.",
                 self._slowlog,
@@ -81,15 +73,6 @@ class NodeViews:
                 errors=UNAVAILABLE | {404: "there is no such client"},
             ),
         ]
-
-    def _diagnostics(self, req: falcon.Request, resp: falcon.Response) -> None:
-        service = self._service
-        found = list[Diagnostic]()
-        if service.cluster is not None:
-            found += diagnostics.diagnose_cluster(service.cluster.view())
-        if service.node is not None:
-            found += diagnostics.diagnose_node(service.node.stats(), service.node.limit_origins())
-        send_json(resp, found)
 
     def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:
         entries = []

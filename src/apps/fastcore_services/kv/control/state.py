@@ -5,6 +5,7 @@ from typing import Protocol
 from fastcore._internal.kvserver import Node
 from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import History
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.config import Flags, Kv
 from fastcore_services.kv.metrics import NodeMetrics
@@ -23,5 +24,6 @@ class ServiceState(Protocol):
     cluster: ClusterRuntime | None
     """None before startup, and on a standalone node."""
     history: History | None
+    monitor: Monitor | None
     metrics: Metrics
     node_metrics: NodeMetrics

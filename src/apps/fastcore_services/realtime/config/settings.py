@@ -22,6 +22,7 @@ from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.config.streams import BrokerUrls, Streams, check_streams
 from fastcore_services.realtime.config.webhooks import Webhooks, check_webhooks
 from fastcore_services.realtime.core.origins import check_pattern
+from fastcore_services.realtime.problems.conditions import CONDITIONS
 
 PREFIX = "FASTCORE_REALTIME_"
 CONFIG_VARIABLE = "FASTCORE_REALTIME_CONFIG"
@@ -319,6 +320,8 @@ def _check_channels(at: Path, options: ChannelOptions, settings: Realtime) -> It
             yield (*at, f"{name}_webhook"), f"{name}_webhook requires webhooks.{name} to be set"
 
 
-_settings = ServiceSettings(Realtime, PREFIX, _findings, ("api_key", "api_key_alternate", "webhooks.secret"))
+_settings = ServiceSettings(
+    Realtime, PREFIX, _findings, ("api_key", "api_key_alternate", "webhooks.secret"), conditions=CONDITIONS
+)
 load_settings = _settings.load
 checked = _settings.checked

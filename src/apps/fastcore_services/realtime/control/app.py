@@ -1,9 +1,9 @@
 """The control plane's Falcon app: the endpoints common to all services, plus connections, channels and streams."""
 
-from contextlib import suppress
 from typing import Any
 
 import falcon
+import gevent
 
 from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control import openapi
@@ -11,6 +11,7 @@ from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.common.control.statistics import statistics
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.ui import pages
 from fastcore_services.realtime.config.settings import Realtime, load_settings
 from fastcore_services.realtime.control.channels import ChannelViews
@@ -22,6 +23,8 @@ from fastcore_services.realtime.data.messenger import IncompleteError
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.metrics import CHART_COLUMNS
 
+STATUS_SECONDS = 0.9  # How long /status waits for a query, which a frozen Redis would hold up.
+QUERY_SECONDS = 0.7  # How long that query waits for a frozen worker.
 STATISTICS = (
     "Time series of equal length: client and subscription counts, event rates per second, and delivery latency to "
     "the last subscriber (in seconds; null if there were no messages)."
@@ -43,7 +46,6 @@ def create_app(service: ServiceState) -> falcon.App[Any, Any]:
             *pages.endpoints("realtime"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
-        degraded=plane.degraded,
         data_plane=_data_plane_auth(service.settings),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log)],
     )
@@ -71,6 +73,10 @@ class Plane:
         self.settings: Realtime = service.settings
         self.started = service.started
 
+    @property
+    def monitor(self) -> Monitor | None:
+        return self._service.monitor
+
     def not_ready(self) -> list[str]:
         """Return the reasons why this worker should get no new clients, or an empty list if it is ready."""
         if self._service.node is None:
@@ -86,35 +92,29 @@ class Plane:
             return [f"the backbone is {health.state}"]
         return ["stopping"] if self._service.draining else []
 
-    def degraded(self) -> list[str]:
-        """Return the problems that affect only some clients, such as those whose tokens have a new key."""
-        node = self._service.node
-        if node is None:
-            return []
-        problems = [verifier.problem for verifier in node.verifiers if verifier.has_keys and verifier.problem]
-        problems += node.engine.health().problems
-        rooms = self._service.rooms
-        if rooms is not None and not rooms.documents.store.is_available:
-            problems.append("documents are unavailable, because collab.store cannot be used; see the log")
-        return problems
-
     def status(self) -> dict[str, Any]:
         node = self._service.node
         if node is None:
             return {"workers": [], "partial": True}
-        workers = []
+        workers: list[Any] = []
         is_partial = True
         # Queries travel through the backbone. The status must be available without it, to show what is wrong.
         health = node.engine.health()
         if health.is_ready:
-            with suppress(EngineError):
-                try:
-                    workers = self._workers.query("info")
-                    is_partial = False
-                except IncompleteError as error:
-                    workers = error.replies
+            query = gevent.spawn(self._query_workers)
+            query.join(STATUS_SECONDS)
+            workers, is_partial = query.value or (workers, is_partial)
         workers.sort(key=lambda worker: str(worker["name"]))
         return {"backbone": health.state, "workers": workers, "partial": is_partial}
+
+    def _query_workers(self) -> tuple[list[Any], bool]:
+        """Return the workers' descriptions, and whether some are missing."""
+        try:
+            return self._workers.query("info", QUERY_SECONDS), False
+        except IncompleteError as error:
+            return error.replies, True
+        except EngineError:
+            return [], True
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._workers.node.metrics.flush(self._service.fanout)

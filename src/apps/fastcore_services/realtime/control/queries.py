@@ -6,7 +6,7 @@ import falcon
 
 from fastcore_services.common.control.inputs import paging
 from fastcore_services.realtime.control.service_state import ServiceState
-from fastcore_services.realtime.data.messenger import IncompleteError
+from fastcore_services.realtime.data.messenger import QUERY_SECONDS, IncompleteError
 from fastcore_services.realtime.data.node import Node
 
 PAGING = paging(1000)
@@ -28,14 +28,14 @@ class Workers:
             )
         return node
 
-    def query(self, kind: str, **details: Any) -> list[Any]:
+    def query(self, kind: str, seconds: float = QUERY_SECONDS, /, **details: Any) -> list[Any]:
         """Send the query named `kind`, with the parameters `details`, to all workers, and return their replies.
 
         Replies that are None are omitted. Raises EngineError if the pub/sub backend that carries the query fails, or
-        IncompleteError if a worker does not reply.
+        IncompleteError if a worker does not reply within `seconds`.
         """
         try:
-            replies = self.node.messenger.query(kind, **details)
+            replies = self.node.messenger.query(kind, seconds, **details)
         except IncompleteError as error:
             self.node.refusals.record("admin query", 503, str(error), address="", level=error.level)
             raise

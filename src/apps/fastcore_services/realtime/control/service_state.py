@@ -5,6 +5,7 @@ from typing import Protocol
 from fastcore._internal.fanout import Fanout
 from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import History
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.config.settings import Flags, Realtime
 from fastcore_services.realtime.data.node import Node
@@ -23,6 +24,7 @@ class ServiceState(Protocol):
     draining: bool
     node: Node | None
     history: History | None
+    monitor: Monitor | None
     rooms: RoomManager | None
     metrics: Metrics
     fanout: Fanout

@@ -307,6 +307,9 @@ class Engine(Protocol):
     def health(self) -> BackboneHealth:
         """Return the state of this worker's backbone. This never blocks."""
 
+    def lease(self, name: str, holder: str, seconds: float) -> bool:
+        """Implement `problems.webhook.Lease` for the servers that share this backbone."""
+
     def await_parity(self) -> None:
         """Wait until this worker's backbone is in as good a state as that of the machine's other workers.
 

@@ -11,6 +11,7 @@ from fastcore_services.common.control import openapi
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import data_plane_auth
+from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.ui import pages
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control.backup import BackupViews
@@ -25,6 +26,7 @@ from fastcore_services.tasks.control.statistics import StatisticsViews
 from fastcore_services.tasks.control.store_access import StoreAccess, describe_failure
 from fastcore_services.tasks.control.workers import WorkerViews
 from fastcore_services.tasks.control.workflows import WorkflowViews
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import DATABASE_BLOCKED
 
 PRODUCER_PATHS = ("/jobs", "/workflows")
@@ -76,6 +78,10 @@ class BrokerStatus:
         self.settings = service.settings
         self.started = service.started
 
+    @property
+    def monitor(self) -> Monitor | None:
+        return self._service.monitor
+
     def not_ready(self) -> list[str]:
         server = self._service.server
         if server is None:
@@ -90,11 +96,16 @@ class BrokerStatus:
         return reasons
 
     def status(self) -> dict[str, Any]:
+        """Return the numbers of connections and jobs. During an outage, the latter are the last known ones."""
+        server = self._access.server
+        summary = self._service.summary.refresh()
         return {
-            "connections": len(self._access.server.clients),
-            "jobs": self._access.read(lambda store, now: store.counts(now)),
+            "connections": len(server.clients),
+            "jobs": summary.counts if summary else None,
+            "jobs_counted_at": format_time(summary.now) if summary else None,
         }
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
+        _ = self._access.server  # This responds with 503 until the broker has started.
         self._service.publish_metrics()
         return self._service.metrics.exposition(accept)

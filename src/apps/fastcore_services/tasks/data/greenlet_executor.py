@@ -49,6 +49,8 @@ class GreenletExecutor:
     def __init__(self, store: JobStore, dispatcher: Dispatcher, clock: Callable[[], int]):
         self.failed = ""
         """A message for clients while the store cannot be used; otherwise empty."""
+        self.failure_cause = ""
+        """The database's own error, for operators. It names hosts and roles."""
         self.lock = nullcontext()
         """A dummy lock, to match `InlineExecutor.lock`. The PostgreSQL store is safe for concurrent callers."""
         self._store = store
@@ -105,6 +107,7 @@ class GreenletExecutor:
         if not self.failed:
             log.error("the job store cannot be used until its database is available again: %s", reason)
         self.failed = DATABASE_UNAVAILABLE
+        self.failure_cause = reason
 
     def _call_store(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Call a store method and return its result, or None if the store is unavailable."""

@@ -104,6 +104,10 @@ class InlineExecutor:
         self._disconnected.append(client)
         self._has_work.set()
 
+    @property
+    def failure_cause(self) -> str:
+        return self.failed
+
     def fail(self, reason: str) -> None:
         """Mark the store as read-only after a failure. Clients whose writes are not on disk yet receive an error."""
         if not self.failed:

@@ -68,6 +68,11 @@ class TaskServer:
         self._clients_by_listener: dict[socket.socket, set[ClientConnection]] = {}
         self._servers: list[Server] = []
 
+    @property
+    def is_store_available(self) -> bool:
+        """Whether the store accepts changes, as far as this broker knows without asking it."""
+        return not self.executor.failed and not self.store.is_blocked()
+
     def start(self, reactor: Reactor, listeners: list[socket.socket]) -> None:
         """Start accepting connections on `listeners` and executing their requests."""
         for sock in listeners:

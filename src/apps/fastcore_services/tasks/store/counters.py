@@ -54,6 +54,9 @@ class TaskCounters:
         self.seconds = 0.0
         """The total run time of the attempts that were reported, and `timed` is their number."""
         self.timed = 0
+        self.longest_seconds: float | None = None
+        """The run time of the longest attempt that has succeeded."""
+        self.last_error_type = ""
         text = "Attempts that have ended, by task and outcome: done, failed or lost"
         self._counters = {end: metrics.counter("fastcore_tasks_attempts", text, task=name, outcome=end) for end in ENDS}
         self._runs = metrics.histogram(
@@ -69,6 +72,8 @@ class TaskCounters:
             self.seconds += run_ms / 1000
             self.timed += 1
             self._runs.observe(run_ms / 1000)
+            if end == "done":
+                self.longest_seconds = max(self.longest_seconds or 0, run_ms / 1000)
 
 
 class QueueCounters:
@@ -117,6 +122,7 @@ class QueueCounters:
                 self.done[queue] += 1
             elif end == "failed":
                 self.failed[queue] += 1
+                task.last_error_type = job.failure.errtype if job.failure else ""
             else:
                 self.lost[queue] += 1
             if run_ms is not None:

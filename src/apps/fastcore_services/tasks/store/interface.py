@@ -385,6 +385,12 @@ class JobStore(Protocol):
     def list_workers(self, now: int, with_jobs: bool = False) -> list[Worker]:
         """Return the living workers of all brokers. Their `jobs` may be empty unless `with_jobs` is true."""
 
+    def long_leases(self, claimed_before: int, limit: int) -> list[tuple[str, int]]:
+        """Return the id and start time of up to `limit` jobs that have run since before `claimed_before`, oldest first.
+
+        Jobs that another live broker has handed out are left to that broker.
+        """
+
     def signal_worker(self, wid: str, state: str) -> None:
         """Tell worker `wid` to stop fetching jobs (`state` is "quiet") or to exit ("terminate").
 

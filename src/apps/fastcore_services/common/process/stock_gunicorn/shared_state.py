@@ -57,6 +57,8 @@ class SharedState:
     """The current values of the settings that a reload must not change, by dotted name."""
     failed: bool = False
     """A worker has reported that the service cannot start, and the master is shutting down."""
+    refusal: str = ""
+    """Why the last reload was refused, until a worker has copied that to the shared memory region."""
     region: int | None = None
     """The descriptor of the shared memory region."""
     listeners: dict[str, int] = field(default_factory=dict)
@@ -149,6 +151,7 @@ class SharedState:
         self.pending_plan = b""
         self.workers = []
         self.close_unused_listeners()
+        self.refusal = reason
         self.load_plan().refuse_reload(reason)
 
     def close_unused_listeners(self) -> None:

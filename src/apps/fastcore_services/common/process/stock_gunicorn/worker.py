@@ -19,7 +19,7 @@ from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore.worker.logger import Logger, use_formatter
 from fastcore_client._shared.exits import CommandError
-from fastcore_services.common.process import process_log, unsaved_data
+from fastcore_services.common.process import process_log, reload_refusal, unsaved_data
 from fastcore_services.common.process.listeners import bound_address
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, LogSettings
 from fastcore_services.common.process.process_directory import (
@@ -154,6 +154,7 @@ class StockWorker(FastcoreWorker):
                     plan = state.load_plan()
                     plan.on_commit()
                     state.commit()
+                    reload_refusal.record(self.region, "")
                     plan.log_limits()
                 elif state.plan and state.plan != own_plan:
                     # Stop this worker if another one has rolled back the reload, because it runs the abandoned
@@ -224,6 +225,9 @@ class StockWorker(FastcoreWorker):
         except CommandError:
             return "the reload that changed --bind was refused, and the previous address is not free yet"
         self._map_region(state)
+        if state.refusal:
+            reload_refusal.record(self.region, state.refusal)
+            state.refusal = ""
         # The first worker after a start or reload begins a new generation, and the others join it.
         self.generation = self.handoff.current() if state.workers else self.handoff.begin()
         state.workers.append(os.getpid())

@@ -5,13 +5,16 @@ import { tiles } from "./elements.js";
 import { duration, number } from "./format.js";
 import { table } from "./table.js";
 
-const KINDS = { exited: "bad", restarting: "bad", "not listening": "bad", starting: "warn", running: "good" }; // Worst first.
+// Worst first. Two of them are not states of a process, but what users get from one that is running.
+const KINDS = { exited: "bad", restarting: "bad", "not responding": "bad", "not listening": "bad", failing: "bad", starting: "warn", slow: "warn", running: "good" };
+const STATES_BY_PROBLEM = { ProcessDown: "failing", GatewayUpstreamDown: "failing", GatewayErrors: "failing", GatewaySlow: "slow" };
 
 /** Renders the processes in the /status response of the console's gateway, and links to its failed and slow requests. */
-export function applicationCard({ processes, totals }) {
+export function applicationCard({ processes, totals }, problems) {
   const own = processes.filter(({ role }) => role === "application");
-  const state = Object.keys(KINDS).find((one) => own.some((process) => process.state === one));
-  if (!state) return null;
+  if (!own.length) return null;
+  const states = [...own.map((process) => process.state), ...problems.map(({ name }) => STATES_BY_PROBLEM[name])];
+  const state = Object.keys(KINDS).find((one) => states.includes(one));
   return h(
     "section",
     { class: `card instance application ${KINDS[state] === "bad" ? "failure" : ""}`, "data-key": "/application" },

@@ -1,8 +1,7 @@
-// The console's landing page: the health and key numbers of every instance.
+// The console's landing page: the problems of the whole system, and the state and key numbers of every instance.
 //
-// Each service has a module `summary.js`. Its function `summary(get, status)` returns {numbers, series, chart,
-// problems}: the entries of `tiles`, a /statistics response, its description for `seriesChart`, and reasons to report
-// the instance as degraded.
+// Each service has a module `summary.js`. Its function `summary(get, status)` returns {numbers, series, chart}: the
+// entries of `tiles`, a /statistics response, and its description for `seriesChart`.
 
 import { Problem, getFrom } from "./api.js";
 import { applicationCard } from "./application.js";
@@ -10,6 +9,7 @@ import { seriesChart } from "./chart.js";
 import { h } from "./dom.js";
 import { head, tiles } from "./elements.js";
 import { duration } from "./format.js";
+import { problemList, verdict } from "./problems.js";
 
 const SERVICES = { gateway: "API gateway", tasks: "Task queue", realtime: "Real-time server", kv: "Key-value store" };
 const SPAN_SECONDS = 300; // The default span of /statistics.
@@ -25,17 +25,17 @@ export const isUnreachable = (error) => !(error instanceof Problem) || error.sta
 /** Returns the URL of an instance's default page. The URL "/" alone is this overview, and no page is named "start". */
 export const linkTo = ({ path }) => (path === "/" ? "/#/start" : path);
 
-/** Returns the label and the CSS class for a /status response. */
-export function stateOf({ ready, degraded = [] }) {
+/** Returns the label and the CSS class for an instance's /status response and its problems. */
+export function stateOf({ ready }, problems) {
   if (!ready) return { text: "not ready", kind: "bad" };
-  return degraded.length ? { text: "degraded", kind: "warn" } : { text: "ready", kind: "good" };
+  return verdict(problems) ?? { text: "ready", kind: "good" };
 }
 
 /**
  * Starts a probe of each instance, and returns the page's render function. `onChange` is called as each probe ends,
  * so that a hung instance does not delay the others.
  */
-export function instancesOverview(instances, onChange) {
+export function instancesOverview(instances, problems, onChange) {
   for (const instance of instances.filter(({ path }) => !pending.has(path))) {
     pending.add(instance.path);
     probe(instance).then((report) => {
@@ -46,20 +46,28 @@ export function instancesOverview(instances, onChange) {
   }
   return () => {
     const own = reports.get("/");
-    const ready = instances.filter(({ path }) => reports.get(path)?.kind === "good").length;
+    const { text, kind } = verdict(problems) ?? { text: "No problems", kind: "good" };
     return [
-      head("All services", h("span", { class: "soft" }, `Healthy instances: ${ready} of ${instances.length}`)),
+      head("All services", h("span", { id: "verdict", class: `badge ${kind}`, role: "status" }, text)),
+      problemList(problems, instances),
       h(
         "div",
-        { class: "instances" },
-        own?.processes && applicationCard(own),
-        instances.map((instance) => card(instance, reports.get(instance.path) ?? CHECKING)),
+        { class: "instances", "data-key": "/instances" },
+        own?.processes && applicationCard(own, problems),
+        instances.map((instance) => card(instance, withProblems(instance, problems))),
       ),
     ];
   };
 }
 
-/** Returns the state of an instance with its reasons, and its summary if that is available. Never throws. */
+/** Returns the last report of an instance. If that instance has answered, its problems determine its state. */
+function withProblems({ name, path }, problems) {
+  const report = reports.get(path) ?? CHECKING;
+  if (report.text) return report;
+  return { ...report, ...stateOf(report, problems.filter(({ instances }) => instances.includes(name))) };
+}
+
+/** Returns an instance's readiness and summary or, if it has not answered properly, its state. Never throws. */
 async function probe({ path, service }) {
   const get = getFrom(path);
   let status, report;
@@ -70,7 +78,7 @@ async function probe({ path, service }) {
       return { text: "misconfigured", kind: "bad", reasons: [reason] };
     }
     const release = `version ${status.version} · up ${duration(status.uptime_seconds)}`;
-    report = { release, processes: status.processes, reasons: strings(status.degraded) };
+    report = { release, processes: status.processes, ready: status.ready };
   } catch (error) {
     return failed(error);
   }
@@ -78,17 +86,14 @@ async function probe({ path, service }) {
     await get(["readyz"]).catch((error) => (report.reasons = strings(error.body?.reasons ?? error.message)));
   try {
     const { summary } = await import(`${path}page/summary.js`);
-    const { numbers, series, chart, problems, totals } = await summary(get, status);
-    report.reasons.push(...strings(problems));
+    const { numbers, series, chart, totals } = await summary(get, status);
     const plot = () => seriesChart(series, SPAN_SECONDS, chart);
     plot(); // Malformed data must fail here, instead of while the whole page is drawn.
     Object.assign(report, { numbers, plot, totals });
   } catch (error) {
-    // A local client needs no password for /status, but does for the endpoints that report problems.
-    if (status.ready && [401, 403].includes(error.status)) return { ...report, ...failed(error) };
     report.note = `Statistics are unavailable: ${error.message}`;
   }
-  return { ...report, ...stateOf({ ready: status.ready, degraded: report.reasons }) };
+  return report;
 }
 
 /** Returns the state of an instance to which a request has failed with `error`. */

@@ -5,6 +5,7 @@ import { h, show } from "./dom.js";
 import { head } from "./elements.js";
 import { short } from "./format.js";
 import { instancesOverview, isUnreachable, linkTo, stateOf } from "./instances.js";
+import { problemList } from "./problems.js";
 
 const PERIOD_MS = 2000;
 const RAW_TITLES = { "openapi.json": "API description", metrics: "Metrics", config: "Settings" };
@@ -77,29 +78,40 @@ function redraw() {
     if (node.scrollWidth > node.clientWidth || node.scrollHeight > node.clientHeight) node.tabIndex = 0;
 }
 
-/** Fetches the current page's data. Returns its render function or an error, and the service's status if known. */
+/** Fetches the current page's data. Returns its render function or an error, and the service's state if known. */
 async function load(route) {
   try {
     if (instances === null || isOverview()) instances = await getFrom("/")(["instances"]);
     if (instances.length === 1) hasProcesses ??= "processes" in (await get(["status"]));
+    if (isOverview()) {
+      const { problems } = await get(["problems"]);
+      return { render: instancesOverview(instances, problems, () => isOverview() && redraw()) };
+    }
   } catch (error) {
     return { error };
   }
-  if (isOverview()) return { render: instancesOverview(instances, () => isOverview() && redraw()) };
-  const [status, page] = await Promise.allSettled([get(["status"]), pages[route.name].load(route)]);
-  return { status: status.value, render: page.value, error: page.reason ?? status.reason };
+  const requests = [get(["status"]), get(["problems"], { own: "true" }), pages[route.name].load(route)];
+  const [status, report, page] = await Promise.allSettled(requests);
+  const problems = report.value?.problems;
+  const isFirstPage = route.name === Object.keys(pages)[0] && !route.about;
+  return {
+    status: status.value,
+    state: status.value && problems && stateOf(status.value, problems),
+    render: () => [isFirstPage && problemList(problems ?? []), page.value()],
+    error: page.reason ?? status.reason,
+  };
 }
 
 async function refresh() {
   const hash = location.hash,
     route = currentRoute();
-  const { status, render, error } = await load(route);
+  const { status, state, render, error } = await load(route);
   if (location.hash !== hash) return;
   // During an outage the last content stays visible, along with anything that the user has typed.
   const keepsContent = error && isUnreachable(error) && isLoaded && shown === hash;
   byId("alert").textContent = keepsContent ? `This page is out of date: ${describe(error)}` : "";
   if (!keepsContent) [draw, isLoaded] = [error ? () => failure(error) : render, !error];
-  header(route, status, error);
+  header(route, status, state, error);
   const hadLogin = main.querySelector(".login");
   redraw();
   if (!hadLogin) main.querySelector(".login input")?.focus();
@@ -122,9 +134,9 @@ function failure(error) {
   return [h("h1", {}, error.status === 404 ? "Not found" : "Request failed"), h("p", {}, describe(error))];
 }
 
-function header(route, status, error) {
+function header(route, status, knownState, error) {
   const needsLogin = error?.status === 401;
-  const state = status ? stateOf(status) : error && isUnreachable(error) && { text: "unreachable", kind: "bad" };
+  const state = status ? knownState : error && isUnreachable(error) && { text: "unreachable", kind: "bad" };
   byId("state").textContent = state?.text ?? "";
   byId("state").className = state?.kind ?? "";
   byId("sign-out").hidden = needsLogin || !hasToken();

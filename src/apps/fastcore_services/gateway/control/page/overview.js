@@ -32,7 +32,6 @@ export async function overview({ query }) {
       open > 0 && alert(`Open circuit breakers: ${open}`),
       spans("#/overview", span),
     ),
-    (status.degraded ?? []).map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
     tiles([
       ...totalTiles(busiest.totals),
       [status.workers.filter((worker) => !worker.draining).length, ["worker", "workers"], { id: "workers" }],

@@ -1,4 +1,4 @@
-// The overview page: diagnostics, cluster nodes and charts.
+// The overview page: cluster nodes and charts.
 
 import { get } from "./api.js";
 import { charts } from "./chart.js";
@@ -21,30 +21,17 @@ const CHARTS = [
 
 export async function overview({ query }) {
   const span = spanOf(query);
-  const [status, diagnostics, history] = await Promise.all([
-    get(["status"]),
-    get(["diagnostics"]),
-    get(["statistics"], { span: span.name }),
-  ]);
+  const [status, history] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
   const cluster = "groups" in status ? await get(["cluster"]) : null;
   const isSharded = cluster && status.mode !== "replicated";
   return () => [
     head(cluster ? "Cluster" : "Overview", isSharded && replicasButton(cluster)),
-    diagnostics.map(diagnostic),
     cluster && [nodes(cluster), isSharded && moving(cluster)],
     h("div", { class: "head" }, h("h2", {}, cluster ? `Node ${cluster.node}` : "Activity"), spans("#/overview", span)),
     tiles(numbers(status)),
     charts(history, span, CHARTS),
   ];
 }
-
-const diagnostic = ({ problem, advice, severe }) =>
-  h(
-    "section",
-    { class: severe ? "card failure" : "card", "data-key": problem },
-    h("h2", {}, problem),
-    h("p", {}, advice),
-  );
 
 const numbers = (status) => [
   [number(status.keys), status.mode === "sharded" ? ["key on this node", "keys on this node"] : ["key", "keys"]],

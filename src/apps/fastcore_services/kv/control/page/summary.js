@@ -4,7 +4,7 @@ import { number, size } from "./format.js";
 import { COMMANDS } from "./overview.js";
 
 export async function summary(get, status) {
-  const [series, diagnostics] = await Promise.all([get(["statistics"]), get(["diagnostics"])]);
+  const series = await get(["statistics"]);
   return {
     numbers: [
       [number(status.keys), status.mode === "sharded" ? ["key on this node", "keys on this node"] : ["key", "keys"]],
@@ -16,6 +16,5 @@ export async function summary(get, status) {
     ],
     series,
     chart: COMMANDS,
-    problems: diagnostics.filter(({ severe }) => severe).map(({ problem }) => problem),
   };
 }

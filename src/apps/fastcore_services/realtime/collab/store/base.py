@@ -125,10 +125,6 @@ class Store(Reader, Protocol):
     def failure(self) -> str | None:
         """The reason why the store is read-only until a restart, or None. Writes then raise SyncFailedError."""
 
-    @property
-    def is_available(self) -> bool:
-        """False if an operation has recently raised StoreUnavailableError."""
-
     def locking(self, name: str, size: int = 0) -> AbstractContextManager[Writer]:
         """Lock a room against all other workers. The changes are committed by the time the `with` block has ended.
 

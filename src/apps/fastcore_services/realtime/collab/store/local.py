@@ -21,8 +21,6 @@ T = TypeVar("T")
 class LocalStore:
     """Implements `Store` and `Writer`. One thread makes the SQLite calls, and another syncs the write-ahead log."""
 
-    is_available = True
-
     def __init__(self, settings: Collab, *, notifies: bool = False, on_failure: Callable[[], None] = lambda: None):
         """Open the database in `settings.directory`. Raises OSError or sqlite3.Error."""
         assert settings.directory is not None

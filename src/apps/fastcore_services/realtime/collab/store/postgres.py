@@ -156,10 +156,6 @@ class PostgresStore:
     def close(self) -> None:
         self._pool.close()
 
-    @property
-    def is_available(self) -> bool:
-        return self._failed_at is None
-
     @contextlib.contextmanager
     def locking(self, name: str, size: int = 0) -> Iterator[Writer]:
         """Yield a writer in a transaction that holds the room's advisory lock, and commit it after the block."""

@@ -20,10 +20,9 @@ const CHARTS = [
 
 export async function overview({ query }) {
   const span = spanOf(query);
-  const [{ workers, partial, backbone, degraded = [] }, series] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
+  const [{ workers, partial, backbone }, series] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
   return () => [
     head("Overview", badge(backbone, `Backbone ${backbone}`), spans("#/overview", span)),
-    ...degraded.map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
     h("div", { class: "head" }, h("h2", {}, "Activity on this node")),
     charts(series, span, CHARTS),
     h("div", { class: "head" }, h("h2", {}, "Workers of all nodes")),

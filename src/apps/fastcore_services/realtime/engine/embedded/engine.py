@@ -56,5 +56,8 @@ class EmbeddedEngine:
     def health(self) -> BackboneHealth:
         return BackboneHealth()
 
+    def lease(self, name: str, holder: str, seconds: float) -> bool:
+        return True  # No other server shares this memory.
+
     def await_parity(self) -> None:
         pass  # All workers use the same shared memory.

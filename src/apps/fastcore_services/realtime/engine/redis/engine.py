@@ -3,11 +3,14 @@
 from collections.abc import Callable, Iterable
 
 from fastcore._internal.fanout import Fanout
+from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry
 from fastcore_services.realtime.engine.base import (
+    CONTROL_CHANNEL,
     BackboneHealth,
+    EngineError,
     OrphanHandler,
     Publication,
 )
@@ -67,6 +70,18 @@ class RedisEngine:
 
     def health(self) -> BackboneHealth:
         return self._monitor.health()
+
+    def lease(self, name: str, holder: str, seconds: float) -> bool:
+        key = self._topics.key(CONTROL_CHANNEL, f":problem:{name}")
+        milliseconds = int(seconds * 1000)
+        try:
+            self._topics.execute(CONTROL_CHANNEL, "SET", key, holder, "NX", "PX", milliseconds)
+            is_held: bool = self._topics.execute(CONTROL_CHANNEL, "GET", key) == holder.encode()
+            if is_held:
+                self._topics.execute(CONTROL_CHANNEL, "PEXPIRE", key, milliseconds)
+        except EngineError as error:
+            raise StoreUnavailableError(str(error)) from None
+        return is_held
 
     def await_parity(self) -> None:
         self._monitor.await_parity()

@@ -24,7 +24,8 @@ const PAGES = {
   schedules: { load: schedules },
 };
 
-start("fastcore tasks", PAGES, ({ jobs: counts }, at) => {
+start("fastcore tasks", PAGES, (status, at) => {
+  const counts = status.jobs ?? {}; // They are unknown if the database has not answered yet.
   const isDead = at.name === "jobs" && at.about === "dead";
   const alive = counts.ready + counts.held_back + counts.scheduled + counts.retries + counts.leased;
   return [

@@ -426,6 +426,11 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def list_workers(self, now: int, with_jobs: bool = False) -> list[Worker]:
         return list(self.workers.by_wid.values())
 
+    def long_leases(self, claimed_before: int, limit: int) -> list[tuple[str, int]]:
+        leases = [lease for lease in self._memory.leases.values() if lease.claimed < claimed_before]
+        leases.sort(key=lambda lease: lease.claimed)
+        return [(lease.jid, lease.claimed) for lease in leases[:limit]]
+
     def signal_worker(self, wid: str, state: str) -> None:
         worker = self.workers.by_wid.get(wid)
         if worker is not None and worker.state != "terminate":

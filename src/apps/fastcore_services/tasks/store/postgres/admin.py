@@ -157,6 +157,15 @@ class AdminMixin(JobsMixin):
                     workers[wid].jobs.add(jid)
         return list(workers.values())
 
+    def long_leases(self, claimed_before: int, limit: int) -> list[tuple[str, int]]:
+        rows = self._db.run(
+            "SELECT jid, claimed FROM fastcore.leases() WHERE claimed < %s"
+            " AND broker NOT IN (SELECT id FROM fastcore.brokers WHERE id <> %s AND until > %s)"
+            " ORDER BY claimed LIMIT %s",
+            (claimed_before, self._membership.id, self._membership.at(self._clock()), limit),
+        )
+        return [(jid, claimed) for jid, claimed in rows]
+
     def find_worker(self, wid: str, now: int) -> Worker | None:
         return self._sessions.find(wid, now)
 

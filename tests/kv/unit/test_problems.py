@@ -1,10 +1,12 @@
-"""The problems that `/diagnostics` and `fastcore kv status` report, and their order."""
+"""The problems that a node and `fastcore kv status` report, and their order."""
 
 from msgspec.structs import replace
 
 from fastcore_services.cli.kv.status import assess_health, format_status
+from fastcore_services.common.problems.conditions import Observation
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, Shortage
-from fastcore_services.kv.control.diagnostics import Diagnostic, diagnose_cluster, diagnose_node
+from fastcore_services.kv.problems.cluster import observe_cluster
+from fastcore_services.kv.problems.node import observe_expiry, observe_memory, observe_storage
 
 HEALTHY_STATS = {
     "error": 0,
@@ -40,12 +42,17 @@ def cluster(*nodes: NodeView, leader: int = 1, healthy: tuple[int, ...] = (1, 2,
 
 
 def problems(view: ClusterView) -> list[str]:
-    return [diagnostic.problem for diagnostic in diagnose_cluster(view)]
+    return [observation.summary for observation in observe_cluster(view)]
 
 
-def node_problems(changes: dict[str, int]) -> list[Diagnostic]:
-    origins = {"memory_max": "limits.memory", "output_max": "limits.output", "clients_max": "limits.clients"}
-    return list(diagnose_node(HEALTHY_STATS | changes, origins))
+def node_problems(changes: dict[str, int], refusals: int = 0) -> list[Observation]:
+    stats = HEALTHY_STATS | changes
+    limit = f"{stats['memory_max']}B, from limits.memory"
+    return [*observe_storage(stats, "/proc"), *observe_memory(stats, limit, refusals), *observe_expiry(stats)]
+
+
+def names(observations: list[Observation]) -> list[str]:
+    return [observation.condition.name for observation in observations]
 
 
 def test_healthy_cluster_reports_no_problems() -> None:
@@ -56,17 +63,18 @@ def test_healthy_cluster_reports_no_problems() -> None:
 
 def test_down_and_failed_nodes_are_reported_with_the_most_severe_problem_first() -> None:
     view = cluster(node(1), node(2), node(3, "down"), leader=0)
-    first, second = diagnose_cluster(view)
-    assert first.severe and first.problem.startswith("100 % of the keys can be neither read nor written")
-    assert second.problem == "Node 3 is down." and assess_health(view) == "unavailable"
+    first, second = observe_cluster(view)
+    assert first.condition.severity == "critical"
+    assert first.summary.startswith("100 % of the keys can be neither read nor written")
+    assert second.summary.startswith("Node 3 is down.") and assess_health(view) == "unavailable"
     view = cluster(node(1), *(node(number, "failed", replicas=0) for number in range(2, 9)))
-    assert problems(view)[0] == "Nodes 2, 3, 4, 5, 6 and 2 more have been marked as failed."
-    assert problems(view)[1] == "There are only 1 usable node(s) for 3 replicas of each key."
+    assert problems(view)[0].startswith("Node 2 has been marked as failed.")
+    assert problems(view)[7] == "There are only 1 usable node(s) for 3 replicas of each key."
 
 
 def test_rebuilding_is_announced_only_if_a_node_could_take_the_replicas() -> None:
     def advise(*nodes: NodeView) -> str:
-        return next(diagnose_cluster(cluster(*nodes))).advice
+        return next(observe_cluster(cluster(*nodes))).advice
 
     assert "rebuilt" not in advise(node(1), node(2), node(3, "down"))
     assert "rebuilt" in advise(node(1), node(2), node(3, "down"), node(4))
@@ -105,15 +113,17 @@ def test_loss_that_could_not_be_absorbed_is_only_a_warning() -> None:
 
 def test_disk_errors_and_high_memory_use_are_reported() -> None:
     assert not node_problems({"memory_max": 100, "evicts": 1})
-    assert [diagnostic.severe for diagnostic in node_problems({"error": -5, "full": 1, "snapshot_error": -5})] == [
-        True,
-        False,
-    ]
-    assert [diagnostic.severe for diagnostic in node_problems({"leaderless_error": -5})] == [True]
-    assert [
-        diagnostic.problem for diagnostic in node_problems({"full": 1, "disk_reserved": 5 << 20, "memory_max": 105})
-    ] == [
-        "The disk is full, so this node rejects writes that add data: 0B are free, and the next snapshot needs "
-        "up to 5MB.",
+    assert names(node_problems({"error": -5, "full": 1, "snapshot_error": -5})) == ["KvReadOnly", "KvSnapshotFailed"]
+    assert names(node_problems({"leaderless_error": -5})) == ["KvReadOnly"]
+    observations = node_problems({"full": 1, "disk_reserved": 5 << 20, "memory_max": 105})
+    assert [observation.summary for observation in observations] == [
+        "The disk is full, so this key-value node rejects writes that add data: 0B are free, and the next snapshot "
+        "needs up to 5MB.",
         "Keys take 95% of their limit of 105B, from limits.memory. At 100 % writes are refused.",
     ]
+
+
+def test_store_counts_as_full_once_it_refuses_writes_and_until_keys_are_deleted() -> None:
+    assert names(node_problems({"memory_max": 105}, refusals=1)) == ["KvMemoryFull"]
+    assert names(node_problems({"memory_max": 100})) == ["KvMemoryFull"]
+    assert not node_problems({"memory_max": 200}, refusals=1)

@@ -1,0 +1,132 @@
+"""Decides from counters whether something keeps failing, at any rate of events. Does no I/O.
+
+A fixed window would be either too short for a route with one request a minute, or too long to notice the repair of a
+busy one. So the window consists of the last few sampling intervals in which the subject had any events.
+"""
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from fastcore_services.common.runtime.time_slice import checkpoint
+
+INTERVALS = 6
+PERSISTENT_INTERVALS = 3
+"""In how many intervals of the window failures must occur. A single burst, as in a restart, is not persistent."""
+AGE_SECONDS_MAX = 300.0
+SILENCE_SECONDS_MIN = 30.0
+SILENCE_FACTOR = 4  # A subject is forgotten once it has been silent for this many times its usual gap.
+
+
+class Totals(NamedTuple):
+    """A number of events, and how many of them have failed."""
+
+    events: int
+    failures: int
+
+
+class Interval(NamedTuple):
+    start: float
+    end: float
+    events: int
+    failures: int
+
+
+class Window(NamedTuple):
+    """The recent events of one subject."""
+
+    subject: str
+    events: int
+    failures: int
+    seconds: float
+
+
+class Outcomes:
+    """The recent events and failures of each subject, such as a route or a task."""
+
+    def __init__(self) -> None:
+        self._totals: Mapping[str, Totals] = {}
+        self._sampled_at: float | None = None
+        self._intervals: dict[str, deque[Interval]] = {}
+
+    def record(self, now: float, totals: Mapping[str, Totals]) -> None:
+        """Record the counters of all subjects. The first call only sets the baseline, and new subjects start at 0."""
+        if self._sampled_at is not None:
+            for subject, current in totals.items():
+                before = self._totals.get(subject, Totals(0, 0))
+                if current.events > before.events:
+                    failures = max(0, current.failures - before.failures)
+                    self._add(subject, Interval(self._sampled_at, now, current.events - before.events, failures))
+                checkpoint()
+        self._totals = totals
+        self._sampled_at = now
+        self._forget(now)
+
+    def failing(self, share: float = 0) -> Iterator[Window]:
+        """Yield the subjects whose failures are persistent, and more than `share` of their events."""
+        for subject, recent in list(self._intervals.items()):
+            if sum(each.failures > 0 for each in recent) >= PERSISTENT_INTERVALS:
+                window = _sum(subject, list(recent))
+                if window.failures > share * window.events:
+                    yield window
+            checkpoint()
+
+    def without_success(self) -> Iterator[Window]:
+        """Yield the subjects whose events have all failed, in each of their last PERSISTENT_INTERVALS intervals."""
+        for subject, recent in list(self._intervals.items()):
+            failed: list[Interval] = []
+            for interval in reversed(recent):
+                if interval.failures < interval.events:
+                    break
+                failed.insert(0, interval)
+            if len(failed) >= PERSISTENT_INTERVALS:
+                yield _sum(subject, failed)
+            checkpoint()
+
+    def _add(self, subject: str, interval: Interval) -> None:
+        # A subject without recent failures needs no entry, so a healthy system keeps and examines nothing.
+        if interval.failures:
+            self._intervals.setdefault(subject, deque(maxlen=INTERVALS))
+        if subject in self._intervals:
+            self._intervals[subject].append(interval)
+
+    def _forget(self, now: float) -> None:
+        for subject, recent in list(self._intervals.items()):
+            while recent and now - recent[0].end > AGE_SECONDS_MAX:
+                recent.popleft()
+            if not any(each.failures for each in recent) or _is_silent(recent, now):
+                del self._intervals[subject]
+            checkpoint()
+
+
+def _is_silent(recent: deque[Interval], now: float) -> bool:
+    if len(recent) == 1:  # Its usual gap is not known yet.
+        return False
+    usual_gap = (recent[-1].end - recent[0].end) / (len(recent) - 1)
+    return now - recent[-1].end > max(SILENCE_SECONDS_MIN, SILENCE_FACTOR * usual_gap)
+
+
+def _sum(subject: str, intervals: list[Interval]) -> Window:
+    events = sum(each.events for each in intervals)
+    failures = sum(each.failures for each in intervals)
+    return Window(subject, events, failures, intervals[-1].end - intervals[0].start)
+
+
+class Growth:
+    """How much a counter has grown recently. It suits events of which a single one deserves a report."""
+
+    SECONDS = 30.0
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, int]] = deque()
+
+    def record(self, now: float, total: int) -> None:
+        self._samples.append((now, total))
+        while now - self._samples[0][0] > self.SECONDS:
+            self._samples.popleft()
+
+    @property
+    def recent(self) -> int:
+        """The growth within the last SECONDS, counted from the lowest value in that time."""
+        totals = [total for _, total in self._samples]
+        return totals[-1] - min(totals) if totals else 0

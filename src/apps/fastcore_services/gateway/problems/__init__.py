@@ -1,0 +1,1 @@
+"""The gateway's conditions, and the checks that observe them. See `fastcore_services.common.problems`."""

@@ -1,0 +1,87 @@
+"""Observes the processes that `fastcore up` supervises beside this gateway."""
+
+import json
+import os
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from fastcore_services.common.problems.checks import Check
+from fastcore_services.common.problems.conditions import RELOAD_REFUSED, Observation
+from fastcore_services.common.problems.wording import count, quote
+from fastcore_services.gateway.problems.conditions import PROCESS_DOWN, PROCESS_FROZEN
+
+STABLE_SECONDS = 8.0  # A process that has crashed counts as down until it has run for this long.
+DELIBERATE_EXITS = ("exit status 0", "signal TERM", "signal INT")
+
+Process = dict[str, Any]
+"""A row of the process table, with the fields of `cli.process_table.Row`."""
+
+
+def supervised_processes() -> list[Process]:
+    """Return the process table of `fastcore up`, or nothing if the gateway runs alone or the file has been removed."""
+    try:
+        file = Path(os.environ["FASTCORE_UP_PROCESSES"])
+        table = json.loads(file.read_bytes())
+        return list(table["processes"])
+    except KeyError, OSError, ValueError:
+        return []
+
+
+class ProcessCheck(Check):
+    """Observes the processes that are down or frozen, or whose reload has been refused."""
+
+    def __init__(self, read_table: Callable[[], list[Process]] = supervised_processes):
+        self._read_table = read_table
+        self._processes: list[Process] = []
+        self._restarts: dict[str, int] = {}
+        self._unstable_at: dict[str, float] = {}
+        """When each process that has crashed was last seen restarted or not running."""
+
+    def sample(self, now: float) -> None:
+        self._processes = self._read_table()
+        for process in self._processes:
+            name = process["name"]
+            has_crashed = self._has_restarted(process) and _is_crash(process["last_exit"])
+            self._restarts[name] = process["restarts"]
+            is_still_down = name in self._unstable_at and process["state"] != "running"
+            if has_crashed or is_still_down or process["state"] == "restarting":
+                self._unstable_at[name] = now
+            elif name in self._unstable_at and not _is_unstable(process, now - self._unstable_at[name]):
+                del self._unstable_at[name]
+
+    def _has_restarted(self, process: Process) -> bool:
+        """Return whether the process has been restarted since the last sample or, before the first, just now."""
+        if process["name"] in self._restarts:
+            return bool(process["restarts"] > self._restarts[process["name"]])
+        return bool(process["restarts"] and time.time() - process["started_at"] < STABLE_SECONDS)
+
+    def observe(self) -> Iterator[Observation]:
+        for process in self._processes:
+            name = process["name"]
+            described = f"The process {quote(name)} ({quote(process['command'])})"
+            if process["state"] == "not responding":
+                yield PROCESS_FROZEN.observed(f"{described} is frozen: it is running, but answers no request.", name)
+            elif name in self._unstable_at:
+                yield PROCESS_DOWN.observed(f"{described} {_describe_exit(process)}.", name)
+            if error := process.get("reload_error"):
+                summary = f"The reload of {quote(name)} was refused, and the previous version keeps running: {error}"
+                yield RELOAD_REFUSED.observed(summary, name)
+
+
+def _is_crash(last_exit: str | None) -> bool:
+    """Return whether a process has failed by itself. One that the watchdog has killed was reported as frozen."""
+    if last_exit is None or last_exit in DELIBERATE_EXITS:
+        return False
+    return last_exit.startswith(("exit status", "signal"))
+
+
+def _is_unstable(process: Process, running_seconds: float) -> bool:
+    return _is_crash(process["last_exit"]) and running_seconds < STABLE_SECONDS
+
+
+def _describe_exit(process: Process) -> str:
+    verb = "has crashed" if _is_crash(process["last_exit"]) else "has stopped"
+    state = "it is running again" if process["state"] == "running" else "it is not running"
+    return f"{verb} ({process['last_exit']}); after {count(process['restarts'], 'restart')}, {state}"
