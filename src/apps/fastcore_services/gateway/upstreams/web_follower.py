@@ -20,7 +20,9 @@ class WebFollower:
         self._name = name
         self._file = file
         self._on_move = on_move
-        self._address = web_location.read(file)
+        self._address: Address | None = None
+        with contextlib.suppress(FileNotFoundError):
+            self._address = web_location.read(file)
         self._greenlet = background.spawn(self._follow)
 
     def stop(self) -> None:
@@ -35,14 +37,15 @@ class WebFollower:
         return target.model_copy(update={"address": self._address})
 
     def _follow(self) -> None:
-        # This read does not depend on inotify. If a limit of the kernel makes the watch fail, the restarts of this loop
-        # still follow the process.
-        self._read()
-        with contextlib.closing(DirectoryWatch(self._file.parent)) as watch:
-            while True:
-                self._read()
-                wait_read(watch.fileno())
-                watch.read()
+        # A cleaner of temporary files may remove the directory. `fastcore up` then cannot move the process either.
+        with contextlib.suppress(FileNotFoundError):
+            # If a limit of the kernel makes the watch fail, the restarts of this loop still follow the process.
+            self._read()
+            with contextlib.closing(DirectoryWatch(self._file.parent)) as watch:
+                while True:
+                    self._read()
+                    wait_read(watch.fileno())
+                    watch.read()
 
     def _read(self) -> None:
         self._address = web_location.read(self._file)
