@@ -345,6 +345,7 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
         ("--media /s=var -- true", 2, "overlaps the data and secrets in --var"),
         ("--production --media /s=var/kv -- true", 2, "overlaps the data and secrets in --var"),
         ("--production -c own.yaml -- true", 78, "own.yaml has no upstream for the application"),
+        ("--production --realtime-config hooks.yaml -- true", 78, "webhooks.connect must not use port 9100"),
         ("-- missing-program", 66, "missing-program: no such program"),
         ("--procfile missing", 66, "missing: No such file"),
         ("--without kv --kv-config own.yaml", 2, "--kv-config has no effect"),
@@ -356,6 +357,7 @@ def test_options_that_cannot_take_effect_are_rejected(
     flags: str, status: int, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("own.yaml").write_text("routes: [{path: /, respond: hello}]\n")
+    Path("hooks.yaml").write_text("webhooks: {connect: 'http://localhost:9100/connect'}\n")
     assert main(["up", *flags.split()]) == status
     assert message in capsys.readouterr().err
 

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -118,6 +119,8 @@ class Stack:
         )
         self._realtime = self._services.realtime.address if self._services.realtime else None
         self._app_address = chosen_app_address or self._services.allocate("app")
+        if self._arguments.production and self._commands.web and not chosen_app_address:
+            self._check_webhooks()
         self._configure_gateway()
         if self._config is None:
             self._files.write_gateway(self._routes())
@@ -173,6 +176,16 @@ class Stack:
             if private.is_relative_to(served) or served.is_relative_to(private):
                 message = f"the gateway must not serve {directory}, because it overlaps the data and secrets in --var"
                 raise CommandError(f"{message}; choose a directory that has only public files", USAGE)
+
+    def _check_webhooks(self) -> None:
+        """Raise CommandError if the real-time server calls the web process directly, which a deploy would break."""
+        realtime = self._services.realtime
+        webhooks = realtime.settings.webhooks.configured() if realtime else {}
+        for name, webhook in webhooks.items():
+            parts = urlsplit(webhook.url)
+            if parts.port == self._app_address.port and Address(parts.hostname or "", parts.port).is_loopback:
+                message = f"webhooks.{name} must not use port {parts.port}, because web gets another port on each HUP"
+                raise CommandError(f"{message}; use the gateway's address instead", CONFIG)
 
     def _load_gateway(self, variables: Mapping[str, str]) -> tuple[Gateway, str]:
         """Return the gateway's settings, and the `token_source` of its config file."""
