@@ -1,6 +1,6 @@
 """Measure the memory and CPU time of an idle `fastcore up`, with default settings.
 
-usage: python -m perf.load.idle [--seconds S] [--runs N] [--modes app,command,demos] [FASTCORE ...]
+usage: python -m perf.load.idle [--seconds S] [--runs N] [--modes production,command,demos] [FASTCORE ...]
 
 Each FASTCORE is the `fastcore` command of a build; the default is that of this environment. Their runs alternate.
 Memory is the sum of PSS over the process tree, which includes the trivial application.
@@ -28,7 +28,11 @@ if __name__ == "__main__":
     import os, wsgiref.simple_server
     wsgiref.simple_server.make_server("127.0.0.1", int(os.environ["PORT"]), app).serve_forever(poll_interval=None)
 """
-MODES = {"app": ["--app=hello:app"], "command": ["--", sys.executable, "hello.py"], "demos": []}
+MODES = {
+    "production": ["--production", "--", sys.executable, "-m", "gunicorn", "hello:app"],
+    "command": ["--", sys.executable, "hello.py"],
+    "demos": [],
+}
 SETTLE_SECONDS = 10
 
 
@@ -73,7 +77,7 @@ def main() -> None:
         runs = [[measure(build, MODES[mode], args.seconds) for build in args.builds] for _ in range(args.runs)]
         for build, results in zip(args.builds, zip(*runs, strict=True), strict=True):
             memory, cpu = map(statistics.median, zip(*results, strict=True))
-            print(f"{mode:8} {memory:5.0f} MB {cpu:6.2f} ms/s  {build}", flush=True)
+            print(f"{mode:10} {memory:5.0f} MB {cpu:6.2f} ms/s  {build}", flush=True)
 
 
 if __name__ == "__main__":

@@ -17,13 +17,14 @@ import sys
 from fastcore_services.cli.main import main
 from fastcore_services.cli.up import services
 services.ServiceAddresses.__new__.__defaults__ = tuple(services.Address("127.0.0.1", port) for port in {ports})
+{prelude}
 sys.exit(main())
 """
 
 
-def up_command(listen: int, control: int) -> list[str]:
-    """Return the command, given the two ports of the gateway."""
-    script = SCRIPT.format(ports=free_ports(8))
+def up_command(listen: int, control: int, prelude: str = "") -> list[str]:
+    """Return the command, given the two ports of the gateway. It first runs the Python code `prelude`."""
+    script = SCRIPT.format(ports=free_ports(8), prelude=prelude)
     return [sys.executable, "-P", "-c", script, "up", f"--listen=127.0.0.1:{listen}", f"--control=127.0.0.1:{control}"]
 
 
@@ -33,16 +34,17 @@ DONE = "Ctrl-C stops everything."
 class Up:
     """A running `fastcore up`, and the lines that it has printed."""
 
-    def __init__(self, directory: Path, *flags: str, **environment: str):
+    def __init__(self, directory: Path, *flags: str, prelude: str = "", **environment: str):
         front, control = free_ports(2)
         self.front = f"http://127.0.0.1:{front}"
         self.directory = directory
         self.console = f"http://127.0.0.1:{control}"
         self.process = subprocess.Popen(
-            [*up_command(front, control), *flags],
+            [*up_command(front, control, prelude), *flags],
             cwd=directory,
             env={
                 **os.environ,
+                "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
                 "FASTCORE_DEMO_MODULES": node.environment()["NODE_PATH"],
                 **environment,
             },
@@ -81,6 +83,10 @@ class Up:
         """Run a command in a shell that has sourced var/env, and return its output."""
         script = f"source var/env; {command}"
         return subprocess.check_output(["bash", "-c", script], cwd=self.directory, text=True)
+
+    def python(self, code: str) -> str:
+        """Run Python code with the variables of var/env, and return its output."""
+        return self.shell(shlex.join([sys.executable, "-c", code]))
 
     def admin(self, path: str) -> tuple[int, str]:
         """Send a GET request with the token to the console, and return the status and body of the response."""

@@ -1,20 +1,15 @@
 """A request through the gateway, the application, a job and a publication is one trace, which every service logs."""
 
-import asyncio
 import contextlib
 import json
-import logging
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 import requests
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
-from fastcore_client._shared import trace_log
-from fastcore_services.cli.up.app_trace_log import with_trace_log
 from fastcore_services.cli.up.tracing import application_variables
 from tests.support.otlp_collector import Collector
 from tests.support.processes import ROOT
@@ -24,6 +19,7 @@ from tests.support.waiting import SECONDS, eventually
 PAGE = (ROOT / "docs/tracing.md").read_text()
 (EXAMPLE,) = re.findall(r"In `shop.py`:\n\n```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 (TREE,) = re.findall(r'```text title="Spans"\n(.*?)^```', PAGE, re.DOTALL | re.MULTILINE)
+(PROCFILE,) = re.findall(r'```yaml title="Procfile"\n(.*?)^```', PAGE, re.DOTALL | re.MULTILINE)
 UNSAMPLED = "c" * 32
 
 
@@ -43,34 +39,22 @@ def services_that_logged(up: Up, trace: str) -> set[str]:
 
 def test_service_name_variable_names_the_application_and_its_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SERVICE_NAME", "store")
-    assert application_variables("mysite.wsgi:application") == {}
+    assert application_variables("mysite") == {}
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318")
-    assert application_variables("mysite.wsgi:application", "-worker")["OTEL_SERVICE_NAME"] == "store-worker"
+    assert application_variables("mysite", "-worker")["OTEL_SERVICE_NAME"] == "store-worker"
     monkeypatch.delenv("OTEL_SERVICE_NAME")
-    assert application_variables("mysite.wsgi:application")["OTEL_SERVICE_NAME"] == "mysite"
-
-
-def test_asgi_application_logs_a_sampled_request(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    caplog.set_level(logging.INFO, trace_log.log.name)
-    monkeypatch.setattr(trace_log.log, "handlers", [logging.NullHandler()])
-    inner = AsyncMock()
-    headers = [(b"traceparent", f"00-{'a' * 32}-{'b' * 16}-01".encode())]
-    for scope in ({"type": "lifespan"}, {"type": "websocket", "path": "/ws", "headers": headers}):
-        asyncio.run(with_trace_log(inner, "asgi")(scope, None, None))
-    assert inner.await_count == 2
-    assert [vars(record)["fields"]["path"] for record in caplog.records] == ["/ws"]
+    assert application_variables("mysite")["OTEL_SERVICE_NAME"] == "mysite"
 
 
 @pytest.mark.full
 def test_documented_example_produces_one_trace(tmp_path: Path) -> None:
-    # Many projects configure the root logger like this, which must not hide the application's and the worker's steps.
+    # Many projects configure the root logger like this, which must not hide the worker's step.
     (tmp_path / "shop.py").write_text(f"{EXAMPLE}\nimport logging\nlogging.basicConfig(level=logging.WARNING)\n")
+    (tmp_path / "Procfile").write_text(PROCFILE)
     with contextlib.closing(Collector()) as collector:
         up = Up(
             tmp_path,
-            "--app=shop:web",
+            "--production",
             "--workers=1",
             OTEL_EXPORTER_OTLP_ENDPOINT=collector.endpoint,
             FASTCORE_LOG_FORMAT="json",
@@ -88,7 +72,7 @@ def test_documented_example_produces_one_trace(tmp_path: Path) -> None:
     trace = json.loads(line)["trace_id"]
     assert list(outline(collector, bytes.fromhex(trace))) == TREE.splitlines()
     assert sum(span.trace_id.hex() == trace for span, _, _ in collector.spans) == len(TREE.splitlines())
-    assert services_that_logged(up, trace) == {"gateway", "app", "tasks", "worker", "realtime"}
+    assert services_that_logged(up, trace) == {"gateway", "tasks", "worker", "realtime"}
     assert UNSAMPLED not in {span.trace_id.hex() for span, _, _ in collector.spans}
     assert services_that_logged(up, UNSAMPLED) == {"gateway"}
     assert status == 0 and not any("Traceback" in line for line in up.lines)

@@ -3,7 +3,6 @@
 import contextlib
 import http.client
 import json
-import os
 import signal
 import socket
 import subprocess
@@ -21,7 +20,7 @@ from tests.support.up_command import Up
 from tests.support.waiting import SECONDS, eventually
 
 APPLICATION = """
-import asyncio, contextlib, hashlib, os, pathlib, time
+import asyncio, contextlib, hashlib, os, pathlib
 import fastapi
 from fastapi.responses import StreamingResponse
 
@@ -68,11 +67,6 @@ async def echo(rest: str, request: fastapi.Request, response: fastapi.Response, 
 def pid():
     return os.getpid()
 
-@app.get("/freeze")
-async def freeze():
-    pathlib.Path(f"{os.getpid()}.frozen").touch()
-    time.sleep(600)
-
 @app.get("/fail")
 def fail():
     raise RuntimeError("the view failed")
@@ -111,9 +105,8 @@ def create_project(factory: pytest.TempPathFactory, name: str) -> Path:
 
 @pytest.fixture(scope="module")
 def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
-    instance = Up(
-        create_project(tmp_path_factory, "up"), "--app=main:app", "--workers=1", FASTCORE_REALTIME_WORKERS="1"
-    )
+    directory = create_project(tmp_path_factory, "up")
+    instance = Up(directory, "--production", "--without=tasks,realtime,kv", "--", "uvicorn", "main:app")
     yield instance
     assert instance.stop() == 0
 
@@ -171,14 +164,13 @@ def test_websockets_are_equal(ours: Site, uvicorn: Site) -> None:
 
 
 def test_background_task_and_handler_finish_after_their_connections_close(ours: Site, uvicorn: Site) -> None:
-    """The work takes 4 s, because gunicorn's own ASGI worker cancels it 3 s after the connection has closed."""
     for site in (uvicorn, ours):
-        assert site.request("POST", "/background/mail?seconds=4")[0] == 200
+        assert site.request("POST", "/background/mail")[0] == 200
         with site.connect() as other:  # The gateway reuses the first client's upstream connection.
             other.request("GET", "/events")
             assert other.getresponse().readline() == b"data: 1\n"
         with site.connect() as impatient:
-            impatient.request("POST", "/handler/order?seconds=4")
+            impatient.request("POST", "/handler/order")
             site.wait_for("order.started")
         for name in ("mail", "order"):
             (site.directory / f"{name}.released").touch()
@@ -189,75 +181,11 @@ def test_background_task_and_handler_finish_after_their_connections_close(ours: 
 
 @pytest.mark.full
 def test_background_task_finishes_in_the_old_process_after_hup(up: Up, ours: Site) -> None:
-    """The task outlasts gunicorn's default `timeout` and `graceful_timeout`."""
+    """The task outlasts the time that a process gets when everything stops."""
     old = json.loads(ours.request("GET", "/pid")[2])
-    ours.request("POST", "/background/report?seconds=35")
+    ours.request("POST", "/background/report?seconds=42")
     up.process.send_signal(signal.SIGHUP)
     eventually(lambda: json.loads(ours.request("GET", "/pid")[2]) != old, "a new process serves", 3 * SECONDS)
     (ours.directory / "report.released").touch()
-    eventually((ours.directory / "report.done").exists, "the task has finished", 35 + SECONDS)
+    eventually((ours.directory / "report.done").exists, "the task has finished", 42 + SECONDS)
     ours.wait_for(f"{old}.stopped")
-
-
-def is_closed_after_a_request(connection: http.client.HTTPConnection) -> bool:
-    try:
-        connection.request("GET", "/pid")
-        response = connection.getresponse()
-    except ConnectionError:
-        return True
-    response.read()
-    return response.will_close
-
-
-@pytest.mark.full
-def test_draining_process_leaves_new_connections_to_its_replacement(tmp_path: Path) -> None:
-    """It would close the last ones unanswered, which the gateway reports with 502."""
-    (tmp_path / "main.py").write_text(APPLICATION)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        site = Site(listener.getsockname()[1], tmp_path)
-        worker = "fastcore_services.cli.up.asgi_worker.AsgiWorker"
-        options = [f"--bind=fd://{listener.fileno()}", f"--worker-class={worker}", "--keep-alive=60"]
-        command = [sys.executable, "-m", "gunicorn", *options, "main:app"]
-        with subprocess.Popen(command, cwd=tmp_path, pass_fds=[listener.fileno()]) as gunicorn:
-            try:
-                with site.connect() as connection:
-                    connection.request("GET", "/pid")
-                    old = connection.getresponse().read()
-                    os.kill(int(old), signal.SIGTERM)
-                    eventually(lambda: is_closed_after_a_request(connection), "the process drains")
-                assert site.request("GET", "/pid")[2] != old
-            finally:
-                gunicorn.terminate()
-
-
-@pytest.mark.full
-def test_open_stream_does_not_keep_a_recycled_process_from_being_replaced(tmp_path: Path) -> None:
-    (tmp_path / "main.py").write_text(APPLICATION)
-    options = "--max-requests=5 --graceful-timeout=1 --root-path=/api"
-    up = Up(tmp_path, "--app=main:app", "--workers=1", FASTCORE_REALTIME_WORKERS="1", GUNICORN_CMD_ARGS=options)
-    site = Site(int(up.front.rpartition(":")[2]), tmp_path)
-    try:
-        assert b"/api/openapi.json" in site.request("GET", "/docs")[2]
-        with site.connect() as stream:
-            stream.request("GET", "/events")
-            assert stream.getresponse().readline() == b"data: 1\n"
-            old = site.request("GET", "/pid")
-            eventually(lambda: (new := site.request("GET", "/pid"))[0] == 200 and new != old, "a new process serves")
-    finally:
-        up.stop()
-
-
-@pytest.mark.full
-def test_request_that_freezes_the_process_is_not_sent_to_its_replacement(tmp_path: Path) -> None:
-    (tmp_path / "main.py").write_text(APPLICATION)
-    up = Up(tmp_path, "--app=main:app", "--without=tasks,realtime,kv", GUNICORN_CMD_ARGS="--timeout=3")
-    site = Site(int(up.front.rpartition(":")[2]), tmp_path)
-    try:
-        old = site.request("GET", "/pid")  # The gateway keeps this upstream connection.
-        assert site.request("GET", "/freeze")[0] == 502
-        new = site.request("GET", "/pid")
-        assert new[0] == 200
-        assert new != old
-        assert len(list(tmp_path.glob("*.frozen"))) == 1
-    finally:
-        up.stop()

@@ -27,7 +27,7 @@ MARKUP = "<img/src=x/onerror=alert(1)>"
 
 def test_console_shows_the_restarts_and_failed_requests_of_the_application(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(APP)
-    up = Up(tmp_path, "--app=shop:app")
+    up = Up(tmp_path, "--production", "--", "gunicorn", "shop:app")
     try:
         assert up.curl("curl", f"{up.front}/{MARKUP}?key=CANARY")[0] == 500
         logged = eventually(lambda: [line for line in up.lines if "failed with status 500" in line], "a log line")

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(900)]  # Wagtail has about 2
 SLOW_SECONDS = 6 * SECONDS  # The first request imports all of Wagtail's views, and the first job its search backend.
 ADDRESSES = [
     f"FASTCORE_{service}_{key}" for service in ("GATEWAY", "TASKS", "REALTIME", "KV") for key in ("LISTEN", "CONTROL")
-] + ["FASTCORE_UP_APP_ADDRESS", "FASTCORE_WORKER_HEALTH"]
+] + ["FASTCORE_UP_APP_ADDRESS"]
 # One process of each kind starts faster. On a busy machine, importing Wagtail can exceed gunicorn's worker timeout.
 ENVIRONMENT = {
     "FASTCORE_GATEWAY_WORKERS": "1",

@@ -115,6 +115,47 @@ def test_second_stop_signal_kills_the_children_without_waiting(tmp_path: Path) -
     assert stubborn.process.returncode == -signal.SIGKILL
 
 
+MASTER = """
+import os, pathlib, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGUSR1])
+if worker := os.fork():
+    pathlib.Path("ready").touch()
+    signal.sigwait([signal.SIGTERM])
+    os.kill(worker, signal.SIGUSR1)
+    os.wait()
+else:
+    signal.sigwait([signal.SIGUSR1])
+    pathlib.Path("worker").write_text("dropped its job" if signal.sigpending() else "finished its job")
+"""
+
+
+@pytest.mark.parametrize("wrapper", ["shell", "other"])
+def test_term_reaches_the_master_behind_a_wrapper_but_not_its_workers(tmp_path: Path, wrapper: str) -> None:
+    wrappers = {
+        "shell": ["sh", "-c", 'trap : TERM; "$@"; true', "sh"],
+        "other": [sys.executable, "-c", "import subprocess, sys; subprocess.run(sys.argv[1:])"],
+    }
+    command = [*wrappers[wrapper], sys.executable, "-c", MASTER]
+    with Supervisor(start_seconds=20, stop_seconds=20) as supervisor:
+        supervisor.start(Child("worker", command, directory=str(tmp_path), is_user_command=True))
+        supervisor.wait_for((tmp_path / "ready").exists, 20)
+    assert (tmp_path / "worker").read_text() == "finished its job"
+
+
+def test_frequent_reloads_end_the_oldest_executions_although_they_are_busy() -> None:
+    child = Child("web", ["sleep", "600"], is_user_command=True)
+    with Supervisor(start_seconds=20, stop_seconds=20) as supervisor:
+        supervisor.start(child)
+        processes = []
+        for _ in range(supervisor_module.DRAINS_MAX + 1):
+            processes.append(child.process)
+            supervisor.replace(child, supervisor.launch(child), is_busy=lambda: True)
+        oldest, *others = processes
+        assert oldest.wait(20) == -signal.SIGTERM
+        assert [process.poll() for process in others] == [None] * len(others)
+    assert {process.returncode for process in others} == {-signal.SIGTERM}
+
+
 def relayed(script: str, capfd: pytest.CaptureFixture[str], *, is_json: bool) -> tuple[str, str]:
     with Supervisor(start_seconds=20, stop_seconds=10, relay=OutputRelay(is_json)) as supervisor:
         execution = supervisor.launch(Child("app", ["sh", "-c", script]))

@@ -22,7 +22,9 @@ MARKUP = "<img src=x onerror=alert(1)>"
 
 @pytest.fixture(scope="module")
 def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
-    instance = Up(tmp_path_factory.mktemp("up"), f"--worker={jobs.__name__}:app", PYTHONPATH=str(ROOT))
+    directory = tmp_path_factory.mktemp("up")
+    (directory / "Procfile").write_text(f"worker: python -m fastcore_client worker {jobs.__name__}:app\n")
+    instance = Up(directory, PYTHONPATH=str(ROOT))
     yield instance
     instance.stop()
 

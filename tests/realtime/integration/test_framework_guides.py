@@ -48,7 +48,6 @@ class Site:
             ),
         }
         environment = {
-            "FASTCORE_UP_APP_ADDRESS": f"127.0.0.1:{self.ports['app']}",
             "FASTCORE_REALTIME_WEBHOOKS_SECRET": WEBHOOK_SECRET,  # Each command has its own shell, so `export` is lost.
         }
         for service in ("gateway", "realtime"):

@@ -31,6 +31,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     directory = tmp_path_factory.mktemp("guide")
     (directory / "answers.py").write_text(FILES["answers.py"] + VIEWS)
     (directory / "answer.html").write_text(FILES["answer.html"])
+    (directory / "Procfile").write_text(FILES["Procfile"])
     [flags] = re.findall(r"Run `fastcore up (.+?)`", GUIDE)
     instance = Up(directory, *flags.split())
     yield instance

@@ -10,7 +10,7 @@ from fastcore_client._shared import logformat
 
 log = logging.getLogger("fastcore.trace")
 
-VARIABLE = "FASTCORE_UP_TRACE_LOG"  # `fastcore up` sets this for the application and its worker if tracing is enabled.
+VARIABLE = "FASTCORE_UP_TRACE_LOG"  # `fastcore up` sets this for the user's commands if tracing is enabled.
 LINES_PER_SECOND = 100  # The limit per process. Callers decide what is sampled, and many sample everything.
 
 # W3C Trace Context, section 3.2. The lowest bit of the flags means "sampled". Only later versions may have more fields.

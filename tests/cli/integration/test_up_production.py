@@ -1,23 +1,25 @@
-"""`fastcore up --app` runs Flask, FastAPI and Django applications, and supervises their processes."""
+"""`fastcore up --production` runs Flask, FastAPI and Django applications, and supervises their processes."""
 
 import contextlib
 import fcntl
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import termios
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.request import urlopen
 
 import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from fastcore_services.cli.up.app_server import THREADS
+from tests.cli.support import production as site
+from tests.cli.support.production import NO_SERVICES, fetch, production, row, wait_for_state
 from tests.support.ports import free_ports
 from tests.support.processes import children, command_line
 from tests.support.up_command import DONE, Up, up_command
@@ -26,7 +28,7 @@ from tests.support.waiting import SECONDS, eventually
 pytestmark = pytest.mark.full
 
 FLASK = """
-import os, flask, redis
+import os, time, flask, redis
 from fastcore_client import App
 
 VERSION = "first"
@@ -42,12 +44,20 @@ def version():
 def job():
     return version.enqueue().get(timeout=60)
 
+@app.get("/events")
+def events():
+    def generate():
+        yield "data: 1\\n\\n"
+        while not os.path.exists("released"):
+            time.sleep(0.02)
+    return flask.Response(generate(), mimetype="text/event-stream")
+
 @app.route("/<path:path>", methods=["GET", "POST"])
 def echo(path):
     request = flask.request
     print("printed by", path)
     size = sum(map(len, iter(lambda: request.stream.read(65536), b"")))
-    return {"url": request.url, "client": request.remote_addr, "size": size, "version": VERSION}
+    return {"url": request.url, "client": request.access_route[-1], "size": size}
 """
 FASTAPI = """
 import fastapi
@@ -55,23 +65,13 @@ app = fastapi.FastAPI()
 
 @app.get("/client")
 def client(request: fastapi.Request):
-    return request.client.host
+    return [request.client.host, str(request.url)]
 
 @app.websocket("/ws")
 async def greet(socket: fastapi.WebSocket):
     await socket.accept()
     await socket.send_text(await socket.receive_text())
     await socket.close()
-"""
-STREAMS = """
-import time
-
-def app(environ, start_response):
-    start_response("200 OK", [])
-    yield b"event\\n"
-    while environ["PATH_INFO"] == "/stream":
-        time.sleep(0.5)
-        yield b"event\\n"
 """
 
 
@@ -81,19 +81,10 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     (directory / "shop.py").write_text(FLASK)
     (directory / "files").mkdir()
     (directory / "files/page.html").write_text("<script></script>")
-    flags = "--app=shop:app", "--static=/assets=files", "--media=/uploads=files", "--workers=1"
-    with running(directory, *flags, FASTCORE_LOG_FORMAT="json") as instance:
+    procfile = "web: gunicorn shop:app --threads 4\nworker: python -m fastcore_client worker shop:jobs\n"
+    flags = "--static=/assets=files", "--media=/uploads=files"
+    with production(directory, procfile, *flags, FASTCORE_LOG_FORMAT="json") as instance:
         yield instance
-
-
-@contextlib.contextmanager
-def running(directory: Path, *flags: str, **environment: str) -> Iterator[Up]:
-    instance = Up(directory, *flags, FASTCORE_REALTIME_WORKERS="1", FASTCORE_WORKER_CONCURRENCY="1", **environment)
-    try:
-        yield instance
-    finally:
-        assert instance.stop() in (0, -signal.SIGKILL)
-        print("\n".join(instance.lines))  # pytest shows it if the test fails.
 
 
 def get(up: Up, path: str, *options: str) -> Any:
@@ -115,8 +106,7 @@ def processes_in(directory: Path) -> list[str]:
     return found
 
 
-def test_worker_is_found_and_runs_the_jobs_of_the_application(up: Up) -> None:
-    assert up.command("task worker").endswith("shop:jobs")
+def test_worker_runs_the_jobs_of_the_application(up: Up) -> None:
     assert up.curl(f"curl {up.front}/job") == (200, "first")
 
 
@@ -143,6 +133,28 @@ def test_large_chunked_upload_reaches_the_application(up: Up) -> None:
     assert status == 200 and json.loads(body)["size"] == 20_000_000
 
 
+def test_body_above_the_limit_of_the_gateway_is_refused(up: Up) -> None:
+    assert up.curl(f"curl -X POST -H 'Content-Length: 10000000000' {up.front}/upload")[0] == 413
+
+
+def test_event_stream_is_compressed_without_delay(up: Up) -> None:
+    with site.connect(up) as connection:
+        connection.request("GET", "/events", headers={"Accept-Encoding": "gzip"})
+        response = connection.getresponse()
+        assert response.getheader("Content-Encoding") == "gzip"
+        decompressor = zlib.decompressobj(wbits=31)
+        received = b""
+        while received != b"data: 1\n\n":
+            received += decompressor.decompress(response.read1())
+        (up.directory / "released").touch()
+
+
+def test_gunicorn_listens_only_on_loopback(up: Up) -> None:
+    port = int(row(up)["address"].rpartition(":")[2])
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", port))
+
+
 def test_gateway_serves_files_and_sandboxes_only_uploads(up: Up) -> None:
     static, upload = (up.curl(f"curl -i {up.front}/{prefix}/page.html")[1] for prefix in ("assets", "uploads"))
     assert "<script>" in static and "sandbox" not in static
@@ -152,9 +164,9 @@ def test_gateway_serves_files_and_sandboxes_only_uploads(up: Up) -> None:
 
 def test_log_lines_are_json_with_the_name_of_their_service_and_without_secrets(up: Up) -> None:
     get(up, "/logged")
-    eventually(lambda: '{"service":"app","message":"printed by logged"}' in up.lines)
+    eventually(lambda: '{"service":"web","message":"printed by logged"}' in up.lines)
     lines = up.lines[: up.lines.index("fastcore is up.")] + up.lines[up.lines.index(DONE) + 1 :]
-    assert {json.loads(line)["service"] for line in lines if line} >= {"app", "worker", "tasks", "realtime", "kv"}
+    assert {json.loads(line)["service"] for line in lines if line} >= {"web", "worker", "tasks", "realtime", "kv"}
     text = "\n".join([*up.lines, *map(command_line, descendants(up.process.pid))])
     assert "not a known setting" not in text
     assert not [
@@ -183,70 +195,58 @@ def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
     assert {row["pid"] for row in rows} == set(children(up.process.pid))
     ends = {(row["state"], row["restarts"], row["last_exit"]) for row in rows if row["role"] == "service"}
     assert ends == {("running", 1, "signal KILL")}
-    assert [row["name"] for row in rows if row["role"] == "application"] == ["worker", "app"]
+    assert [row["name"] for row in rows if row["role"] == "application"] == ["worker", "web"]
 
 
-def test_hup_loads_new_code_and_keeps_the_old_code_if_the_new_code_is_broken(up: Up) -> None:
-    source = up.directory / "shop.py"
-    for version in ("the second", "first"):
-        source.write_text("import missing_module")
-        errors = sum("missing_module" in line for line in up.lines)
-        up.process.send_signal(signal.SIGHUP)
-        eventually(lambda errors=errors: sum("missing_module" in line for line in up.lines) > errors)
-        assert get(up, "/echo")["version"] != version
-        source.write_text(FLASK.replace("first", version))
-        up.process.send_signal(signal.SIGHUP)
-        eventually(lambda version=version: get(up, "/echo")["version"] == version, "the application has reloaded")
-        eventually(lambda version=version: up.curl(f"curl {up.front}/job")[1] == version, "the worker has reloaded")
-
-
-def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill(tmp_path: Path) -> None:
+def test_uvicorn_sees_the_client_and_no_process_survives_sigkill(tmp_path: Path) -> None:
     (tmp_path / "main.py").write_text(FASTAPI)
-    flags = "--app=main:app", "--app-workers=2", f"--statsd=127.0.0.1:{free_ports(1)[0]}"
-    with running(tmp_path, *flags, FASTCORE_LOG_FORMAT="console") as up:
+    flags = f"--statsd=127.0.0.1:{free_ports(1)[0]}", "--", "uvicorn", "main:app", "--workers=2"
+    with production(tmp_path, "", *flags, FASTCORE_LOG_FORMAT="console") as up:
         for prefix in ("", "/instances/tasks", "/instances/realtime", "/instances/kv"):
             assert "_STATSD" in up.admin(f"{prefix}/config")[1], prefix
-        assert "NOT RUNNING" in up.command("task worker")
-        assert get(up, "/client", "--interface", "127.0.0.9") == "127.0.0.9"
-        with connect(f"ws{up.front[4:]}/ws") as socket:
-            socket.send("hello")
-            assert socket.recv(SECONDS) == "hello"
-        eventually(lambda: sum(line.startswith("app      | ") and "Booting" in line for line in up.lines) == 2)
-        (tmp_path / "main.py").write_text(FASTAPI.replace("request.client.host", "'changed'"))
-        up.process.send_signal(signal.SIGHUP)
-        eventually(lambda: get(up, "/client") == "changed", "the application has reloaded", 3 * SECONDS)
+        assert "add a worker" in up.command("task worker")
+        headers = "Host: shop.test", "X-Forwarded-For: 10.0.0.1", "X-Forwarded-Proto: https"
+        seen = get(up, "/client", "--interface", "127.0.0.9", *(f"-H{header}" for header in headers))
+        assert seen == ["127.0.0.9", "http://shop.test/client"]
+        with connect(f"ws{up.front[4:]}/ws") as websocket:
+            websocket.send("hello")
+            assert websocket.recv(SECONDS) == "hello"
+        eventually(lambda: any(line.startswith("web      | ") and "GET /client" in line for line in up.lines))
+        site.deploy(up)
         up.process.kill()
         eventually(lambda: not processes_in(tmp_path), "all processes have ended")
 
 
-@pytest.mark.parametrize(
-    ("flags", "streams", "is_served"),
-    [([], THREADS - 1, True), ([], THREADS, False), (["--app-worker-class=gevent"], 2 * THREADS, True)],
-)
-def test_open_streams_leave_room_for_requests_or_cause_a_warning(
-    tmp_path: Path, flags: list[str], streams: int, is_served: bool
-) -> None:
-    (tmp_path / "main.py").write_text(STREAMS)
-    (tmp_path / "Procfile").write_text("web: exit 1\ntasks: echo other entry; exec sleep 600\n")
-    flags = ["--app=main:app", "--without=tasks,realtime,kv", "--procfile=Procfile", *flags]
-    environment = {"GUNICORN_CMD_ARGS": "--graceful-timeout=1", "FASTCORE_LOG_FORMAT": "json"}
-    with running(tmp_path, *flags, **environment) as up, contextlib.ExitStack() as stack:
-        eventually(lambda: '{"service":"tasks.1","message":"other entry"}' in up.lines)
-        for _ in range(streams):
-            stream = stack.enter_context(urlopen(f"{up.front}/stream", timeout=SECONDS))  # noqa: S310
-            assert stream.readline() == b"event\n"
-        if is_served:
-            assert up.curl(f"curl {up.front}/") == (200, "event\n")
-        else:
-            eventually(lambda: any(f"all {THREADS} threads are busy" in line for line in up.lines))
+@pytest.mark.parametrize("command", ["gunicorn main:app", "uvicorn main:app"])
+def test_applications_see_the_scheme_of_a_client_that_uses_tls(tmp_path: Path, command: str) -> None:
+    wsgi = "import flask\napp = flask.Flask('site')\napp.get('/client')(lambda: [flask.request.url])"
+    (tmp_path / "main.py").write_text(wsgi if command.startswith("gunicorn") else FASTAPI)
+    with production(tmp_path, f"web: {command}\n", NO_SERVICES, FASTCORE_GATEWAY_TRUSTED_PROXIES="127.0.0.9/32") as up:
+        seen = get(up, "/client", "--interface", "127.0.0.9", "-HHost: shop.test", "-HX-Forwarded-Proto: https")
+        assert seen[-1] == "https://shop.test/client"
 
 
-def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:
+def test_server_on_all_interfaces_is_killed_and_gets_no_request(tmp_path: Path) -> None:
+    (tmp_path / "main.py").write_text(FASTAPI)
+    with production(tmp_path, "web: uvicorn main:app --host 0.0.0.0\n", NO_SERVICES) as up:
+        web = row(up)
+        assert (web["state"], web["pid"], web["address"]) == ("exited", None, None)
+        assert "make it listen on 127.0.0.1:$PORT" in web["last_exit"] and any(
+            "NOT RUNNING" in line for line in up.lines
+        )
+        assert fetch(up, "/client")[0] == 503
+        (tmp_path / "Procfile").write_text("web: uvicorn main:app\n")
+        up.process.send_signal(signal.SIGHUP)
+        wait_for_state(up, "running")
+        eventually(lambda: fetch(up, "/client")[0] == 200)
+
+
+def test_django_project_runs_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "django", "startproject", "mysite", tmp_path], check=True)
     front, control = free_ports(2)
     terminal, side = os.openpty()
     with subprocess.Popen(
-        [*up_command(front, control), "--app=mysite.wsgi:application", "--workers=1"],
+        [*up_command(front, control), "--production", "--", sys.executable, "-m", "gunicorn", "mysite.wsgi"],
         cwd=tmp_path,
         stdin=side,
         stdout=subprocess.PIPE,
@@ -257,9 +257,10 @@ def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everythi
     ) as process:
         try:
             os.close(side)
-            assert 'add "fastcore_client.django"' in next(line for line in process.stdout if "task worker" in line)
+            assert any(DONE in line for line in process.stdout)
+            assert os.tcgetpgrp(terminal) == process.pid
             process.stdout.close()
-            url = f"http://127.0.0.1:{front}/static/admin/css/base.css"
+            url = f"http://127.0.0.1:{front}/admin/login/"
             subprocess.run(["curl", "-sfo", os.devnull, url], check=True)
             os.close(terminal)
             assert process.wait(SECONDS) == 0
@@ -268,19 +269,22 @@ def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everythi
     eventually(lambda: not processes_in(tmp_path), "all processes have ended")
 
 
-@pytest.mark.parametrize(
-    ("flags", "message"),
-    [
-        (["--app=broken:app"], "cannot load the application broken:app"),
-        (["--app=main:app", "--worker=broken:app --health 127.0.0.1:{port}"], "worker ended (exit status"),
-    ],
-)
-def test_import_error_stops_the_start_with_its_traceback(tmp_path: Path, flags: list[str], message: str) -> None:
-    (tmp_path / "main.py").write_text("def app(environ, start_response): ...")
-    (tmp_path / "broken.py").write_text("1 / 0")
-    front, control, health = free_ports(3)
-    command = [*up_command(front, control), *(flag.format(port=health) for flag in flags)]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=3 * SECONDS)
-    assert ran.returncode > 0 and message in ran.stderr and "ZeroDivisionError" in ran.stderr, ran.stderr
-    assert DONE not in ran.stdout
-    eventually(lambda: not processes_in(tmp_path), "all processes have ended")
+def test_application_that_cannot_be_imported_is_retried_and_never_counts_as_running(tmp_path: Path) -> None:
+    (tmp_path / "main.py").write_text("1 / 0")
+    with production(tmp_path, "web: gunicorn main:app\n", "--without=tasks,realtime") as up:
+        states = set()
+
+        def keeps_crashing() -> bool:
+            states.add(row(up)["state"])
+            return bool(row(up)["restarts"] >= 3)
+
+        eventually(keeps_crashing, "three restarts", 3 * SECONDS)
+        assert states <= {"starting", "restarting"} and row(up)["last_exit"] == "exit status 3"
+        assert any("ZeroDivisionError" in line for line in up.lines) and any("NOT RUNNING" in line for line in up.lines)
+        assert fetch(up, "/")[0] in (502, 503)
+        assert [(row(up, name)["state"], row(up, name)["restarts"]) for name in ("kv", "gateway")] == [
+            ("running", 0)
+        ] * 2
+        (tmp_path / "main.py").write_text("import flask\napp = flask.Flask('site')")
+        wait_for_state(up, "running")
+        assert fetch(up, "/")[0] == 404
