@@ -7,6 +7,7 @@ import falcon.testing
 
 from fastcore.disk import SimDisk
 from fastcore.metrics import Metrics
+from fastcore.shm import Region
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
@@ -14,6 +15,7 @@ from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.metrics import MetricsPublisher
+from fastcore_services.tasks.problems.broker import BrokerWatch
 from fastcore_services.tasks.service import TaskService
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import StoreRules
@@ -37,6 +39,11 @@ class ControlPlane:
         self.service.history = History(self.store, self.server.executor.lock, self.server.clock)
         self.history = self.service.history
         self.service.summary = CachedQuery(summarize, self.store, self.server.executor.lock, self.server.clock)
+        region = Region(16 << 20)
+        metrics = Metrics(region, series_max=64, slots_max=1)
+        metrics.claim()
+        self.monitor = BrokerWatch(self.server, self.service.summary, lambda: loaded, region, metrics).monitor
+        self.service.monitor = self.monitor
         self.client = falcon.testing.TestClient(create_app(self.service), headers={"Host": "localhost"})
 
     def request(self, method: str, path: str, sent: Any = None, **headers: str) -> falcon.testing.Result:

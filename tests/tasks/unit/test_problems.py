@@ -4,22 +4,14 @@ import json
 
 import pytest
 
-from fastcore.metrics import Metrics
-from fastcore.shm import Region
 from fastcore_services.tasks.core.reports import Done, Failed, Report
-from fastcore_services.tasks.problems.broker import BrokerWatch
 from tests.tasks.support.control_plane import ControlPlane
 
 
 class Broker(ControlPlane):
     def __init__(self, settings: str = ""):
         super().__init__(settings)
-        region = Region(16 << 20)
-        metrics = Metrics(region, series_max=64, slots_max=1)
-        metrics.claim()
-        watch = BrokerWatch(self.server, self.service.summary, lambda: self.service.settings, region, metrics)
-        self._monitor = watch.monitor
-        self._monitor._clock = lambda: self.now / 1000
+        self.monitor._clock = lambda: self.now / 1000
         self._pushed = 0
         self.seen: set[str] = set()
         """The names of all problems so far."""
@@ -48,9 +40,9 @@ class Broker(ControlPlane):
             self.enqueue(pushes)
             if takes is not None:
                 self.work(takes, error)
-            self._monitor.check()
-            self.seen.update(problem.name for problem in self._monitor.report().problems)
-        return {problem.name: problem.summary for problem in self._monitor.report().problems}
+            self.monitor.check()
+            self.seen.update(problem.name for problem in self.monitor.report().problems)
+        return {problem.name: problem.summary for problem in self.monitor.report().problems}
 
 
 @pytest.fixture

@@ -121,7 +121,7 @@ def test_deleting_most_keys_frees_a_disk_that_the_node_has_filled(
     store = Store(stack, tmp_path, mode, megabytes * MB)
     keys = store.fill()
     assert len(keys) * len(VALUE) > megabytes * MB / 4
-    assert any("the disk is full" in node.log_text() for node in store.nodes)
+    eventually(lambda: any("problem DiskFull opened" in node.log_text() for node in store.nodes), "the log line")
     kept = len(keys) // 10
     store.run(("DEL", key) for key in keys[kept:])
     store.wait_until_writable()

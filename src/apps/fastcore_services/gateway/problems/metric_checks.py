@@ -1,9 +1,10 @@
 """The gateway's checks that consist of a threshold on one metric."""
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 
 from fastcore.metrics import Metrics
-from fastcore_services.common.problems.checks import Check, Failures, Level, Series
+from fastcore_services.common.problems.checks import Check, Current, Failures, Level, Series
+from fastcore_services.common.problems.conditions import Observation
 from fastcore_services.gateway.problems import conditions
 
 GRPC_SERVER_ERRORS = {"UNKNOWN", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"}
@@ -23,16 +24,7 @@ def metric_checks(metrics: Metrics, prefix: str) -> list[Check]:
             share=0.05,
         ),
         Failures(conditions.HOOKS_FAILING, series("hook_failures"), "{failures} calls of hooks in {time} failed."),
-        Level(
-            conditions.REDIS_UNAVAILABLE,
-            series("limit_redis_unreachable"),
-            "Redis is unavailable for rate limits, so each shared limit applies its `on_redis_error`.",
-        ),
-        Level(
-            conditions.REDIS_UNAVAILABLE,
-            series("redis_unavailable"),
-            "Redis is unavailable for purges and the cache, so a gateway may serve what another has purged.",
-        ),
+        Current(lambda: _observe_redis(series("redis_unavailable", "feature"), series("limit_redis_unreachable"))),
         Level(
             conditions.CERTIFICATE_UNREADABLE,
             series("tls_reload_failing"),
@@ -70,3 +62,12 @@ def metric_checks(metrics: Metrics, prefix: str) -> list[Check]:
             per_second=1,
         ),
     ]
+
+
+def _observe_redis(workers_by_feature: Series, workers_without_limits: Series) -> Iterator[Observation]:
+    features = [feature for feature, (workers, _) in workers_by_feature.totals().items() if workers]
+    if workers_without_limits.total():
+        features.append("rate limits")
+    if features:
+        summary = f"Redis is unavailable for {', '.join(features)}, so each gateway acts on its own."
+        yield conditions.REDIS_UNAVAILABLE.observed(summary)
