@@ -75,6 +75,7 @@ static const struct {
 };
 
 uint16_t problem_status(enum problem problem) { return problems[problem].status; }
+const char *problem_log_code(enum problem problem) { return problems[problem].log_code; }
 
 enum problem problem_for_status(int status)
 {

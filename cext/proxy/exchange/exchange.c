@@ -112,6 +112,7 @@ void exchange_fail_body_limit(fc_exchange *ex)
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
     exchange_count_no_response(ex, problem_status(problem));
+    ex->upstream.error = problem_log_code(problem);
     bool failed = exchange_report_error(ex, problem);
     /* Setting upstream_failed lowers the adaptive concurrency limit. Do not set it when the upstream closed the
      * connection: some upstreams reject bad requests that way, so any client could lower the limit. */

@@ -149,6 +149,9 @@ typedef struct exchange_upstream_state {
     uint32_t sends;      /* Number of times that the request head was sent, including retries. */
     uint32_t timeout_ms; /* Duration of the timeout that is currently set on the connection. */
     uint64_t leased_ns, first_byte_ns;
+    /* The outcome of the last attempt. The client may get something else, such as a stale cache entry. */
+    uint16_t status;   /* 0 until the head of a final response has arrived. */
+    const char *error; /* The error code of PROTOCOL.md with which it ended, or NULL. */
     /* The time from sending the end of the request to receiving the response headers. It is 0 if a slow client may have
      * distorted it. */
     uint64_t latency_ns;

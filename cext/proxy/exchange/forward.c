@@ -68,6 +68,7 @@ void exchange_acquire(fc_exchange *ex, bool fresh)
 {
     ex->state = EX_LEASE;
     ex->upstream.counted = false;
+    ex->upstream.status = 0;
     if (!ex->upstream.sends)
         fc_upstream_count_request(ex->route->upstream);
     if (!ex->req->body_done)

@@ -43,3 +43,4 @@ enum problem {
 /* Return the PROBLEM_* error code for an HTTP error status, or PROBLEM_BAD_REQUEST if the status has none. */
 enum problem problem_for_status(int status);
 uint16_t problem_status(enum problem problem);
+const char *problem_log_code(enum problem problem);

@@ -326,6 +326,7 @@ static bool parse_head(fc_exchange *ex)
         ex->input.pos += (uint32_t)rc;
         ex->input.last_len = 0;
         if (head.status == 101 || head.status >= 200) {
+            ex->upstream.status = head.status;
             exchange_count_response(ex, head.status);
             if (ex->grpc.is_call ? exchange_grpc_on_reply(ex, base, &head)
                                  : exchange_retry_status(ex, head.status, is_fully_received(ex, &head)))

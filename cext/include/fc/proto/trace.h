@@ -36,14 +36,15 @@ typedef struct fc_trace_span {
     uint8_t trace[16];
     uint64_t span, parent, client; /* IDs of the server span, the caller's span and the upstream request's span. */
     uint64_t start_ns, end_ns;     /* Start and end of the request. */
-    uint64_t upstream_start_ns;    /* Time at which the last upstream attempt began, or 0 if there was none. */
-    uint64_t upstream_response_ns; /* Time at which the upstream's response headers arrived, or 0 if they did not. */
+    uint64_t upstream_start_ns;    /* Time at which the last upstream attempt began, or 0 if that is unknown. */
     uint64_t sent_bytes;
-    uint16_t status; /* The HTTP status sent to the client, or 0 if no response was sent. */
-    uint8_t tries;   /* Number of upstream attempts. */
-    char version[3]; /* HTTP version: 1.0, 1.1 or 2.0. */
-    bool secure, cached;
-    char method[18], error[31];
+    uint16_t status;          /* The HTTP status sent to the client, or 0 if no response was sent. */
+    uint16_t upstream_status; /* The HTTP status of the last upstream attempt, or 0 if it got no response. */
+    uint8_t tries;            /* Number of upstream attempts. */
+    char version[3];          /* HTTP version: 1.0, 1.1 or 2.0. */
+    bool secure, upstream_secure, cached;
+    char method[18], error[31], upstream_error[31];
     uint8_t grpc_status; /* The status of a gRPC call plus 1, or 0 for any other request. */
-    char route[64], upstream[64], endpoint[64], host[64], client_address[46], path[130];
+    char route[64], pattern[130], upstream[64], endpoint[64], authority[64], client_address[46];
+    char path[130], upstream_path[130];
 } fc_trace_span;

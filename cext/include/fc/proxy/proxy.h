@@ -189,6 +189,7 @@ typedef struct fc_error_page {
 
 struct fc_route {
     fc_slice name;
+    fc_slice pattern;   /* The paths that the route matches, as a span's http.route. */
     fc_slice limit_key; /* Identifies the route in the keys of limits. */
     /* The units of usage that a request is charged, unless its response has the header `cost_header`. */
     uint32_t cost;

@@ -16,7 +16,7 @@ from fastcore_client._internal import deploys, django_project, eventloop, sentry
 from fastcore_client._internal.failures import log_failure
 from fastcore_client._internal.forks import exit_process, is_greenlet_exit
 from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
-from fastcore_client._internal.tracing import job_span
+from fastcore_client._internal.tracing import job_span, record_failure
 from fastcore_client._shared.masking import mask_secrets
 from fastcore_client._shared.requests import to_json
 from fastcore_client.context import Context, Discard, Retry, Snooze
@@ -58,7 +58,7 @@ def execute(app: "App", job: ReceivedJob) -> Outcome:
     An `async def` task runs on the shared event loop while the caller blocks. Only KeyboardInterrupt, SystemExit and
     GreenletExit propagate; other exceptions become outcomes.
     """
-    with Context(app, job) as context, sentry.job_scope(job):
+    with Context(app, job) as context, sentry.job_scope(job), attempt_span(app, job):
         try:
             return attempt(app, context)
         except _SHUTDOWN_EXCEPTIONS:
@@ -75,7 +75,7 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
 
     A synchronous task blocks the loop; see `is_async`. If this coroutine is cancelled, CancelledError propagates.
     """
-    with Context(app, job) as context, sentry.job_scope(job):
+    with Context(app, job) as context, sentry.job_scope(job), attempt_span(app, job):
         try:
             _reset_stream(context)
             task = _find_or_postpone(app, job)
@@ -94,6 +94,13 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
             if is_greenlet_exit(error):
                 raise
             return await fail_async(app, context, error)
+
+
+def attempt_span(app: "App", job: ReceivedJob) -> AbstractContextManager[None]:
+    """Return the span that encloses an attempt and the handling of its failure."""
+    if app.hooks.executor is not None:  # Celery has its own instrumentation.
+        return _NULL_CONTEXT
+    return job_span(job) or _NULL_CONTEXT
 
 
 def attempt(app: "App", context: Context) -> Outcome:
@@ -128,6 +135,7 @@ def fail(app: "App", context: Context, error: BaseException) -> Outcome:
     """Log an attempt that raised `error`, call the failure hooks, and return the attempt's outcome."""
     outcome = _outcome_of_attempt(app, context.job, error)
     if isinstance(outcome, Failed):
+        record_failure(outcome)
         log_failure(context, outcome, error)
         app.hooks.run_failure(context.job, _cause(error))
     return outcome
@@ -137,6 +145,7 @@ async def fail_async(app: "App", context: Context, error: BaseException) -> Outc
     """Handle a failure like `fail`, without running synchronous hooks on the event loop."""
     outcome = _outcome_of_attempt(app, context.job, error)
     if isinstance(outcome, Failed):
+        record_failure(outcome)
         log_failure(context, outcome, error)
         if app.hooks.failure:
             with suppress(asyncio.CancelledError):  # The time limit ends the wait, but the job has failed already.
@@ -177,10 +186,7 @@ def run(task: Task[..., Any], context: Context) -> Any:
     args, kwargs = _decode_arguments(task, context.job)
     middleware = task.app.run_middleware
     result = None  # Middleware may suppress the task's exception.
-    with (
-        job_span(context.job) or _NULL_CONTEXT,
-        apply_middleware([layer.around_sync for layer in middleware], [context]) if middleware else _NULL_CONTEXT,
-    ):
+    with apply_middleware([layer.around_sync for layer in middleware], [context]) if middleware else _NULL_CONTEXT:
         try:
             result = task.function(*args, **kwargs)
         finally:
@@ -198,10 +204,9 @@ def run(task: Task[..., Any], context: Context) -> Any:
 
 async def _run_async(task: Task[..., Any], context: Context) -> Any:
     args, kwargs = _decode_arguments(task, context.job)
-    with job_span(context.job) or _NULL_CONTEXT:
-        if not task.app.run_middleware:
-            return await _finish(task.function(*args, **kwargs), context)
-        return await _call_async(lambda: task.function(*args, **kwargs), task.app.run_middleware, context)
+    if not task.app.run_middleware:
+        return await _finish(task.function(*args, **kwargs), context)
+    return await _call_async(lambda: task.function(*args, **kwargs), task.app.run_middleware, context)
 
 
 def _decode_arguments(task: Task[..., Any], job: ReceivedJob) -> tuple[Sequence[Any], Mapping[str, Any]]:

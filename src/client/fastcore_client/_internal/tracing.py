@@ -9,11 +9,13 @@ import functools
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from typing import Any
 
 from fastcore_client._shared.trace_log import log_step, sampled_parent
-from fastcore_client.context import Retry, Snooze, running
+from fastcore_client.context import running
 from fastcore_client.job import TRACE_FIELDS, Job, task_jobs
+from fastcore_client.outcome import Failed
 from fastcore_client.received_job import ReceivedJob
 
 API = "opentelemetry.trace"
@@ -21,6 +23,8 @@ TRACER = "fastcore.tasks"
 # The limit for the copies of `tracestate` and `baggage` in one request. Both may come from an untrusted client, which
 # could otherwise make a workflow too large to be accepted.
 COPIED_BYTES_MAX = 1 << 20
+
+_attempt_span: ContextVar[Any] = ContextVar("fastcore_attempt_span", default=None)
 
 
 def traceparent() -> str | None:
@@ -54,7 +58,7 @@ def send_span(jobs: Sequence[Job]) -> Iterator[None]:
     """Enclose the sending of `jobs` in a producer span, and store its trace context in them and in their steps."""
     carrier: dict[str, str] = {}
     steps = task_jobs(jobs)
-    with _span("send", steps) if API in sys.modules else contextlib.nullcontext():
+    with _producer_span(steps) if API in sys.modules else contextlib.nullcontext():
         if API in sys.modules:
             _propagator().inject(carrier)
         elif (context := running()) is not None:  # Without OpenTelemetry, pass on the running job's trace context.
@@ -81,6 +85,24 @@ def job_span(job: ReceivedJob) -> AbstractContextManager[None] | None:
     return None
 
 
+def record_failure(outcome: Failed) -> None:
+    """Mark the span of the running attempt as failed, with the error that the broker gets.
+
+    Only the outcome decides, so that traces count the same failures as the broker does. An attempt that was snoozed,
+    postponed, cancelled or interrupted by a shutdown has not failed.
+    """
+    span = _attempt_span.get()
+    if span is None:
+        return
+    exception = {
+        "exception.type": outcome.errtype,
+        "exception.message": outcome.message,
+        "exception.stacktrace": "\n".join(outcome.backtrace),
+    }
+    span.add_event("exception", exception)
+    _set_error(span, outcome.errtype, outcome.message)
+
+
 def _log_start(job: ReceivedJob) -> None:
     if parent := sampled_parent(job.custom.get("traceparent")):
         log_step(parent.trace_id, f"{job.jobtype} {job.jid} started attempt {job.attempt}", queue=job.queue)
@@ -93,16 +115,37 @@ def _process_span(job: ReceivedJob) -> Iterator[None]:
     # Start from an empty context, so that the span's only parent is the one that the job carries.
     token = context.attach(_propagator().extract(_carrier_of(job), context.Context()))
     try:
-        with _span("process", [job]):
+        with _span("process", [job]) as span:
             _log_start(job)  # Inside the span, so that OpenTelemetry's own log format also has the trace ID.
-            yield
+            span_token = _attempt_span.set(span)
+            try:
+                yield
+            finally:
+                _attempt_span.reset(span_token)
     finally:
         context.detach(token)
 
 
 @contextlib.contextmanager
-def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterator[None]:
-    """Enclose the block in a span with the attributes of OpenTelemetry's conventions for messaging."""
+def _producer_span(jobs: Sequence[Job]) -> Iterator[None]:
+    with _span("send", jobs) as span:
+        try:
+            yield
+        except Exception as error:  # The others, such as CancelledError, are the caller's decision to stop.
+            span.record_exception(error)
+            error_type = f"{type(error).__module__}.{type(error).__qualname__}"
+            _set_error(span, error_type.removeprefix("builtins."), str(error))
+            raise
+
+
+def _set_error(span: Any, error_type: str, message: str) -> None:
+    api: Any = sys.modules[API]
+    span.set_attribute("error.type", error_type)
+    span.set_status(api.Status(api.StatusCode.ERROR, message))
+
+
+def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> AbstractContextManager[Any]:
+    """Return a span with the attributes of OpenTelemetry's conventions for messaging."""
     api: Any = sys.modules[API]
     name = operation
     attributes: dict[str, str | int] = {
@@ -120,19 +163,14 @@ def _span(operation: str, jobs: Sequence[Job] | Sequence[ReceivedJob]) -> Iterat
     else:
         attributes["messaging.batch.message_count"] = len(jobs)
     kind = api.SpanKind.PRODUCER if operation == "send" else api.SpanKind.CONSUMER
-    # Exceptions are recorded below instead of by OpenTelemetry, because some of them are not errors.
-    with api.get_tracer(TRACER).start_as_current_span(
-        name, kind=kind, attributes=attributes, record_exception=False, set_status_on_exception=False
-    ) as span:
-        try:
-            yield
-        except (Retry, Snooze, GeneratorExit):  # These control the flow, and are not errors.
-            raise
-        except BaseException as error:
-            span.record_exception(error)
-            span.set_attribute("error.type", type(error).__qualname__)
-            span.set_status(api.Status(api.StatusCode.ERROR, type(error).__qualname__))
-            raise
+    # The conventions link a consumer span to the context in which its message was created, even if that is its parent.
+    parent = api.get_current_span().get_span_context()
+    links = [api.Link(parent)] if operation == "process" and parent.is_valid else []
+    # The callers record exceptions, because some of them are not errors.
+    span: AbstractContextManager[Any] = api.get_tracer(TRACER).start_as_current_span(
+        name, kind=kind, attributes=attributes, links=links, record_exception=False, set_status_on_exception=False
+    )
+    return span
 
 
 def _carrier_of(job: ReceivedJob) -> dict[str, str]:

@@ -113,7 +113,7 @@ class LocalBroker(Commands):
         return outcome, error
 
     def _run_job(self, job: ReceivedJob) -> tuple[Outcome, BaseException | None]:
-        with Context(self._app, job) as context, sentry.job_scope(job):
+        with Context(self._app, job) as context, sentry.job_scope(job), execution.attempt_span(self._app, job):
             try:
                 with time_limit(job.reserve_for, execution.is_async(self._app, job)):
                     return execution.attempt(self._app, context), None

@@ -400,7 +400,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_mirror *mirror
         const fc_coding_policy *coding
         const fc_route_hooks *hooks
-        fc_slice name, limit_key, cost_header
+        fc_slice name, pattern, limit_key, cost_header
         uint32_t cost
         fc_upstream *upstream
         const fc_path_part *parts

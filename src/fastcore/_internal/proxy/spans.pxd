@@ -22,19 +22,22 @@ cdef extern from "fc/shm/records.h" nogil:
 cdef extern from "fc/proto/trace.h" nogil:
     ctypedef struct fc_trace_span:
         uint8_t trace[16]
-        uint64_t span, parent, client, start_ns, end_ns, upstream_start_ns, upstream_response_ns, sent_bytes
-        uint16_t status
+        uint64_t span, parent, client, start_ns, end_ns, upstream_start_ns, sent_bytes
+        uint16_t status, upstream_status
         uint8_t tries, grpc_status
         char version[3]
-        bint secure, cached
+        bint secure, upstream_secure, cached
         char method[18]
-        char error[32]
+        char error[31]
+        char upstream_error[31]
         char route[64]
+        char pattern[130]
         char upstream[64]
         char endpoint[64]
-        char host[64]
+        char authority[64]
         char client_address[46]
         char path[130]
+        char upstream_path[130]
 
 
 cdef class SpanQueue:

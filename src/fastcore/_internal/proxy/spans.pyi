@@ -13,26 +13,30 @@ class Span(NamedTuple):
     trace: int
     span: int
     parent: int
-    client: int
     start: int
     end: int
-    upstream_start: int
-    upstream_response: int
     sent_bytes: int
     status: int
-    tries: int
     protocol: str
     scheme: str
-    cached: bool
     method: str
     error: str
-    route: str
-    upstream: str
-    endpoint: str
-    host: str
+    pattern: str
+    authority: str
     client_address: str
     path: str
+    route: str = ""
+    cached: bool = False
     grpc_status: int | None = None
+    upstream: str = ""
+    client: int = 0
+    tries: int = 0
+    endpoint: str = ""
+    upstream_start: int = 0
+    upstream_scheme: str = "http"
+    upstream_path: str = ""
+    upstream_status: int = 0
+    upstream_error: str = ""
 
 def encode_field(number: int, content: bytes) -> bytes: ...
 def encode_span(

@@ -20,7 +20,7 @@ from fastcore.shm import RegionError
 __all__ = ["Span", "SpanQueue", "encode_field", "encode_span"]
 
 SECTION = "gateway.spans"
-# Capacity of the queue of tracing spans. It takes 5 MB and holds one second of spans at 8,000 traced requests per
+# Capacity of the queue of tracing spans. It takes 7 MB and holds one second of spans at 8,000 traced requests per
 # second.
 SLOTS = 8192
 
@@ -37,37 +37,45 @@ class Span(NamedTuple):
 
     Attributes:
         parent: ID of the parent span, or 0 for a root span.
-        client: Span ID that was sent to the upstream, or 0 if no upstream was contacted.
-        upstream_start: Start of the last upstream attempt, or 0.
-        upstream_response: Arrival of that attempt's response head, or 0.
         status: Response status, or 0 if no response was sent.
-        upstream: Where the request was passed on to: a proxy's upstream, or the channel of a publication.
+        error: The service's own code for what went wrong, which may be the client's fault, or "".
+        pattern: The paths that the request's route matches, or "".
+        route: The name of that route.
         grpc_status: Status of a gRPC call, or None for any other request.
+        upstream: Where the request was passed on to: a proxy's upstream, or the channel of a publication.
+        client: ID of the client span, or 0 if no target was tried. The remaining fields describe the last attempt.
+        upstream_start: Its start, or 0 if that is unknown.
+        upstream_status: The status of its response, or 0 if there was none.
+        upstream_error: The code of its failure, or "".
     """
 
     trace: int
     span: int
     parent: int
-    client: int
     start: int
     end: int
-    upstream_start: int
-    upstream_response: int
     sent_bytes: int
     status: int
-    tries: int
     protocol: str
     scheme: str
-    cached: bool
     method: str
     error: str
-    route: str
-    upstream: str
-    endpoint: str
-    host: str
+    pattern: str
+    authority: str
     client_address: str
     path: str
+    route: str = ""
+    cached: bool = False
     grpc_status: int | None = None
+    upstream: str = ""
+    client: int = 0
+    tries: int = 0
+    endpoint: str = ""
+    upstream_start: int = 0
+    upstream_scheme: str = "http"
+    upstream_path: str = ""
+    upstream_status: int = 0
+    upstream_error: str = ""
 
 
 cdef str text(const char *p):
@@ -80,26 +88,30 @@ cdef object span_of(const fc_trace_span *span):
         int.from_bytes((<const char *>span.trace)[:16], "big"),
         span.span,
         span.parent,
-        span.client,
         span.start_ns,
         span.end_ns,
-        span.upstream_start_ns,
-        span.upstream_response_ns,
         span.sent_bytes,
         span.status,
-        span.tries,
         span.version[:3].decode("ascii"),
         "https" if span.secure else "http",
-        bool(span.cached),
         text(span.method),
         text(span.error),
-        text(span.route),
-        text(span.upstream),
-        text(span.endpoint),
-        text(span.host),
+        text(span.pattern),
+        text(span.authority),
         text(span.client_address),
         text(span.path),
+        text(span.route),
+        bool(span.cached),
         span.grpc_status - 1 if span.grpc_status else None,  # C adds 1, so that 0 can mean that there is none.
+        text(span.upstream),
+        span.client,
+        span.tries,
+        text(span.endpoint),
+        span.upstream_start_ns,
+        "https" if span.upstream_secure else "http",
+        text(span.upstream_path),
+        span.upstream_status,
+        text(span.upstream_error),
     ))
 
 
@@ -123,7 +135,8 @@ cdef int fill_span(fc_trace_span *s, object span) except -1:
     s.start_ns = span.start
     s.end_ns = span.end
     s.upstream_start_ns = span.upstream_start
-    s.upstream_response_ns = span.upstream_response
+    s.upstream_status = span.upstream_status
+    s.upstream_secure = span.upstream_scheme == "https"
     s.sent_bytes = span.sent_bytes
     s.status = span.status
     s.tries = span.tries
@@ -136,7 +149,10 @@ cdef int fill_span(fc_trace_span *s, object span) except -1:
     copy_text(s.route, sizeof(s.route), span.route)
     copy_text(s.upstream, sizeof(s.upstream), span.upstream)
     copy_text(s.endpoint, sizeof(s.endpoint), span.endpoint)
-    copy_text(s.host, sizeof(s.host), span.host)
+    copy_text(s.pattern, sizeof(s.pattern), span.pattern)
+    copy_text(s.authority, sizeof(s.authority), span.authority)
+    copy_text(s.upstream_path, sizeof(s.upstream_path), span.upstream_path)
+    copy_text(s.upstream_error, sizeof(s.upstream_error), span.upstream_error)
     copy_text(s.client_address, sizeof(s.client_address), span.client_address)
     copy_text(s.path, sizeof(s.path), span.path)
     return 0

@@ -137,6 +137,7 @@ cdef class _Table:
         """Fill `out` from the settings of a route without a traffic split."""
         cdef Upstream upstream = None
         out.name = self.memory.slice(name)
+        out.pattern = self.memory.slice(source.pattern(route))
         _fill_route(self.memory, out, route, source)
         if route.upstream:
             upstream = source.upstream(route.upstream)

@@ -55,6 +55,8 @@ routes:
   - {{name: dead, path: /dead, upstream: dead}}
   - {{name: fixed, path: /fixed, respond: here}}
   - {{name: kept, path: /kept, upstream: u, cache: {{default_ttl: 1m}}}}
+  - {{template: '/orders/{{id}}', upstream: u, rewrite: {{strip_prefix: /orders}}}}
+  - {{path: /denied, ip_filter: {{allow: [10.0.0.0/8]}}, upstream: u}}
   - {{name: all, path: /, upstream: u}}
 """
 
@@ -176,12 +178,14 @@ def test_server_span_is_a_child_of_the_incoming_traceparent_and_the_parent_of_th
     assert client.parent_span_id == server.span_id
     assert received_headers(target, "/span?secret=1")["traceparent"] == [f"00-{TRACE}-{client.span_id.hex()}-01"]
     assert (server.kind, client.kind) == (Span.SPAN_KIND_SERVER, Span.SPAN_KIND_CLIENT)
-    assert (server.name, client.name) == ("GET all", "GET")
+    assert (server.name, client.name) == ("GET /*", "GET")
     assert to_dict(server.attributes) | {"http.response.size": 0} == {
         "http.request.method": "GET",
         "url.scheme": "http",
         "url.path": "/span",
+        "http.route": "/*",
         "server.address": "shop.test",
+        "server.port": 81,
         "client.address": "127.0.0.1",
         "network.protocol.version": "1.1",
         "http.response.status_code": 200,
@@ -193,6 +197,7 @@ def test_server_span_is_a_child_of_the_incoming_traceparent_and_the_parent_of_th
         "http.request.method": "GET",
         "server.address": host,
         "server.port": int(port),
+        "url.full": f"http://{target.address}/span",
         "http.response.status_code": 200,
         "fastcore.upstream": "u",
     }
@@ -205,16 +210,40 @@ def test_server_span_is_a_child_of_the_incoming_traceparent_and_the_parent_of_th
     assert collector.fields[-1]["x-key"] == "secret"
 
 
-def test_failed_static_and_cached_responses_have_only_a_server_span(gateway: Gateway, collector: Collector) -> None:
-    for path in ("/dead", "/fixed", "/kept/a", "/kept/a?again"):
+def test_unnamed_route_is_called_after_its_template(gateway: Gateway, collector: Collector) -> None:
+    gateway.request(get("/orders/7", TRACEPARENT))
+    server, client = collector.wait_for_spans("/orders/7")
+    attributes = to_dict(server.attributes)
+    assert (server.name, attributes["http.route"]) == ("GET /orders/{id}", "/orders/{id}")
+    assert "fastcore.route" not in attributes
+    assert re.fullmatch(r"http://[\d.:]+/7", to_dict(client.attributes)["url.full"])
+
+
+def test_refusal_by_the_gateway_is_no_error_of_its_span(gateway: Gateway, collector: Collector) -> None:
+    assert gateway.request(get("/denied", TRACEPARENT)).status == 403
+    (server,) = eventually(lambda: collector.spans_for("/denied"))
+    attributes = to_dict(server.attributes)
+    assert server.status.code == Status.STATUS_CODE_UNSET
+    assert (attributes.get("error.type"), attributes["fastcore.error"]) == (None, "ip_filter")
+
+
+def test_refused_connection_has_a_client_span_that_names_the_target(gateway: Gateway, collector: Collector) -> None:
+    gateway.request(get("/dead", TRACEPARENT))
+    server, client = collector.wait_for_spans("/dead")
+    assert server.status.code == client.status.code == Status.STATUS_CODE_ERROR
+    assert to_dict(server.attributes).items() >= {"http.response.status_code": 502, "error.type": "connect"}.items()
+    attributes = to_dict(client.attributes)
+    expected = {"error.type": "connect", "fastcore.upstream": "dead", "server.address": "127.0.0.1"}
+    assert attributes.items() >= expected.items()
+    assert "http.response.status_code" not in attributes
+    assert server.start_time_unix_nano <= client.start_time_unix_nano <= client.end_time_unix_nano
+
+
+def test_static_and_cached_responses_have_only_a_server_span(gateway: Gateway, collector: Collector) -> None:
+    for path in ("/fixed", "/kept/a", "/kept/a?again", "/kept/a"):
         gateway.request(get(path, TRACEPARENT))
-    gateway.request(get("/kept/a", TRACEPARENT))
-    (dead,) = eventually(lambda: collector.spans_for("/dead"))
-    attributes = to_dict(dead.attributes)
-    assert (attributes["http.response.status_code"], attributes["error.type"]) == (502, "connect")
-    assert dead.status.code == Status.STATUS_CODE_ERROR
     (fixed,) = eventually(lambda: collector.spans_for("/fixed"))
-    assert fixed.name == "GET fixed"
+    assert fixed.name == "GET /fixed/*"
     eventually(lambda: len(collector.spans_for("/kept/a")) == 5)
     kept = collector.spans_for("/kept/a")
     assert [to_dict(span.attributes).get("fastcore.cached", False) for span in kept[:3]] == [False, False, True]

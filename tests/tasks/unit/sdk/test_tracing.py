@@ -13,9 +13,10 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from fastcore_client import App, Retry, chain, chord, current, group
+from fastcore_client import App, Retry, Snooze, chain, chord, group
 from fastcore_client._internal import eventloop
 from fastcore_client._internal.tracing import _propagator
+from fastcore_client.errors import WorkerShutdown
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
 from fastcore_services.tasks.testing import Broker
 
@@ -24,6 +25,7 @@ HEADERS = {"traceparent": f"00-{TRACE_ID}-{'b' * 16}-01", "tracestate": "vendor=
 
 app = App()
 seen: list[tuple[str, str, object]] = []
+ended: set[str] = set()
 
 
 @app.task(queue="q", takes_result=False)
@@ -37,9 +39,19 @@ async def outer() -> None:
     await observe.aenqueue()
 
 
-@app.task(retry=1)
-def retry_and_fail() -> None:
-    raise Retry if current().attempt == 1 else KeyError("customer")
+@app.task(retry=0, track=True)
+def end(how: str) -> object:
+    is_first = how not in ended
+    ended.add(how)
+    if how == "snooze" and is_first:
+        raise Snooze(1)
+    if how == "shutdown" and is_first:
+        raise WorkerShutdown
+    if how == "retry":
+        raise Retry
+    if how == "raise":
+        json.loads("{")
+    return object() if how == "unserializable" else None
 
 
 @pytest.fixture
@@ -108,11 +120,26 @@ def test_trace_context_propagates_through_nested_jobs(exporter: InMemorySpanExpo
     assert spans["process q"].attributes["messaging.fastcore.task"] == observe.name
 
 
-def test_exception_is_recorded_on_the_span_but_a_requested_retry_is_not(exporter: InMemorySpanExporter) -> None:
-    run_in_request(retry_and_fail.enqueue)
-    _, retried, failed = exporter.get_finished_spans()
-    assert (retried.status.status_code, retried.events) == (StatusCode.UNSET, ())
-    assert (failed.status.status_code, [event.name for event in failed.events]) == (StatusCode.ERROR, ["exception"])
+@pytest.mark.parametrize(
+    ("how", "error_type"),
+    [
+        ("return", None),
+        ("snooze", None),
+        ("shutdown", None),
+        ("retry", "Retry"),
+        ("raise", "json.decoder.JSONDecodeError"),
+        ("unserializable", "SerializationError"),
+    ],
+)
+def test_span_of_an_attempt_has_an_error_if_and_only_if_the_broker_records_a_failure(
+    exporter: InMemorySpanExporter, how: str, error_type: str | None
+) -> None:
+    run_in_request(lambda: end.enqueue(how))
+    producer, attempt, *_ = exporter.get_finished_spans()
+    assert (attempt.attributes or {}).get("error.type") == error_type
+    assert attempt.status.status_code == (StatusCode.ERROR if error_type else StatusCode.UNSET)
+    assert [event.name for event in attempt.events] == (["exception"] if error_type else [])
+    assert [link.context.span_id for link in attempt.links] == [producer.context.span_id]
 
 
 def test_schedule_does_not_keep_the_trace_in_which_it_was_created(exporter: InMemorySpanExporter) -> None:

@@ -28,7 +28,9 @@ SPAN = Span(
     start=10,
     end=40,
     upstream_start=15,
-    upstream_response=20,
+    upstream_status=200,
+    upstream_path="/v1/x",
+    pattern="/*",
     sent_bytes=99,
     status=200,
     tries=1,
@@ -40,7 +42,7 @@ SPAN = Span(
     route="all",
     upstream="u",
     endpoint="[::1]:9100",
-    host="a.test",
+    authority="a.test",
     client_address="::1",
     path="/x",
 )
@@ -100,10 +102,15 @@ def test_proxied_request_yields_server_and_client_spans() -> None:
 @pytest.mark.parametrize(
     ("change", "server", "client"),
     [
-        ({"status": 404}, StatusCode.UNSET, StatusCode.ERROR),
-        ({"status": 503}, StatusCode.ERROR, StatusCode.ERROR),
-        ({"status": 200, "error": "client_aborted"}, StatusCode.ERROR, StatusCode.ERROR),
-        ({"client": 0, "status": 429}, StatusCode.UNSET, None),
+        ({"status": 404, "upstream_status": 404}, StatusCode.UNSET, StatusCode.ERROR),
+        ({"status": 503, "upstream_status": 503}, StatusCode.ERROR, StatusCode.ERROR),
+        ({"error": "response_truncated"}, StatusCode.ERROR, StatusCode.ERROR),
+        ({"error": "client_closed"}, StatusCode.UNSET, StatusCode.UNSET),
+        ({"error": "tunnel_idle", "status": 101}, StatusCode.UNSET, StatusCode.UNSET),
+        ({"status": 500, "error": "hook"}, StatusCode.ERROR, StatusCode.UNSET),
+        ({"upstream_status": 503}, StatusCode.UNSET, StatusCode.ERROR),  # The cache has served a stale entry.
+        ({"client": 0, "status": 429, "error": "rate_limit"}, StatusCode.UNSET, None),
+        ({"client": 0, "status": 401, "error": "token_expired"}, StatusCode.UNSET, None),
     ],
 )
 def test_span_status_reflects_http_status_and_error(
@@ -119,7 +126,16 @@ def test_root_span_has_no_parent() -> None:
 
 def test_unix_socket_endpoint_has_no_port_attribute() -> None:
     client = exported(SPAN._replace(endpoint="unix:/run/x.sock"))[1]
-    assert "server.port" not in to_dict(client.attributes)
+    attributes = to_dict(client.attributes)
+    assert "server.port" not in attributes
+    assert (attributes["server.address"], attributes["url.full"]) == ("/run/x.sock", "http://localhost/v1/x")
+
+
+def test_unknown_method_does_not_name_a_span() -> None:
+    server, client = exported(SPAN._replace(method="X7"))
+    assert (server.name, client.name) == ("HTTP /*", "HTTP")
+    expected = {"http.request.method": "_OTHER", "http.request.method_original": "X7"}
+    assert to_dict(server.attributes).items() >= expected.items()
 
 
 def test_queue_returns_the_spans_that_were_put_until_it_is_full() -> None:

@@ -19,35 +19,12 @@ from opentelemetry.trace import INVALID_SPAN_CONTEXT
 
 from fastcore import __version__
 from fastcore._compat.opentelemetry import export_encoded
-from fastcore._internal.proxy.spans import Span, SpanQueue, encode_field, encode_span
+from fastcore._internal.proxy.spans import Span, SpanQueue, encode_field
 from fastcore.shm import Region
 from fastcore_client._shared.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.process.helper_process import configure_helper_logging
 
 BATCH_SIZE = 512
-
-Attributes = dict[str, str | int | None]
-
-
-def server_span(span: Span, error: str, attributes: Attributes) -> bytes:
-    """Encode the server span of a request, with `attributes` in addition to those of the HTTP semantic conventions.
-
-    Args:
-        error: The type of the request's error, or "" if it succeeded.
-    """
-    standard: Attributes = {
-        "http.request.method": span.method,
-        "url.scheme": span.scheme,
-        "url.path": span.path,
-        "server.address": span.host,
-        "client.address": span.client_address,
-        "network.protocol.version": span.protocol,
-        "http.response.status_code": span.status or None,
-        "http.response.size": span.sent_bytes or None,
-        "error.type": error,
-    }
-    name = f"{span.method} {span.route}".strip() or "HTTP"
-    return encode_span(span, name, standard | attributes, is_client=False, failed=bool(error))
 
 
 def encode_request(resource: Resource, scope: str, spans: bytes) -> bytes:

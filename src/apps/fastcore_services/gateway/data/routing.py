@@ -56,6 +56,12 @@ class RouteSource:
     def name(self, index: int) -> str:
         return route_name(index, self.settings.routes[index])
 
+    def pattern(self, route: Route) -> str:
+        """Return the paths that the route matches, such as `/orders/{id}`, or `/api/*` for a prefix."""
+        if route.path is not None:
+            return route.path.rstrip("/") + "/*"
+        return route.exact or route.template or route.regex or ""
+
     def limit_key(self, route: Route) -> str:
         return route_limit_key(route)
 

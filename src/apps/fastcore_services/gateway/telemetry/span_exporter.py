@@ -1,39 +1,47 @@
 """The gateway's exporter process, which converts proxied requests to OpenTelemetry spans."""
 
-from fastcore._internal.proxy.spans import Span, encode_span
-from fastcore_services.common.tracing.exporter import Attributes, export_spans, server_span
+from fastcore._internal.proxy.spans import Span
+from fastcore_services.common.tracing.exporter import export_spans
+from fastcore_services.common.tracing.http_spans import Attributes, client_span, server_span
 
 # UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS are errors in a server span.
 GRPC_SERVER_ERRORS = (2, 4, 12, 13, 14, 15)
+# The errors with which the gateway breaks off a response, whatever its status. If the client leaves, stops reading or
+# sends too much, nothing of ours has failed.
+BROKEN_RESPONSE_ERRORS = frozenset(
+    {"response_truncated", "file_changed", "file_error", "overload", "spool", "shutdown"}
+)
 
 
 def encode_spans(span: Span) -> bytes:
-    """Encode a request's server span and, if it was forwarded, a child client span.
-
-    Attribute names follow OpenTelemetry's semantic conventions for HTTP and gRPC.
-    """
-    failed = bool(span.error) or span.status >= 500 or span.grpc_status in GRPC_SERVER_ERRORS
-    status = str(span.grpc_status or span.status)
+    """Encode a request's server span and, if a target was tried, a child client span."""
     grpc = _grpc_attributes(span)
-    attributes: Attributes = {"fastcore.route": span.route, "fastcore.cached": span.cached or None, **grpc}
-    error_type = span.error or (status if failed else "")
-    server = server_span(span, error_type, attributes)
-    if not span.client:  # There is no client span, because the request was not forwarded.
+    # An unnamed route is called after its position, which changes when another route is inserted.
+    name = None if span.route.startswith("#") else span.route
+    attributes: Attributes = {"fastcore.route": name, "fastcore.cached": span.cached or None, **grpc}
+    server = server_span(span, _server_error(span), attributes)
+    if not span.client:
         return server
-    address, _, port = span.endpoint.rpartition(":")
-    # OpenTelemetry's HTTP conventions treat a 4xx status as an error in client spans, but not in server spans.
-    failed = failed or span.status >= 400 or bool(span.grpc_status)
-    error_type = span.error or (status if failed else "")
-    attributes = {
-        "http.request.method": span.method,
-        "server.address": address.strip("[]") or span.endpoint,
-        "server.port": int(port) if port.isdigit() else None,
-        "http.response.status_code": span.status if span.status and span.upstream_response else None,
-        "http.request.resend_count": span.tries - 1 if span.tries > 1 else None,
-        "error.type": error_type,
-        "fastcore.upstream": span.upstream,
-    }
-    return server + encode_span(span, span.method, attributes | grpc, is_client=True, failed=failed)
+    return server + client_span(span, _client_error(span), {"fastcore.upstream": span.upstream, **grpc})
+
+
+def _server_error(span: Span) -> str:
+    if span.error in BROKEN_RESPONSE_ERRORS:
+        return span.error
+    if span.status >= 500:
+        return span.error or str(span.status)
+    return str(span.grpc_status) if span.grpc_status in GRPC_SERVER_ERRORS else ""
+
+
+def _client_error(span: Span) -> str:
+    """Return how the upstream attempt failed, or "". Unlike in a server span, a 4xx counts."""
+    if span.upstream_error:
+        return span.upstream_error
+    if span.error == "response_truncated":
+        return span.error
+    if span.upstream_status >= 400:
+        return str(span.upstream_status)
+    return str(span.grpc_status) if span.grpc_status else ""
 
 
 def _grpc_attributes(span: Span) -> Attributes:
