@@ -60,6 +60,7 @@ nav:
       - development.md
       - up.md
       - problems.md
+      - backup.md
       - console.md
       - troubleshooting.md
       - changelog.md

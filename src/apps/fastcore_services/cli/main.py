@@ -21,6 +21,7 @@ first steps:
   fastcore up -- COMMAND...              run all services and your development server
   fastcore up --production               run all services and your Procfile in production
   fastcore status                        show what `fastcore up` is running
+  fastcore backup DIR                    back up its data; see also `restore`
   fastcore check -c gateway.yaml         validate a config file
   fastcore gateway -c gateway.yaml       run the API gateway
   fastcore tasks --data DIR              run the task queue

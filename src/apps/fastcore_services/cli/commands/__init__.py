@@ -8,6 +8,8 @@ SUMMARIES = {
     "kv": "Run the Redis-compatible key-value store.",
     "up": "Run all services on this machine, with your application or demos.",
     "status": "Say what is wrong with a running system, and list the processes of `fastcore up`.",
+    "backup": "Back up everything that `fastcore up` keeps.",
+    "restore": "Restore the directory of `fastcore up` from a backup.",
     "check": "Check a settings file and print every error with its line.",
     "api-key": "Generate an API key and its gateway config entry.",
     "demo": "Run the demo application (Falcon, served by FastcoreWorker).",

@@ -102,6 +102,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise_file_limit(INHERITED_FILES_MAX)
         refuse_database_directory(files.directory)
         with files.lock() as lock:
+            files.refuse_unfinished_restore()
             return stack.run(lock.fileno())
 
 

@@ -2,6 +2,7 @@
 
 import argparse
 import errno
+import functools
 import os
 import tempfile
 from collections.abc import Iterator
@@ -107,20 +108,21 @@ def restore(arguments: argparse.Namespace) -> int:
             "a backup cannot be restored into PostgreSQL; restore without `store`, then run `fastcore tasks migrate`",
             USAGE,
         )
-
-    def mark_restored(directory: Path) -> None:
-        """Add the marker that a backup of a stopped broker, made by `fastcore store backup`, does not have."""
-        # Only one key is written, so the log needs neither large segments nor reserved disk space.
-        with lsm.Store(directory, create_if_missing=False, segment_bytes=1 << 20, ballast=False) as store:
-            if "jobs" not in store.keyspaces():
-                raise lsm.FormatError(errno.EBADMSG, "this is not a backup of a task broker", arguments.dir)
-            store.keyspace("meta").put(RESTORED, b"", sync=True)
-
+    prepare = functools.partial(mark_restored, backups=arguments.dir)
     become_owner(settings.data)
     with _translate_errors(), Progress("restore") as progress:
-        info = restore_store(arguments.dir, settings.data, arguments.number, progress=progress, prepare=mark_restored)
+        info = restore_store(arguments.dir, settings.data, arguments.number, progress=progress, prepare=prepare)
     print(f"{settings.data}: restored from backup {info.number}, {readable_bytes(info.bytes)}")
     return OK
+
+
+def mark_restored(directory: Path, backups: str | Path) -> None:
+    """Add the marker that a backup of a stopped broker does not have to the store that was restored from `backups`."""
+    # Only one key is written, so the log needs neither large segments nor reserved disk space.
+    with lsm.Store(directory, create_if_missing=False, segment_bytes=1 << 20, ballast=False) as store:
+        if "jobs" not in store.keyspaces():
+            raise lsm.FormatError(errno.EBADMSG, "this is not a backup of a task broker", str(backups))
+        store.keyspace("meta").put(RESTORED, b"", sync=True)
 
 
 @contextmanager

@@ -16,6 +16,10 @@ from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored
 
 # Suffix of the unmodified copy of a generated config file. Comparing the two files reveals edits by the user.
 ORIGINAL_SUFFIX = ".generated"
+# `fastcore restore` builds its result in the first of these directories. It puts the stores that belong outside the
+# directory of `fastcore up` in the second.
+RESTORING = ".restoring"
+TO_MOVE = "to-move"
 COMMENT_LINE = re.compile(rb"^ *#.*\n", re.MULTILINE)
 
 
@@ -47,13 +51,22 @@ class Files:
                 raise
         except BlockingIOError:
             raise CommandError(
-                f"directory {self.directory} is in use by another `fastcore up` or its services: stop them, "
-                "or choose another directory (--var) and other addresses (--listen, --control)",
+                f"directory {self.directory} is in use by another `fastcore up` or its services, or by a backup or "
+                "restore: stop them, or choose another directory (--var)",
                 UNAVAILABLE,
             ) from None
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
         return file
+
+    def refuse_unfinished_restore(self) -> None:
+        """Raise CommandError if the services would start without some of the restored data."""
+        if (self.directory / RESTORING).exists():
+            raise CommandError(f"{self.directory}: a restore was interrupted; run `fastcore restore` again", CONFIG)
+        if waiting := sorted(self.directory.glob(f"{TO_MOVE}/*")):
+            raise CommandError(
+                f"{', '.join(map(str, waiting))}: move this restored data to where your settings expect it", CONFIG
+            )
 
     def find_modified_gateway(self) -> str | None:
         """Return the path of the generated gateway.yaml if the user has edited it, and otherwise None."""

@@ -22,7 +22,7 @@ from fastcore_services.cli.process_table import Row
 from fastcore_services.cli.readiness import passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
-from fastcore_services.common.process import listeners
+from fastcore_services.common.process import accepted_files, listeners
 from fastcore_services.kv import config as kv_config
 from fastcore_services.realtime.config import settings as realtime_config
 from fastcore_services.tasks import config as tasks_config
@@ -147,6 +147,12 @@ class Service:
             if not address.path:
                 return reachable(address)
         raise CommandError(f"`listen` of {self.name} must include a TCP address under `fastcore up`", CONFIG)
+
+    def find_files(self) -> list[str]:
+        """Return the config file and the files that it currently refers to."""
+        with accepted_files.recording() as files:
+            self._load()
+        return list(files)
 
     def child(self) -> Child:
         """Return the process of the service."""

@@ -32,6 +32,7 @@ from fastcore_services.cli.up import routes
 from fastcore_services.cli.up.application import DEMO_WORKER, Application
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.files import Files
+from fastcore_services.cli.up.layout_settings import record_layout
 from fastcore_services.cli.up.procfile import read_commands, working_directory
 from fastcore_services.cli.up.production_web import ProductionWeb
 from fastcore_services.cli.up.services import (
@@ -161,6 +162,7 @@ class Stack:
             supervisor.start(gateway_child)
             self._service_children = {child.name: child for child in config_file_by_child}
             self._reloadable += [child for child, file in config_file_by_child.items() if file]
+            self._record_layout()
             banner = Banner(self._gateway, self._services, self._files)
             print(banner.format(banner_rows, with_demo=self._with_demo), flush=True)
             supervisor.serve()
@@ -335,6 +337,8 @@ class Stack:
             for name, child in self._service_children.items():
                 with self._blaming(child), translate_settings_errors():
                     self._check_reloadable(name)
+            with translate_settings_errors():
+                self._record_layout()
             if commands:
                 with self._blaming(commands[0]):
                     self._application = self._read_application()
@@ -360,6 +364,13 @@ class Stack:
             child.row.reload_error = str(error)
             self._supervisor.write_table()
             raise
+
+    def _record_layout(self) -> None:
+        with accepted_files.recording() as gateway_files:
+            gateway, _ = self._load_gateway(self._gateway_variables)
+        gateway = gateway.model_copy(update={"store": self._gateway.store})  # Only a restart changes it.
+        files = [*gateway_files, *(file for service in self._services.all for file in service.find_files())]
+        record_layout(self._files.directory, self._services, gateway, files)
 
     def _check_reloadable(self, name: str) -> None:
         """Raise CommandError if the config file of a service has a change that needs a restart of `fastcore up`."""

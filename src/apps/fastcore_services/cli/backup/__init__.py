@@ -1,0 +1,1 @@
+"""Backs up and restores everything that `fastcore up` keeps, with the backup code of each service."""
