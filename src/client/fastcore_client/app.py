@@ -25,6 +25,7 @@ from fastcore_client._internal.schedules import Schedule, build_manifest
 from fastcore_client._internal.task_registry import TaskRegistry, default_name
 from fastcore_client._internal.tracing import is_tracing, send_span
 from fastcore_client._internal.type_registry import TypeRegistry
+from fastcore_client._internal.web_requests import current_id, mark_jobs, watch_flask
 from fastcore_client._shared.requests import to_json
 from fastcore_client._shared.schedule_timing import NAME_MAX
 from fastcore_client.client import Client
@@ -114,6 +115,7 @@ class App:
         self.declared_schedules: dict[str, Schedule] = {}
         """The schedules that the code declares, by name."""
         self._adopt_shared_tasks()
+        watch_flask()
 
     def _adopt_shared_tasks(self) -> None:
         add_shared_tasks(self, self._owns_shared_tasks)
@@ -371,6 +373,8 @@ class App:
             delivery: Sends the jobs, and returns whether each was created. It must not encode them before it starts.
             connection: The database connection in whose transaction `delivery` inserts the jobs, if any.
         """
+        if request_id := current_id():
+            mark_jobs((*jobs, *task_jobs(jobs)), request_id)
         with (
             send_span(jobs) if jobs and is_tracing() else _NULL_CONTEXT,
             self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT,
@@ -382,7 +386,7 @@ class App:
 
         Raises RejectedError if the broker rejects the job.
         """
-        if self._enqueue_middleware or is_tracing():
+        if self._enqueue_middleware or is_tracing() or current_id():
             return run(self.send_op(job))
         # The fast path, which is valid only while `submit_op` has nothing to do.
         try:

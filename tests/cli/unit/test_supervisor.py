@@ -251,3 +251,12 @@ def test_signal_mask_is_restored_after_the_supervisor_returns(tmp_path: Path) ->
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
     assert set(threading.enumerate()) <= threads
     assert subprocess.run(["true"], check=False).returncode == 0
+
+
+def test_traceback_is_one_json_record_and_unchanged_as_text(capfd: pytest.CaptureFixture[str]) -> None:
+    script = f"{sys.executable} -c 'raise KeyError(7)' || true"
+    [record] = map(json.loads, relayed(script, capfd, is_json=True)[1].splitlines())
+    assert (record["service"], record["level"]) == ("app", "ERROR")
+    assert record["exception"].endswith("KeyError: 7")
+    lines = relayed(script, capfd, is_json=False)[1].splitlines()
+    assert lines == [f"app      | {line}" for line in record["exception"].splitlines()]

@@ -62,6 +62,7 @@ def _log(
     """Log a failed attempt. `fate` says what happens to the job next, and `seconds` is the attempt's run time."""
     fields = {
         "job_id": job.jid,
+        "request_id": job.custom.get("request_id"),
         "trace_id": logformat.parse_trace_id(job.custom.get("traceparent")),
         "seconds": seconds,
     }

@@ -9,6 +9,7 @@ from fastcore_client._internal.django_project import is_django_project
 from fastcore_client._internal.middleware import RunMiddleware
 from fastcore_client._internal.schedules import build_manifest
 from fastcore_client._internal.tracing import traceparent
+from fastcore_client._internal.web_requests import current_id
 from fastcore_client._shared import logformat, trace_log
 from fastcore_client._shared.auto_instrumentation import instrument_if_requested
 from fastcore_client._shared.exits import CONFIG
@@ -73,7 +74,8 @@ def _prepare_django(app: App, group: GroupConfig) -> None:
 def _job_log_fields() -> dict[str, object]:
     if (context := running()) is None:
         return {}
-    return {"job_id": context.job.jid, "trace_id": logformat.parse_trace_id(traceparent())}
+    trace_id = logformat.parse_trace_id(traceparent())
+    return {"job_id": context.job.jid, "request_id": current_id(), "trace_id": trace_id}
 
 
 def network_client(app: App) -> Client:

@@ -5,6 +5,7 @@ from typing import Any
 from kombu import Message
 
 from fastcore_client._compat import celery as internals
+from fastcore_client._internal.web_requests import current_id, mark_jobs
 from fastcore_client.celery import messages
 from fastcore_client.celery.brokers import calling_app, outlast_outage
 from fastcore_client.celery.messages import KEPT_STEPS, PARAMETERS, OutgoingMessage
@@ -38,6 +39,8 @@ def publish(client: Client, message: OutgoingMessage, queue: str, priority_offse
         job.custom["track"] = TOKEN_SECONDS  # Another delivery of the running job asks whether this retry was sent.
         if steps := _steps_to_keep(context, message):
             job.custom[KEPT_STEPS] = steps
+    if request_id := current_id():
+        mark_jobs([job], request_id)
     _push_message(client, job, message)
     if context is not None and is_retry:
         hand_over_stream(context, job.jid)

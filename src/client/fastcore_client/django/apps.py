@@ -10,6 +10,7 @@ from django.db import connections
 from fastcore_client.django.app import app
 from fastcore_client.django.backend import check_backend
 from fastcore_client.django.settings import NAME, own_backends
+from fastcore_client.django.web_requests import watch_requests
 
 
 class FastcoreTasksConfig(AppConfig):
@@ -19,6 +20,7 @@ class FastcoreTasksConfig(AppConfig):
 
     def ready(self) -> None:
         checks.register(check_settings)
+        watch_requests()
         app.import_tasks()
         app.reload_settings()
 

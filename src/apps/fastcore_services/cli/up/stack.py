@@ -31,6 +31,7 @@ from fastcore_services.cli.supervisor import Supervisor, describe_exit
 from fastcore_services.cli.up import routes
 from fastcore_services.cli.up.application import DEMO_WORKER, Application
 from fastcore_services.cli.up.banner import Banner, is_private
+from fastcore_services.cli.up.exception_log import ExceptionLog
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.layout_settings import record_layout
 from fastcore_services.cli.up.procfile import read_commands, working_directory
@@ -51,6 +52,7 @@ from fastcore_services.common.process.process_directory import create_process_di
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.statistics import app_exceptions
 
 START_SECONDS = 60.0
 HANDOVER_SECONDS = 5.0  # How long a reloaded process waits for the end of its predecessor.
@@ -132,10 +134,11 @@ class Stack:
         # Empty Python's method cache before each fork, to save memory. In a child, each eviction from it would change
         # a name's reference count, and so copy a shared page.
         os.register_at_fork(before=sys._clear_internal_caches)
+        relay = _capture_output()
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
-            relay=_capture_output(),
+            relay=relay,
             reload=self._reload,
             table=self._files.processes,
         )
@@ -154,6 +157,10 @@ class Stack:
             supervisor.start(*config_file_by_child)
             banner_rows = self._start_demo() if self._with_demo else self._start_other_commands()
             if self._commands.web:
+                if self._arguments.production:  # A development server writes to the terminal itself.
+                    exceptions = public_directory / "exceptions"
+                    relay.exceptions = ExceptionLog(exceptions, self._gateway, self._app_address)
+                    self._gateway_variables[app_exceptions.FILE_VARIABLE] = str(exceptions)
                 location = public_directory / "web"
                 self._gateway_variables[web_location.FILE_VARIABLE] = str(location)
                 banner_rows = self._start_web(location, is_address_fixed=bool(chosen_app_address)) | banner_rows

@@ -23,6 +23,7 @@ from fastcore_services.gateway.control.cache import CacheService, CacheViews
 from fastcore_services.gateway.control.config import ConfigViews
 from fastcore_services.gateway.control.consumers import ConsumerViews, is_for_consumers
 from fastcore_services.gateway.control.explain import explain_endpoint
+from fastcore_services.gateway.control.requests import RequestsService, RequestViews
 from fastcore_services.gateway.control.statistics import StatisticsService, StatisticsViews
 from fastcore_services.gateway.control.usage import UsageViews
 from fastcore_services.gateway.problems.processes import supervised_processes
@@ -46,7 +47,7 @@ class Drain(msgspec.Struct, forbid_unknown_fields=True):
     on: bool = True
 
 
-class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
+class Service(Plane, Revoker, CacheService, StatisticsService, RequestsService, Protocol):
     """The control plane's view of the data plane. Methods run on the worker's event loop and must not block it."""
 
     @property
@@ -137,6 +138,7 @@ class _Control:
                 body=Reset,
             ),
             *StatisticsViews(service).endpoints,
+            *RequestViews(service).endpoints,
             explain_endpoint(lambda: service.settings, rollouts.reloader.explain),
             *AuthViews(service).endpoints,
             *ConsumerViews(service).endpoints,

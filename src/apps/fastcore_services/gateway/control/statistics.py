@@ -2,11 +2,9 @@
 
 import math
 from collections.abc import Iterator
-from functools import partial
 from typing import Any, Literal, Protocol
 
 import falcon
-import msgspec
 
 from fastcore_services.common.control.inputs import Parameter, integer
 from fastcore_services.common.control.openapi import Endpoint
@@ -18,10 +16,8 @@ from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.data.routing import describe_route, upstreams_of
 from fastcore_services.gateway.statistics.counts import COLUMNS, COUNTERS, OTHER_ROUTES, UNROUTED, Counts
 from fastcore_services.gateway.statistics.history import TrafficHistory
-from fastcore_services.gateway.statistics.recent_requests import KEPT, Kind, RecentRequest
 
 DIGITS = 6
-KINDS: dict[Kind, str] = {"failed": "failed with a server error", "slow": "took at least 500 ms"}
 PATH_KEYS = ("path", "exact", "template", "regex")
 PAGE_SIZE = 50
 PAGE_SIZE_MAX = 200
@@ -44,11 +40,9 @@ class StatisticsService(Protocol):
     @property
     def history(self) -> TrafficHistory: ...
 
-    def recent_requests(self, kind: Kind) -> list[RecentRequest]: ...
-
 
 class StatisticsViews:
-    """Handlers for /statistics, /statistics/routes and /requests."""
+    """Handlers for /statistics and /statistics/routes."""
 
     def __init__(self, service: StatisticsService):
         self._service = service
@@ -70,31 +64,7 @@ class StatisticsViews:
                 query=ROUTES_QUERY,
                 errors={404: "no such route"},
             ),
-            *(
-                Endpoint(
-                    f"/requests/{kind}",
-                    f"List the last {KEPT} requests that {text}, newest first.",
-                    partial(self.recent, kind=kind),
-                    schema=list[RecentRequest],
-                )
-                for kind, text in KINDS.items()
-            ),
         )
-
-    def recent(self, req: falcon.Request, resp: falcon.Response, kind: Kind) -> None:
-        """List the last failed or slow requests, with the paths masked that contain a secret."""
-        masked_routes = set()  # The paths of these routes contain secrets.
-        for index, route in enumerate(self._service.settings.routes):
-            # `masks` has the key paths of the route's settings that must not be shown.
-            if any((key,) in route.masks for key in PATH_KEYS):
-                masked_routes.add(route_name(index, route))
-        described = []
-        for request in self._service.recent_requests(kind):
-            fields = msgspec.to_builtins(request)
-            if request.route in masked_routes:
-                fields["path"] = "***"
-            described.append(fields)
-        resp.media = described
 
     def series(self, req: falcon.Request, resp: falcon.Response, span: str, route: str | None) -> None:
         """Return the time series of one route, or of all requests. A column that was not counted is all null."""

@@ -17,6 +17,7 @@ log = logging.getLogger("fastcore.gateway")
 
 Kind = Literal["failed", "slow"]
 KEPT = 100
+MASKED_PATH = "***"  # Replaces a path that contains a secret.
 LOGGED = 10  # The maximum number of log lines for each call of `publish`.
 
 

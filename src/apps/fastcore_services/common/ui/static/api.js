@@ -58,12 +58,17 @@ export const post = (parts, body = {}, headers = {}) =>
 export const put = async (parts, body) => void (await request("PUT", path(parts), body));
 export const remove = async (parts) => void (await request("DELETE", path(parts)));
 
+/** Returns a function like `page` for the API under the path `root`. */
+export const pageFrom =
+  (root) =>
+  async (...args) => {
+    const response = await request("GET", path(...args), undefined, root);
+    const next = /<([^>]*)>; *rel="?next/.exec(response.headers.get("Link") || "");
+    return { found: await response.json(), after: next && new URL(next[1], location).searchParams.get("after") };
+  };
+
 /** Fetches one page of a list. Returns the items as `found`, and the cursor of the next page as `after`. */
-export async function page(...args) {
-  const response = await request("GET", path(...args));
-  const next = /<([^>]*)>; *rel="?next/.exec(response.headers.get("Link") || "");
-  return { found: await response.json(), after: next && new URL(next[1], location).searchParams.get("after") };
-}
+export const page = pageFrom(ROOT);
 
 /** Fetches JSON like `get`, but preserves the source text of numbers that JavaScript cannot represent exactly. */
 export async function exact(parts) {

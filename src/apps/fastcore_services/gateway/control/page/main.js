@@ -6,6 +6,7 @@ import { consumers } from "./consumers.js";
 import { explain } from "./explain.js";
 import { limits } from "./limits.js";
 import { overview } from "./overview.js";
+import { request } from "./request.js";
 import { requests } from "./requests.js";
 import { route, routes } from "./routes.js";
 import { start } from "./shell.js";
@@ -15,6 +16,7 @@ import { usage } from "./usage.js";
 const PAGES = {
   overview: { load: overview },
   requests: { load: requests },
+  request: { load: request, manualRefresh: true }, // Each request makes the brokers search their jobs.
   routes: { load: routes },
   route: { load: route },
   upstreams: { load: upstreams },
@@ -29,7 +31,7 @@ const PAGES = {
 
 start("fastcore gateway", PAGES, (status, { name }) => [
   { to: "overview", name: "Overview", here: name === "overview" },
-  { to: "requests", name: "Requests", here: name === "requests" },
+  { to: "requests", name: "Requests", here: name.startsWith("request") },
   { to: "routes", name: "Routes", here: name.startsWith("route") },
   { to: "upstreams", name: "Upstreams", here: name === "upstreams" },
   { to: "limits", name: "Rate limits", here: name === "limits" },
