@@ -237,12 +237,19 @@ static bool is_stream(const char *base, const fc_http1_head *head)
     return false;
 }
 
+/* Return whether the upstream will take another request on this connection. After the 500 of an unhandled exception,
+ * uvicorn closes an HTTP/1.1 connection without having announced it, which would fail the next request. */
+static bool stays_open(const fc_exchange *ex, const fc_http1_head *head)
+{
+    return head->keep_alive && (head->status != 500 || fc_h2_is_stream(exchange_upstream(ex)));
+}
+
 static void begin_input(fc_exchange *ex, const fc_http1_head *head)
 {
     exchange_input *in = &ex->input;
     in->framing = head->framing;
     in->left = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
-    in->keep_alive = head->keep_alive && head->framing != FC_BODY_CLOSE;
+    in->keep_alive = stays_open(ex, head) && head->framing != FC_BODY_CLOSE;
     if (head->framing == FC_BODY_CHUNKED) {
         fc_chunked_init(&in->chunks, proxy_of(ex->req)->settings.http.chunk_ext_max);
         in->chunks.allow_padding = true;
@@ -292,7 +299,7 @@ static bool begin_reply(fc_exchange *ex, const upstream_response *received)
 static bool is_fully_received(const fc_exchange *ex, const fc_http1_head *head)
 {
     size_t have = ex->input.buf->used - ex->input.pos;
-    return head->keep_alive && ex->upload.done && !ex->upstream.write_failed &&
+    return stays_open(ex, head) && ex->upload.done && !ex->upstream.write_failed &&
            ((head->framing == FC_BODY_NONE && have == 0) ||
             (head->framing == FC_BODY_LENGTH && have == head->content_length));
 }

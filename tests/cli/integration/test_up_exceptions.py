@@ -169,3 +169,12 @@ def test_client_marks_the_exceptions_and_jobs_of_concurrent_requests(tmp_path: P
             assert browser.errors == []
     finally:
         up.stop()
+
+
+def test_exception_under_uvicorn_does_not_fail_the_next_request_with_502(tmp_path: Path) -> None:
+    """uvicorn closes the connection after it has logged the exception, although its response did not say so."""
+    up = start(tmp_path, "fastapi")
+    try:
+        fail_together(up, *["chain"] * 50)  # Each must get the application's own 500.
+    finally:
+        up.stop()
