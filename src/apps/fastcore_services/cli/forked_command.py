@@ -38,7 +38,7 @@ def run(arguments: Sequence[str], environment: Mapping[str, str], kept_fds: Coll
         logstream.detach()
         sys.argv = [main.__file__, *arguments]
         _set_title(f"fastcore {arguments[0]}")
-        status = main.main()
+        status = main.main(with_subcommands=False)
     except SystemExit as request:  # This also ends each gunicorn worker, which is a further fork.
         status = request.code or 0
     except BaseException:

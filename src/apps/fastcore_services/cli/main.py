@@ -41,8 +41,11 @@ PARTIAL_BUILD = (
 )
 
 
-def parser(commands: Collection[str] = SUMMARIES) -> argparse.ArgumentParser:
-    """Build the argument parser. Only `commands` can be parsed, because importing a command loads its service."""
+def parser(commands: Collection[str] = SUMMARIES, *, with_subcommands: bool = True) -> argparse.ArgumentParser:
+    """Build the argument parser. Only `commands` can be parsed, because importing a command loads its service.
+
+    A service's module imports its subcommands in `add_subcommands`, so that they take no memory under `fastcore up`.
+    """
     root = argparse.ArgumentParser(
         prog="fastcore",
         description="API gateway, task queue, real-time server and key-value store for Python teams.",
@@ -56,6 +59,8 @@ def parser(commands: Collection[str] = SUMMARIES) -> argparse.ArgumentParser:
             module_name = name.replace("-", "_")
             module = importlib.import_module(f"fastcore_services.cli.commands.{module_name}")
             module.add(subparsers)
+            if with_subcommands and hasattr(module, "add_subcommands"):
+                module.add_subcommands(subparsers.choices[name])
         else:
             subparsers.add_parser(name, help=summary)
     return root
@@ -92,7 +97,7 @@ def _configure_logging() -> None:
         raise CommandError(str(error), CONFIG) from None
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main(argv: Sequence[str] | None = None, *, with_subcommands: bool = True) -> int:
     """Run the `fastcore` command with the arguments `argv`, and return its exit status.
 
     If `argv` is None, use `sys.argv` and also set up the process: PID 1 handling, standard streams and signals.
@@ -108,7 +113,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         # Only the named command is imported. Later words that look like commands are its arguments.
         commands = [word for word in args if word in SUMMARIES]
-        arguments = parser(commands[:1]).parse_args(args)
+        arguments = parser(commands[:1], with_subcommands=with_subcommands).parse_args(args)
         reject_unused_process_flags(arguments)
         if argv is None:
             gc.freeze()

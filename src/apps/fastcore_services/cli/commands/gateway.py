@@ -2,15 +2,7 @@
 
 import argparse
 
-from fastcore_services.cli.commands import (
-    SUMMARIES,
-    gateway_backup,
-    gateway_config,
-    gateway_consumers,
-    gateway_explain,
-    gateway_import,
-    gateway_usage,
-)
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -32,6 +24,18 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
     add_process_flags(parser)
+
+
+def add_subcommands(parser: argparse.ArgumentParser) -> None:
+    from fastcore_services.cli.commands import (
+        gateway_backup,
+        gateway_config,
+        gateway_consumers,
+        gateway_explain,
+        gateway_import,
+        gateway_usage,
+    )
+
     subcommands = parser.add_subparsers(metavar="[SUBCOMMAND]")
     gateway_explain.add(subcommands)
     gateway_config.add(subcommands)

@@ -6,18 +6,6 @@ from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.kv import (
-    backup,
-    bootstrap,
-    cluster,
-    convert,
-    importer,
-    remove,
-    repair,
-    setup,
-    status,
-    verify,
-)
 from fastcore_services.kv.config import CONFIG_VARIABLE
 from fastcore_services.kv.serving import SERVICE
 
@@ -57,6 +45,22 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
     )
     parser.set_defaults(run=run)
     add_process_flags(parser)
+
+
+def add_subcommands(parser: argparse.ArgumentParser) -> None:
+    from fastcore_services.cli.kv import (
+        backup,
+        bootstrap,
+        cluster,
+        convert,
+        importer,
+        remove,
+        repair,
+        setup,
+        status,
+        verify,
+    )
+
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     for subcommand in (setup, convert, bootstrap, status, verify, repair, remove, cluster, backup, importer):
         subcommand.add(commands)

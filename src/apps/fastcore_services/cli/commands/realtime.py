@@ -2,7 +2,7 @@
 
 import argparse
 
-from fastcore_services.cli.commands import SUMMARIES, realtime_migrate
+from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -25,6 +25,11 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
     add_process_flags(parser)
+
+
+def add_subcommands(parser: argparse.ArgumentParser) -> None:
+    from fastcore_services.cli.commands import realtime_migrate
+
     realtime_migrate.add(parser.add_subparsers(title="commands", metavar="COMMAND"))
 
 

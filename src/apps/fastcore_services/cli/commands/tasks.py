@@ -8,7 +8,6 @@ from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.cli.tasks import backup, migrate
 from fastcore_services.tasks.config import CONFIG_VARIABLE
 from fastcore_services.tasks.rpc import PROTO
 from fastcore_services.tasks.serving import SERVICE
@@ -38,6 +37,11 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
     parser.add_argument("--proto", action="store_true", help="print the .proto file of the gRPC API and exit")
     parser.set_defaults(run=run)
     add_process_flags(parser)
+
+
+def add_subcommands(parser: argparse.ArgumentParser) -> None:
+    from fastcore_services.cli.tasks import backup, migrate
+
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     backup.add(commands)
     migrate.add(commands)

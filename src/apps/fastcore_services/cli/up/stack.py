@@ -48,12 +48,15 @@ from fastcore_services.cli.up.web import DevelopmentWeb, Web
 from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.process import accepted_files, listeners, web_location
+from fastcore_services.common.process.heap import release_free_memory
 from fastcore_services.common.process.process_directory import create_process_directory, memory_directory
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.statistics import app_exceptions
 
+SHARED_MODULES = "importlib.readers", "multiprocessing.context"
+"""What the standard library would import in each service, and not before."""
 START_SECONDS = 60.0
 HANDOVER_SECONDS = 5.0  # How long a reloaded process waits for the end of its predecessor.
 TRIAL_SECONDS = 10.0  # If a reloaded process exits within this time, its new code counts as broken.
@@ -130,7 +133,10 @@ class Stack:
         # The services are forks of this process, and share what it has imported.
         for name in ("gateway", *service_names):
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
+        for name in SHARED_MODULES:
+            importlib.import_module(name)
         prepare_patching()
+        release_free_memory()
         # Empty Python's method cache before each fork, to save memory. In a child, each eviction from it would change
         # a name's reference count, and so copy a shared page.
         os.register_at_fork(before=sys._clear_internal_caches)

@@ -1,5 +1,6 @@
 """Connects to the control plane of an instance that the `console` setting lists."""
 
+import ipaddress
 import socket
 import ssl
 from typing import Any
@@ -19,6 +20,7 @@ class InstanceConnector:
         self._instance = instance
         self._address = instance.address
         self.host_header = "localhost" if self._address.path else str(self._address)
+        self._is_numeric = _is_ip_address(self._address.host)
         self._tls: ssl.SSLContext | None = None
         self._lookup: gevent.Greenlet[..., Any] | None = None
 
@@ -28,6 +30,8 @@ class InstanceConnector:
             return Connection(self._address, seconds)
         if self._instance.uses_tls and self._tls is None:
             self._tls = in_thread(lambda: ssl.create_default_context(cafile=self._instance.ca_file))
+        if self._is_numeric:
+            return Connection(self._address, seconds, self._tls, self._address.host)
         # A timeout does not stop a DNS lookup. Requests share one, so that they cannot fill the worker's thread pool.
         if self._lookup is None or self._lookup.ready():
             self._lookup = gevent.spawn(_resolve, self._address)
@@ -43,6 +47,14 @@ class InstanceConnector:
             except OSError:
                 continue
         return Connection(addresses[-1], seconds, self._tls, self._address.host)
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _resolve(address: Address) -> list[Address] | OSError:

@@ -29,7 +29,8 @@ _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 class Section(MaskableModel):
     """A mapping in a config file. It rejects unknown keys and is immutable."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    # Most sections are only ever validated as part of another, so they need no validator of their own.
+    model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
     # The keys of earlier releases, each with the advice that its error gives.
     REMOVED_KEYS: ClassVar[dict[str, str]] = {}

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from fastcore_services.common.process.heap import release_free_memory
+
 DIRECTORY_IN_USE = "data: %s: another process is using this directory; stop it or choose another directory"
 
 
@@ -17,9 +19,13 @@ class ServiceApp[Service]:
         self.service = service
         self._create_app = create_app
         self._app: Any = None
+        self._has_served = False
 
     def __call__(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         if self._app is None:
             self._app = self._create_app(self.service)
+        if not self._has_served:  # The first request is usually a probe, and ends the start-up.
+            self._has_served = True
+            release_free_memory()
         response: Iterable[bytes] = self._app(environ, start_response)
         return response
