@@ -249,8 +249,10 @@ def test_procfile_entries_are_labelled_restarted_and_stopped_gracefully(session:
     eventually(lambda: processes(tmp_path)["flaky"]["restarts"])
     up = min(descendants(session.process.pid) - {session.process.pid}, key=lambda pid: -len(descendants(pid)))
     os.kill(up, signal.SIGUSR1)
-    status = subprocess.check_output([sys.executable, "-m", "fastcore_services.cli.main", "status"], cwd=tmp_path)
-    assert [b" ".join(line.split()[:3]).decode() for line in status.splitlines()[1:]] == [
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "status"]
+    status = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    table = status.stdout.split("\n\n")[-1]  # The crash may be listed as a problem above it.
+    assert [" ".join(line.split()[:3]) for line in table.splitlines()[1:]] == [
         "kv running yes",
         *(f"{name} running yes" for name in ("api", "flaky", "slow", "web", "gateway")),
     ]

@@ -127,7 +127,7 @@ def test_route_is_slow_only_if_an_upstream_is_and_not_because_of_its_clients(gat
 def test_crash_is_reported_until_the_process_has_run_for_a_while(gateway: Gateway) -> None:
     gateway.web |= {"state": "starting", "restarts": 1, "last_exit": "exit status 3"}
     assert gateway.run(60) == {
-        "ProcessDown": "The process `web` (`serve`) has crashed (exit status 3); after 1 restart, it is not running."
+        "ProcessDown": "The process `web` has crashed (exit status 3); after 1 restart, it is not running."
     }
     gateway.web["state"] = "running"
     assert gateway.run(5) and not gateway.run(5)

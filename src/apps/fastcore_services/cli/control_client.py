@@ -36,20 +36,6 @@ class _Settings(Protocol):
     def control_tls(self) -> Tls | None: ...
 
 
-def add_control_flags(parser: argparse.ArgumentParser, config_help: str, control_help: str) -> None:
-    """Add the flags that select a control plane to a subcommand's parser.
-
-    --config and --control have no default, so that they do not overwrite values given before the subcommand's name.
-    """
-    parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help=config_help)
-    parser.add_argument("--control", metavar="ADDRESS", default=argparse.SUPPRESS, help=control_help)
-    parser.add_argument("--tls", action="store_true", help="use HTTPS (the default if the settings have control_tls)")
-    parser.add_argument(
-        "--ca", metavar="FILE", help="PEM file of trusted CAs (the certificate in the settings, or the system's CAs)"
-    )
-    parser.add_argument("--cert", metavar="FILE", help="PEM file with a client certificate and its key")
-
-
 class ControlClient:
     """An HTTP client for a service's admin API. `noun` names the service in error messages."""
 

@@ -10,8 +10,8 @@ import os
 from pydantic import ConfigDict, Field, SecretStr
 
 from fastcore_client._shared.units import Address
-from fastcore_services.cli.commands.common import flags
-from fastcore_services.cli.control_client import ControlClient, add_control_flags
+from fastcore_services.cli.commands.common import add_control_flags, flags
+from fastcore_services.cli.control_client import ControlClient
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load

@@ -2,31 +2,19 @@
 
 import argparse
 import datetime
-import importlib
 import os
-import textwrap
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
-from pydantic import SecretStr
 
 from fastcore_client._shared.exits import FAILED, OK, UNAVAILABLE, CommandError
-from fastcore_client._shared.units import Address, parse_address
-from fastcore_services.cli import gateway_access, process_table
+from fastcore_client._shared.units import parse_address
+from fastcore_services.cli import process_table
 from fastcore_services.cli.commands import SUMMARIES
-from fastcore_services.cli.commands.common import command, flags, format_table
-from fastcore_services.cli.control_client import ControlClient, add_control_flags
+from fastcore_services.cli.commands.common import add_control_flags, command, format_table
 from fastcore_services.cli.readiness import accepts_connections, passes_readyz
-from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.cli.up.files import Files
-from fastcore_services.common.config.tls import Tls
-from fastcore_services.common.problems import wording
-from fastcore_services.common.problems.conditions import SERVICE_DOWN
-from fastcore_services.common.problems.listing import Problem, Report
-from fastcore_services.common.problems.tracker import describe
 
 EXAMPLES = """\
   fastcore status                    in the directory in which `fastcore up` was started
@@ -39,17 +27,6 @@ Problems are listed with the critical ones first, and causes above their symptom
 EXIT_STATUSES = "exit status: 0 all is well; 1 there is a problem, or a process is not ready; 69 nothing is running"
 HEADINGS = "NAME", "STATE", "READY", "PID", "ADDRESS", "UPTIME", "RESTARTS", "LAST EXIT", "COMMAND"
 SERVICES = "gateway", "tasks", "realtime", "kv"
-TIMEOUT_SECONDS = 3.0
-INDENT = " " * len("RECOVERING  ")
-WIDTH = 120
-
-
-class _Endpoint(NamedTuple):
-    """The settings that `ControlClient` needs."""
-
-    control: Address
-    control_token: SecretStr | None
-    control_tls: Tls | None
 
 
 def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -64,13 +41,17 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
 
 def run(arguments: argparse.Namespace) -> int:
     """Print the problems and the processes, and return the exit status."""
+    from fastcore_services.cli import problem_list  # `--help` does not need the settings of the services.
+
     directory = Path(arguments.var).absolute()
+    if arguments.config and not arguments.service:
+        arguments.service = next((name for name in SERVICES if name in Path(arguments.config).name), None)
     names_instance = arguments.config or arguments.control or arguments.service
     rows = [] if names_instance else process_table.read(directory)
     if rows:
-        problems = _ask_gateway_of_up(arguments, directory, rows)
-    elif names_instance or gateway_access.config_file(arguments):
-        problems = _ask(_connect(arguments))
+        problems = problem_list.fetch_from_up(arguments, directory, rows)
+    elif names_instance or os.environ.get("FASTCORE_GATEWAY_CONFIG"):
+        problems = problem_list.fetch(arguments)
     else:
         message = f"`fastcore up` is not running in {directory}; start it, pass its --var, or name a service with -c"
         raise CommandError(message, UNAVAILABLE)
@@ -79,56 +60,10 @@ def run(arguments: argparse.Namespace) -> int:
         processes = [msgspec.structs.asdict(row) | {"ready": ready} for row, ready in zip(rows, readiness, strict=True)]
         print(msgspec.json.encode({"problems": problems, "processes": processes}).decode())
     else:
-        print(*_format_problems(problems), sep="\n")
+        print(*problem_list.format_problems(problems), sep="\n")
         if rows:
             print("", *_format_processes(rows, readiness), sep="\n")
     return OK if all(readiness) and not problems else FAILED
-
-
-def _connect(arguments: argparse.Namespace) -> ControlClient:
-    """Return a client for the instance that the flags and the environment name. Raises CommandError."""
-    file_name = Path(arguments.config or "").name
-    service = arguments.service or next((name for name in SERVICES if name in file_name), "gateway")
-    if service == "gateway":
-        return gateway_access.connect(arguments, gateway_access.config_file(arguments))
-    file = arguments.config or os.environ.get(f"FASTCORE_{service.upper()}_CONFIG")
-    with translate_settings_errors():
-        descriptor = importlib.import_module(f"fastcore_services.{service}.serving").SERVICE
-        return ControlClient(descriptor.load_settings(file, flags(arguments)).settings, arguments, f"{service} service")
-
-
-def _ask(client: ControlClient) -> list[Problem]:
-    report = client.call("GET", "/problems", timeout=TIMEOUT_SECONDS)
-    return msgspec.convert(report, Report).problems
-
-
-def _ask_gateway_of_up(arguments: argparse.Namespace, directory: Path, rows: list[process_table.Row]) -> list[Problem]:
-    """Return the problems that the gateway has collected. If it does not answer, that is the only known problem."""
-    gateway = next((row for row in rows if row.control), None)
-    if gateway is None or gateway.control is None:
-        reason = "it has not been started yet"
-    else:
-        token = Files(directory).read_environment().get("FASTCORE_CONTROL_TOKEN", "")
-        tls = gateway_access.find_control_tls(gateway.tls_config, arguments) if gateway.tls_config else None
-        endpoint = _Endpoint(parse_address(gateway.control), SecretStr(token), tls)
-        try:
-            return _ask(ControlClient(endpoint, arguments, "gateway"))
-        except CommandError as error:
-            reason = str(error)
-    observation = SERVICE_DOWN.observed(f"The gateway does not answer, so no other problem is known: {reason}.")
-    return [describe(observation, datetime.datetime.now(datetime.UTC))]
-
-
-def _format_problems(problems: list[Problem]) -> Iterator[str]:
-    if not problems:
-        yield "No problems."
-    for problem in problems:
-        label = "recovering" if problem.is_recovering else problem.severity
-        age = wording.duration(max(0, time.time() - problem.since.timestamp()))
-        observers = f", seen by {', '.join(problem.instances)}" if problem.instances else ""
-        yield f"{label.upper():{len(INDENT)}}{problem.summary}"
-        yield textwrap.fill(problem.advice, WIDTH, initial_indent=INDENT, subsequent_indent=INDENT)
-        yield f"{INDENT}{problem.name} for {age}{observers}; see {problem.runbook}"
 
 
 def _format_processes(rows: list[process_table.Row], readiness: list[bool]) -> Iterator[str]:

@@ -8,7 +8,7 @@ import msgspec
 
 from fastcore_client._shared.exits import FAILED, CommandError
 from fastcore_services.cli import control_client
-from fastcore_services.cli.commands.common import flags
+from fastcore_services.cli.commands.common import add_control_flags, flags
 from fastcore_services.cli.kv.node_directory import read_settings
 from fastcore_services.common.clients.http import Response
 from fastcore_services.kv.cluster.view import ClusterView
@@ -16,7 +16,7 @@ from fastcore_services.kv.cluster.view import ClusterView
 
 def add_node_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that select a node's control plane to a subcommand's parser."""
-    control_client.add_control_flags(
+    add_control_flags(
         parser, "config file of any node in the cluster", "address of a node's control plane (127.0.0.1:6381)"
     )
 

@@ -14,8 +14,8 @@ from fastcore.lsm.backup import backup_from, purge
 from fastcore.lsm.backup import restore as restore_store
 from fastcore_client._shared.arguments import positive
 from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
-from fastcore_services.cli.commands.common import command, flags
-from fastcore_services.cli.control_client import ControlClient, add_control_flags
+from fastcore_services.cli.commands.common import add_control_flags, command, flags
+from fastcore_services.cli.control_client import ControlClient
 from fastcore_services.cli.directory_owner import become_backup_owner, become_owner
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.runtime.progress import Progress, readable_bytes

@@ -17,8 +17,8 @@ IN_CLUSTER = "in a cluster; use `fastcore kv backup`"
 log = logging.getLogger("fastcore")
 
 
-def record_layout(directory: Path, services: Services, gateway: Gateway, files_read: Iterable[str]) -> None:
-    """Write the layout. `files_read` are those that loading the settings has read. A failure is only logged."""
+def find_layout(directory: Path, services: Services, gateway: Gateway, files_read: Iterable[str]) -> Layout:
+    """Return the layout. `files_read` are those that loading the settings has read."""
     paths: dict[StoreName, str | Path] = {}
     found = Layout()
     config_files = [file for file in files_read if not file.startswith(LISTING)]
@@ -53,6 +53,11 @@ def record_layout(directory: Path, services: Services, gateway: Gateway, files_r
         paths["certificates"] = gateway.tls.acme.storage
     found.stores = {name: layout.locate(path, directory) for name, path in paths.items()}
     found.config_files = sorted({layout.locate(file, directory) for file in config_files})
+    return found
+
+
+def record_layout(directory: Path, found: Layout) -> None:
+    """Write the layout. A failure is only logged."""
     try:
         layout.write(directory, found)
     except OSError as error:

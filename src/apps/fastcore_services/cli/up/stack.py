@@ -33,7 +33,8 @@ from fastcore_services.cli.up.application import DEMO_WORKER, Application
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.exception_log import ExceptionLog
 from fastcore_services.cli.up.files import Files
-from fastcore_services.cli.up.layout_settings import record_layout
+from fastcore_services.cli.up.layout import Layout
+from fastcore_services.cli.up.layout_settings import find_layout, record_layout
 from fastcore_services.cli.up.procfile import read_commands, working_directory
 from fastcore_services.cli.up.production_web import ProductionWeb
 from fastcore_services.cli.up.services import (
@@ -130,6 +131,7 @@ class Stack:
         self._configure_gateway()
         if self._config is None:
             self._files.write_gateway(self._routes())
+        layout = self._find_layout()  # After a fork, this work would copy the pages that it touches.
         # The services are forks of this process, and share what it has imported.
         for name in ("gateway", *service_names):
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
@@ -175,7 +177,7 @@ class Stack:
             supervisor.start(gateway_child)
             self._service_children = {child.name: child for child in config_file_by_child}
             self._reloadable += [child for child, file in config_file_by_child.items() if file]
-            self._record_layout()
+            record_layout(self._files.directory, layout)
             banner = Banner(self._gateway, self._services, self._files)
             print(banner.format(banner_rows, with_demo=self._with_demo), flush=True)
             supervisor.serve()
@@ -351,7 +353,7 @@ class Stack:
                 with self._blaming(child), translate_settings_errors():
                     self._check_reloadable(name)
             with translate_settings_errors():
-                self._record_layout()
+                record_layout(self._files.directory, self._find_layout())
             if commands:
                 with self._blaming(commands[0]):
                     self._application = self._read_application()
@@ -378,12 +380,12 @@ class Stack:
             self._supervisor.write_table()
             raise
 
-    def _record_layout(self) -> None:
+    def _find_layout(self) -> Layout:
         with accepted_files.recording() as gateway_files:
             gateway, _ = self._load_gateway(self._gateway_variables)
         gateway = gateway.model_copy(update={"store": self._gateway.store})  # Only a restart changes it.
         files = [*gateway_files, *(file for service in self._services.all for file in service.find_files())]
-        record_layout(self._files.directory, self._services, gateway, files)
+        return find_layout(self._files.directory, self._services, gateway, files)
 
     def _check_reloadable(self, name: str) -> None:
         """Raise CommandError if the config file of a service has a change that needs a restart of `fastcore up`."""

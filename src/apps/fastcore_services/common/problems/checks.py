@@ -9,7 +9,13 @@ from pathlib import Path
 
 from fastcore.metrics import HistogramValue, Metrics, Sample
 from fastcore_services.common.problems import wording
-from fastcore_services.common.problems.conditions import DISK_FULL, DISK_NEARLY_FULL, Condition, Observation
+from fastcore_services.common.problems.conditions import (
+    DISK_FULL,
+    DISK_NEARLY_FULL,
+    POSTGRES_UNAVAILABLE,
+    Condition,
+    Observation,
+)
 from fastcore_services.common.problems.outcomes import Growth, Outcomes, Totals
 from fastcore_services.common.runtime.progress import readable_bytes
 from fastcore_services.common.runtime.time_slice import checkpoint
@@ -153,6 +159,13 @@ class Occurrences(Check):
     def observe(self) -> Iterator[Observation]:
         if number := self._growth.recent:
             yield self.condition.observed(self.sentence.format(number=f"{number:,}"))
+
+
+def postgres_outage(error: str) -> Observation:
+    """Return the observation that PostgreSQL cannot be used, without the preamble and the hint in libpq's `error`."""
+    reason = error.removeprefix("the database cannot be used: ").removeprefix("connection failed: ")
+    reason, _, _ = reason.partition(" Is the server running")
+    return POSTGRES_UNAVAILABLE.observed(f"PostgreSQL is unavailable: {reason.rstrip('.')}.")
 
 
 def observe_disk(directory: str | Path, *, is_store_full: bool = False) -> Iterator[Observation]:

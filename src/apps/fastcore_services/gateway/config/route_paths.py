@@ -4,12 +4,14 @@ import re
 from collections.abc import Iterator
 from functools import cached_property, lru_cache
 from itertools import product, zip_longest
+from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
-
-import regex
 
 from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.model import Route
+
+if TYPE_CHECKING:
+    import regex
 
 BACKTRACKING_SECONDS = 0.2  # Unlike RE2, `regex` can take exponential time. An ordinary pattern takes microseconds.
 # Arbitrary values for example paths. A regex may require a file name to consist of digits, or of letters.
@@ -118,6 +120,8 @@ def _may_start_with(pattern: str, start: str) -> bool:
 @lru_cache(maxsize=1024)
 def _compile(pattern: str) -> regex.Pattern[str] | None:
     """Return None for the rare syntax that only RE2 has."""
+    import regex  # It takes 1 MB, and most configurations never need it.
+
     try:
         return regex.compile(pattern, regex.DOTALL)
     except regex.error:

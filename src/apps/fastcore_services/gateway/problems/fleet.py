@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from fastcore_services.common.problems.checks import Check, observe_disk
-from fastcore_services.common.problems.conditions import POSTGRES_UNAVAILABLE, Observation
+from fastcore_services.common.problems.checks import Check, observe_disk, postgres_outage
+from fastcore_services.common.problems.conditions import Observation
 from fastcore_services.common.problems.wording import quote
 from fastcore_services.gateway.fleet.member import DIVERGENCES, FleetMember
 from fastcore_services.gateway.problems import conditions
@@ -21,7 +21,7 @@ class FleetCheck(Check):
         fleet = self._fleet
         is_in_outage = bool(fleet.error) and not fleet.error.startswith(DIVERGENCES)
         if is_in_outage and fleet.path is None:
-            yield POSTGRES_UNAVAILABLE.observed(f"PostgreSQL is unavailable: {fleet.error}.")
+            yield postgres_outage(fleet.error)
         elif is_in_outage:
             summary = f"The gateway's store is unavailable, so changes are refused: {fleet.error}."
             yield conditions.STORE_UNAVAILABLE.observed(summary)

@@ -14,6 +14,7 @@ from fastcore_services.gateway.problems.conditions import PROCESS_DOWN, PROCESS_
 
 STABLE_SECONDS = 8.0  # A process that has crashed counts as down until it has run for this long.
 DELIBERATE_EXITS = ("exit status 0", "signal TERM", "signal INT")
+NOT_RESTARTED = "Correct its command, and send HUP to `fastcore up`."
 
 Process = dict[str, Any]
 """A row of the process table, with the fields of `cli.process_table.Row`."""
@@ -46,7 +47,7 @@ class ProcessCheck(Check):
             has_crashed = self._has_restarted(process) and _is_crash(process["last_exit"])
             self._restarts[name] = process["restarts"]
             is_still_down = name in self._unstable_at and process["state"] != "running"
-            if has_crashed or is_still_down or process["state"] == "restarting":
+            if has_crashed or is_still_down or process["state"] in ("restarting", "exited"):
                 self._unstable_at[name] = now
             elif name in self._unstable_at and not _is_unstable(process, now - self._unstable_at[name]):
                 del self._unstable_at[name]
@@ -60,11 +61,12 @@ class ProcessCheck(Check):
     def observe(self) -> Iterator[Observation]:
         for process in self._processes:
             name = process["name"]
-            described = f"The process {quote(name)} ({quote(process['command'])})"
+            described = f"The process {quote(name)}"  # Its command may contain a secret.
             if process["state"] == "not responding":
                 yield PROCESS_FROZEN.observed(f"{described} is frozen: it is running, but answers no request.", name)
             elif name in self._unstable_at:
-                yield PROCESS_DOWN.observed(f"{described} {_describe_exit(process)}.", name)
+                advice = NOT_RESTARTED if process["state"] == "exited" else ""
+                yield PROCESS_DOWN.observed(f"{described} {_describe_exit(process)}.", name, advice)
             if error := process.get("reload_error"):
                 summary = f"The reload of {quote(name)} was refused, and the previous version keeps running: {error}"
                 yield RELOAD_REFUSED.observed(summary, name)

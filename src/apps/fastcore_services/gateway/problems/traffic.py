@@ -135,7 +135,10 @@ class RouteCheck(Check):
                 yield ERRORS.observed(_describe(window, "failed with 5xx", requests), window.subject)
         # A request also takes long if its client is slow to upload or download, which is no fault of the application.
         is_upstream_slow = any(self._slow_upstreams.failing())
-        if is_upstream_slow and (slow := list(self._slow_requests.failing(SLOW_SHARE))):
+        # Requests that time out are slow too, which is no news.
+        failing_routes = {window.subject for window in failing}
+        slow = [window for window in self._slow_requests.failing(SLOW_SHARE) if window.subject not in failing_routes]
+        if is_upstream_slow and slow:
             requests = [each for each in self._recent("slow") if each.duration_us > 0.9 * SLOW_SECONDS * 1e6]
             for window in slow:
                 outcome = f"were slow, taking {SLOW_SECONDS:g} seconds or more"

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
-from fastcore_services.common.problems.checks import Current, observe_disk
+from fastcore_services.common.problems.checks import Current, observe_disk, postgres_outage
 from fastcore_services.common.problems.conditions import POSTGRES_UNAVAILABLE, Observation
 from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.tasks.config import Tasks
@@ -61,7 +61,7 @@ class BrokerWatch:
         elif store.is_blocked():
             yield POSTGRES_UNAVAILABLE.observed(f"PostgreSQL hangs: {DATABASE_BLOCKED}.")
         elif executor.failed:
-            yield POSTGRES_UNAVAILABLE.observed(f"PostgreSQL is unavailable: {executor.failure_cause}.")
+            yield postgres_outage(executor.failure_cause)
 
     def _lease(self, name: str, holder: str, seconds: float) -> bool:
         """Implement `problems.webhook.Lease` with the store's expiring records."""
