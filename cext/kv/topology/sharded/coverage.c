@@ -30,6 +30,9 @@
 #define LEADER_CHANGED                                                                                          \
     "ERR A group has just changed its leader, so the nodes' replies might not cover each key once. Repeat the " \
     "command on all nodes in 5 seconds"
+#define SILENT_LEADER                                                                                              \
+    "ERR Another primary has not responded for 15 seconds, so the command might miss its keys. It is busy, or it " \
+    "runs an older release"
 #define NEW_PRIMARY                                                                                                \
     "CLUSTERDOWN A node has joined or returned since this client has asked for the nodes. Refresh that list, and " \
     "repeat the command on all of them"
@@ -265,6 +268,8 @@ static coverage decide(client *c, const fc_command *command, const fc_slice *arg
         return await_leaders(c);
     client_of(c)->wait_until_ms = 0;
     if (is_start && !kvs_roll_call_is_answered(c)) {
+        if (kvs_roll_call_is_overdue(c))
+            return (coverage){.error = SILENT_LEADER};
         c->pipeline.caught_up = false; /* A confirmation from before the wait would be outdated. */
         kvs_client_hold(c, HELD_RETRY);
         return (coverage){.must_wait = true};

@@ -4,6 +4,7 @@
 #include "slots.h"
 
 #define REPEAT_MS 250u /* A call or its answer is lost if the connection breaks. */
+#define WAIT_MS 15000u
 
 typedef struct roll_call_state {
     uint64_t latest;              /* The number of this node's last call. */
@@ -13,6 +14,7 @@ typedef struct roll_call_state {
 
 typedef struct client_roll_call {
     uint64_t awaited; /* The first call that was sent after the current request had arrived, or 0. */
+    uint64_t sent_ms; /* Its loop time. */
 } client_roll_call;
 
 extern feature kvs_roll_call_feature;
@@ -49,6 +51,7 @@ bool kvs_roll_call_is_answered(client *c)
     if (!own->awaited) {
         send_call(s);
         own->awaited = state_of(s)->latest;
+        own->sent_ms = state_of(s)->latest_ms;
     }
     if (have_leaders_answered(s, own->awaited))
         return true;
@@ -56,6 +59,8 @@ bool kvs_roll_call_is_answered(client *c)
         send_call(s);
     return false;
 }
+
+bool kvs_roll_call_is_overdue(client *c) { return fc_loop_now_ms(c->s->loop) >= client_of(c)->sent_ms + WAIT_MS; }
 
 void kvs_roll_call_end(client *c) { client_of(c)->awaited = 0; }
 

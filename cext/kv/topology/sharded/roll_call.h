@@ -10,8 +10,11 @@
 #include "kv/topology/cluster/cluster.h"
 
 /* Returns whether each connected leader has responded since the client's current request has first asked. Otherwise,
- * the caller must hold the client (HELD_RETRY). The wait ends at the latest when the silent node loses its groups. */
+ * the caller must hold the client (HELD_RETRY). The wait ends when the silent node loses its groups. */
 bool kvs_roll_call_is_answered(client *c);
+/* Returns whether the client has waited too long. A node can keep its groups without answering: one that runs a long
+ * command, or one of release 0.1.0, which does not know the call. */
+bool kvs_roll_call_is_overdue(client *c);
 /* Makes the client's next request begin a new roll call. */
 void kvs_roll_call_end(client *c);
 /* Take the two messages from node `from`. */

@@ -15,6 +15,7 @@ import redis
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 
 from tests.kv.support.cluster import KvCluster, repeat_until_accepted
+from tests.kv.support.drills import make_slow_union
 from tests.kv.support.process import KvProcess, frozen
 from tests.kv.support.scripts import Pending
 from tests.support.waiting import eventually
@@ -276,6 +277,26 @@ def test_command_that_begins_just_after_a_node_has_frozen_does_not_miss_its_keys
         (last,) = (node for node in cluster.nodes.values() if node.port == last_port)
         with frozen(last), contextlib.suppress(redis.ResponseError):
             assert count_keys(client) == len(NAMES)
+
+
+@pytest.mark.full
+def test_command_does_not_wait_forever_for_a_node_that_keeps_its_groups_without_answering(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, groups=GROUPS)
+    try:
+        cluster.wait_until_balanced()
+        with connect(cluster.nodes[1]) as client:
+            busy_port = client.get_node_from_key("z").port
+        busy, other, _ = sorted(cluster.nodes.values(), key=lambda node: node.port != busy_port)
+        with busy.client() as client:
+            arguments = make_slow_union(client, seconds=120)
+        with (
+            other.client(socket_timeout=60) as client,
+            Pending(busy, ("ZUNION", *map(str, arguments))),
+            pytest.raises(redis.ResponseError, match="Another primary has not responded"),
+        ):
+            eventually(lambda: client.dbsize() is None, "a refusal")  # The first may precede the union.
+    finally:
+        cluster.kill()
 
 
 @pytest.mark.full
