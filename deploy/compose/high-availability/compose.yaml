@@ -3,7 +3,7 @@ name: fastcore-ha
 
 x-container: &container
   restart: unless-stopped
-  logging: {driver: local}  # Unlike the default driver, this one rotates the logs.
+  logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}  # By default, logs grow without a limit.
 
 x-fastcore: &fastcore
   <<: *container

@@ -11,7 +11,7 @@ x-fastcore: &fastcore
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536}
-  logging: {driver: local}  # Unlike the default driver, this one rotates the logs.
+  logging: {driver: json-file, options: {max-size: 20m, max-file: "5"}}  # By default, logs grow without a limit.
 
 x-ready: &ready
   test: [CMD, python, -c, "import os, urllib.request; urllib.request.urlopen(os.environ['READY_URL'])"]
