@@ -7,10 +7,11 @@ spec:  # `replicas` is absent, because every `kubectl apply` would otherwise ove
     metadata: {labels: {app.kubernetes.io/name: worker}}
     spec:
       terminationGracePeriodSeconds: 75  # --grace and a margin
+      shareProcessNamespace: true  # The pod's pause process then reaps the orphans that jobs leave behind.
       containers:
         - name: worker
           image: application
-          command: [fastcore]
+          command: [fastcore-client]
           # Replace orders:jobs with the import path of your App.
           args: [worker, "orders:jobs", --queue, default, --concurrency, "4", --grace, 60s, --health, "0.0.0.0:7430"]
           env:

@@ -42,11 +42,11 @@ x-gateway-environment: &gateway-environment
   PGPASSWORD: ${POSTGRES_PASSWORD:?}
   READY_URL: http://127.0.0.1:8081/readyz
 
-# Replace the image, volume and commands of the application and its workers with your own.
+# Replace the image and the commands of the application and its workers with your own.
 x-application: &application
   <<: *fastcore
-  volumes: ["../example:/srv/app:ro"]
-  working_dir: /srv/app
+  image: orders  # It has only fastcore's client. See ../example/Dockerfile.
+  init: true  # The engine's init process reaps the orphans that requests and jobs leave behind.
   depends_on: [tasks-1, tasks-2, realtime-1, realtime-2]
   environment:
     # The names `kv` and `realtime` resolve to all running instances.
@@ -60,15 +60,14 @@ x-application: &application
 
 x-app: &app
   <<: *application
-  entrypoint: [gunicorn]
-  command: [-k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
+  command: [gunicorn, -k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
   healthcheck:
     <<: *ready
     test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9100/healthz')"]
 
 x-worker: &worker
   <<: *application
-  command: [worker, "orders:jobs", --pool, threads, --concurrency, "16", --health, "127.0.0.1:7430"]
+  command: [fastcore-client, worker, "orders:jobs", --pool, threads, --concurrency, "16", --health, "127.0.0.1:7430"]
   healthcheck: *ready
 
 x-tasks: &tasks

@@ -23,11 +23,11 @@ x-token: &token
   CONTROL_TOKEN: ${CONTROL_TOKEN:?run ../create-secrets first}
   METRICS_TOKEN: ${METRICS_TOKEN:?}
 
-# Replace the image, volume and commands of `app` and `worker` with those of your application.
+# Replace the image and the commands of `app` and `worker` with those of your application.
 x-application: &application
   <<: *fastcore
-  volumes: ["../example:/srv/app:ro"]
-  working_dir: /srv/app
+  image: orders  # It has only fastcore's client. See ../example/Dockerfile.
+  init: true  # The engine's init process reaps the orphans that requests and jobs leave behind.
   depends_on: [kv, tasks, realtime]  # Compose also stops the application before these.
   environment:
     FASTCORE_KV_URL: redis://:${KV_PASSWORD:?}@kv:6380
@@ -55,12 +55,11 @@ services:
 
   app:
     <<: *application
-    entrypoint: [gunicorn]
-    command: [-k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
+    command: [gunicorn, -k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
 
   worker:
     <<: *application
-    command: [worker, "orders:jobs", --pool, threads, --concurrency, "16", --health, "127.0.0.1:7430"]
+    command: [fastcore-client, worker, "orders:jobs", --pool, threads, --concurrency, "16", --health, "127.0.0.1:7430"]
     healthcheck: *ready
 
   tasks:

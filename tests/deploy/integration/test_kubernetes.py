@@ -45,6 +45,12 @@ def test_container_has_valid_settings_listens_on_its_ports_and_has_time_to_drain
     assert pod["securityContext"]["runAsNonRoot"] and container["securityContext"]["readOnlyRootFilesystem"]
 
 
+def test_worker_runs_the_client_from_the_image_of_the_application() -> None:
+    container = manifests.container("worker")
+    assert container["command"] == ["fastcore-client"]
+    assert container["image"] != manifests.container("tasks")["image"]
+
+
 def test_each_service_and_disruption_budget_selects_exactly_one_workload() -> None:
     def select(labels: dict[str, str]) -> str:
         pods = {name: one["spec"]["template"]["metadata"]["labels"] for name, one in manifests.workloads().items()}

@@ -17,6 +17,7 @@ from tests.support.processes import ROOT
 
 SERVICES = "gateway", "tasks", "realtime", "kv", "worker"
 FASTCORE = "/opt/fastcore/bin/fastcore"
+CLIENT = "/srv/app/.venv/bin/fastcore-client"
 
 
 def install(root: Path) -> Path:
@@ -33,7 +34,7 @@ def analyze(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run systemd-analyze on the installed units. Their commands must exist, so the test replaces them."""
     units = sorted(root.glob("etc/systemd/system/*.service"))
     for unit in units:
-        unit.write_text(unit.read_text().replace(FASTCORE, sys.executable).replace("/bin/kill", sys.executable))
+        unit.write_text(re.sub(f"{FASTCORE}|{CLIENT}|/bin/kill", sys.executable, unit.read_text()))
     return subprocess.run(["systemd-analyze", *arguments, *units], capture_output=True, text=True)
 
 
@@ -67,7 +68,9 @@ def test_commands_are_valid_and_have_time_to_drain(root: Path, service: str, mon
         assert set(re.findall(r"/var/lib/[^/]+", Path(f"{service}.yaml").read_text())) <= {
             f"/var/lib/fastcore-{service}"
         }
-    start, reload = (shlex.split(values(key)[0].removeprefix(FASTCORE)) for key in ("ExecStart", "ExecReload"))
+    program, *start = shlex.split(values("ExecStart")[0])
+    checker, *reload = shlex.split(values("ExecReload")[0])
+    assert program == checker == (CLIENT if service == "worker" else FASTCORE)
     parser(reload).parse_args(reload)
     assert check_command(start, environment).stop_seconds + 10 <= int(*values("TimeoutStopSec"))
     assert f"\nu {values('User')[0]} " in (root / "etc/sysusers.d/fastcore.conf").read_text()

@@ -17,7 +17,7 @@ GUIDE = ROOT / "docs/deployment/kubernetes.md"
 
 class Process(NamedTuple):
     arguments: list[str]
-    """The arguments of the `fastcore` command."""
+    """The arguments of the `fastcore` or `fastcore-client` command."""
     environment: dict[str, str]
 
 

@@ -13,6 +13,7 @@ from tests.support.waiting import SECONDS, eventually
 
 IS_ROOT = os.geteuid() == 0
 FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
+CLIENT = [sys.executable, "-m", "fastcore_client"]
 
 
 class Namespaces:
@@ -91,7 +92,8 @@ class PodNetwork(contextlib.ExitStack):
             self._names[f"{name} {name}.{definition['metadata']['namespace']}.svc"] = pod.address
         with self._hosts.open("r+") as hosts:  # The file only grows, so that no reader finds it empty.
             hosts.write("".join(f"{address:<15} {names}\n" for names, address in self._names.items()))
-        pod.spawn([*namespaces.enter, *FASTCORE, *pod.arguments], env=pod.environment | environment)
+        program = CLIENT if workload == "worker" else FASTCORE
+        pod.spawn([*namespaces.enter, *program, *pod.arguments], env=pod.environment | environment)
         self.callback(pod.kill)
         return pod
 
