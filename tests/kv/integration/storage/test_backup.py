@@ -178,3 +178,21 @@ def test_backup_damage_is_found_before_anything_is_restored(standalone: KvProces
             found = fastcore(*arguments)
             assert found.returncode == 1 and "0.copy: the snapshot is damaged" in found.stderr
         assert client.dbsize() == 0
+
+
+def test_config_file_supplies_the_port_and_the_password_but_not_to_another_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = KvProcess(tmp_path, "password: a-password-that-is-long-enough\n")
+    config = tmp_path / f"kv-{node.port}.yaml"
+    try:
+        with node.client(password="a-password-that-is-long-enough") as client:
+            client.set("key", "value")
+            assert "1 keys" in run_checked("backup", tmp_path / "backup", "-c", config)
+            client.flushall()
+            monkeypatch.setenv("FASTCORE_KV_CONFIG", str(config))
+            run_checked("restore", tmp_path / "backup")
+            assert client.get("key") == "value"
+        assert "NOAUTH" in fastcore("backup", tmp_path / "other", "--host", f"localhost:{node.port}").stderr
+    finally:
+        node.stop()

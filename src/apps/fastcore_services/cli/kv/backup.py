@@ -7,19 +7,21 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_backup_owner
-from fastcore_services.cli.kv.node_directory import PASSWORD_VARIABLE, read_password
+from fastcore_services.cli.kv.node_directory import PASSWORD_VARIABLE, read_password, read_settings
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
+from fastcore_services.kv.config import CONFIG_VARIABLE
 
 if TYPE_CHECKING:
     from fastcore_services.kv.transfer.client import StoreClient
 
 BACKUP = """\
   fastcore kv backup /mnt/backups/monday                       back up the local node, or its whole cluster
+  fastcore kv backup /mnt/backups/monday -c kv.yaml            take the address and the password from its config file
   fastcore kv backup /mnt/backups/monday --host 10.0.0.1 --password-file clients.secret
   fastcore kv backup --verify /mnt/backups/monday              verify all checksums
 
@@ -31,6 +33,17 @@ RESTORE = """\
 
 The target must be running and empty. It may be a standalone node or a cluster of any mode and size, but only database 0
 fits into a sharded cluster. The backup is verified first. If a restore is interrupted, run the same command again."""
+DEFAULT_PORT = 6380
+
+
+class Target(NamedTuple):
+    """How to reach a store."""
+
+    addresses: list[tuple[str, int]]
+    """The first node to try, and its alternatives."""
+    user: str
+    password: str
+    tls: ssl.SSLContext | None
 
 
 def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -51,11 +64,12 @@ def _add_common(parser: argparse.ArgumentParser, directory_help: str) -> None:
 
 
 def add_connection_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the flags that `connect` reads."""
-    parser.add_argument(
-        "--host", default="127.0.0.1", help="any node or a load balancer; several as HOST[:PORT],... (127.0.0.1)"
-    )
-    parser.add_argument("--port", type=int, default=6380, help="client port (6380)")
+    """Add the flags that `find_target` reads."""
+    # SUPPRESS keeps the value of a -c that precedes the subcommand.
+    config_help = f"a node's config file, for the address and the password (without --host: ${CONFIG_VARIABLE})"
+    parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help=config_help)
+    parser.add_argument("--host", help="any node or a load balancer; several as HOST[:PORT],... (127.0.0.1)")
+    parser.add_argument("--port", type=int, help=f"client port ({DEFAULT_PORT})")
     parser.add_argument("--user", default="", metavar="NAME", help="ACL user (default: the default user)")
     parser.add_argument("--password-file", metavar="FILE", help=f"file with the password (${PASSWORD_VARIABLE})")
     parser.add_argument("--tls", action="store_true", help="connect with TLS")
@@ -72,15 +86,16 @@ def backup(arguments: argparse.Namespace) -> int:
         if arguments.verify:
             manifest = verify(Path(arguments.dir), progress)
         else:
-            with connect(arguments) as store:
+            target = find_target(arguments)
+            with connect(target) as store:
                 if not store.is_fastcore():
-                    server = f"{arguments.host}:{arguments.port}"
+                    host, port = target.addresses[0]
+                    server = f"{host}:{port}"
                     raise CommandError(
                         f"{server} is not a fastcore node; to copy the data of a Redis into fastcore, use "
                         f"`fastcore kv import redis://{server}`"
                     )
-                credentials = arguments.password_file or arguments.cert or os.environ.get(PASSWORD_VARIABLE)
-                become_backup_owner(arguments.dir, bool(credentials))
+                become_backup_owner(arguments.dir, bool(target.password or arguments.cert))
                 manifest = create_backup(store, Path(arguments.dir), progress)
     verified = "verified, " if arguments.verify else ""
     print(f"{arguments.dir}: {verified}{manifest.keys:,} keys, {readable_bytes(manifest.bytes)}")
@@ -97,7 +112,7 @@ def restore(arguments: argparse.Namespace) -> int:
             raise CommandError(
                 f"{file} is an RDB file of Redis, not a backup of fastcore; use `fastcore kv import {file}`"
             )
-    with _translate_errors(), Progress("restore") as progress, connect(arguments) as store:
+    with _translate_errors(), Progress("restore") as progress, connect(find_target(arguments)) as store:
         manifest = restore_backup(path, store, progress, arguments.skip_settings)
     print(f"restored {manifest.keys:,} keys from {arguments.dir}")
     return OK
@@ -119,16 +134,35 @@ def _parse_address(text: str, default_port: int) -> tuple[str, int]:
     return text.strip(" []"), default_port
 
 
-def connect(arguments: argparse.Namespace) -> closing[StoreClient]:
-    """Connect to the store that the flags of `add_connection_flags` describe. Raises CommandError or ReplyError."""
+def find_target(arguments: argparse.Namespace) -> Target:
+    """Return the store that the connection flags and the node's settings describe. Raises CommandError."""
+    hosts = arguments.host or "127.0.0.1"
+    port = DEFAULT_PORT
+    password = read_password(arguments.password_file)
+    uses_tls = bool(arguments.tls or arguments.ca or arguments.cert)
+    # The local node's password must not go to another host, unless the user has named both.
+    if arguments.config or not arguments.host:
+        settings = read_settings(arguments.config)
+        listener = next((address for address in settings.listen if not address.path), None)
+        if listener:
+            port = listener.port
+        if listener and not listener.is_any and not arguments.host:
+            hosts = listener.host
+        if settings.password and not (password or arguments.user):
+            password = settings.password.get_secret_value()
+        uses_tls = uses_tls or settings.tls is not None
+    addresses = [_parse_address(host, arguments.port or port) for host in hosts.split(",")]
+    tls = load_tls(arguments.ca, arguments.cert) if uses_tls else None
+    return Target(addresses, arguments.user, password, tls)
+
+
+def connect(target: Target) -> closing[StoreClient]:
+    """Connect to a store. Raises CommandError or ReplyError."""
     from fastcore_services.kv.transfer.client import StoreClient
 
-    address, *alternatives = (_parse_address(host, arguments.port) for host in arguments.host.split(","))
-    secret = read_password(arguments.password_file)
-    uses_tls = arguments.tls or arguments.ca or arguments.cert
-    tls = load_tls(arguments.ca, arguments.cert) if uses_tls else None
+    address, *alternatives = target.addresses
     try:
-        return closing(StoreClient(address, secret, tls, alternatives, arguments.user))
+        return closing(StoreClient(address, target.password, target.tls, alternatives, target.user))
     except OSError as error:
         host, port = address
         raise CommandError(f"cannot connect to {host}:{port}: {error.strerror or error}", UNAVAILABLE) from None

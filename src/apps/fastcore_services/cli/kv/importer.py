@@ -17,7 +17,7 @@ from urllib.parse import unquote, urlsplit
 from fastcore_client._shared.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_client._shared.urls import is_well_formed
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.backup import add_connection_flags, connect, load_tls
+from fastcore_services.cli.kv.backup import add_connection_flags, connect, find_target, load_tls
 from fastcore_services.cli.kv.node_directory import read_password
 from fastcore_services.common.runtime.progress import Progress
 
@@ -114,7 +114,7 @@ def run(arguments: argparse.Namespace) -> int:
     with ExitStack() as stack:
         with _translate_errors(NOTHING_IMPORTED):
             files = {} if source else {arguments.source: _open_file(arguments, stack)}
-            store = stack.enter_context(connect(arguments))
+            store = stack.enter_context(connect(find_target(arguments)))
             _check_target(store)
             if source:
                 directory = _make_work_directory(arguments)
@@ -212,7 +212,7 @@ def _accept(arguments: argparse.Namespace) -> int:
     """End an unfinished import without contacting its source. Return the exit status."""
     from fastcore_services.kv.transfer.follow import accept
 
-    with _translate_errors("run the same command again"), connect(arguments) as store:
+    with _translate_errors("run the same command again"), connect(find_target(arguments)) as store:
         _check_target(store)
         warning = accept(store)
     if warning:
