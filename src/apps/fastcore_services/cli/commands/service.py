@@ -11,7 +11,8 @@ from fastcore._internal import logformat, logstream
 from fastcore_client._shared.exits import OK
 from fastcore_services.cli.commands.process_flags import process_flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.container import is_container
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.user import account_of, worker_account
 from fastcore_services.common.process import accepted_files, listeners, process_log
@@ -36,6 +37,8 @@ def run_service(service: ServiceDescriptor[Any], arguments: argparse.Namespace, 
         loaded = service.load_settings(file, flags)
         settings: Any = loaded.settings
         logformat.configure(settings.log_level, settings.log_format)
+        if is_container(os.environ):
+            _check_reachable(loaded, service.prefix)
         account = worker_account(service.prefix, file, flags)
         configured_account = account or account_of(dict(settings))
         # `account` is None if this process does not switch users. It must then already run as the configured one.
@@ -60,6 +63,21 @@ def run_service(service: ServiceDescriptor[Any], arguments: argparse.Namespace, 
         log.warning("%s", warning)
     application.run()
     return OK
+
+
+def _check_reachable(loaded: Loaded[Any], prefix: str) -> None:
+    """Refuse or warn if a default address has stayed on a container's loopback, which a published port cannot reach."""
+    settings: Any = loaded.settings
+    if "listen" not in loaded.data and "password" in loaded.model.model_fields:
+        raise InvalidSettingsError(
+            f"password must be set in a container, because a published port is open to others: add `-e {prefix}PASSWORD"
+            f"=...`, or pass `--listen {settings.listen[0]}` to serve only this container"
+        )
+    if "control" not in loaded.data:
+        loaded.warnings.append(
+            f"the control plane on {settings.control} is reachable only inside this container; "
+            f"to publish its port, add `-e {prefix}CONTROL_TOKEN=...`"
+        )
 
 
 def _plan(service: ServiceDescriptor[Any], launch: Launch, umask: int) -> Plan:

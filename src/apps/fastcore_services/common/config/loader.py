@@ -17,7 +17,7 @@ from typing import Any, Union, get_args, get_origin
 import msgspec
 from pydantic import BaseModel, ValidationError
 
-from fastcore_services.common.config import inserted_values, masking, up_environment, yaml_source
+from fastcore_services.common.config import container, inserted_values, masking, up_environment, yaml_source
 from fastcore_services.common.config.base import did_you_mean
 from fastcore_services.common.config.damage import find_damage
 from fastcore_services.common.config.otel_environment import tracing_defaults
@@ -185,6 +185,7 @@ def load[Model: masking.MaskableModel](
         loaded.overrides[path] = f"flag {flag}"
     _apply_otel_environment(loaded, environ or {})
     _apply_up_environment(loaded, environ or {})
+    _apply_container_defaults(loaded, environ or {})
     # A flag or variable that overrides a setting makes the references in the file's value unnecessary.
     unresolved = [loaded.problem(path, message) for path, message in expander.errors if not loaded.override(path)]
     loaded.problems += unresolved
@@ -334,6 +335,14 @@ def _apply_up_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> No
             message = "changing the token needs a restart of `fastcore up`, because all of its services share it"
             loaded.problems.append(loaded.problem(("control_token",), message))
         loaded.overrides |= dict.fromkeys(supplied.merge_into(loaded.data), "fastcore up")
+
+
+def _apply_container_defaults(loaded: Loaded[Any], environ: Mapping[str, str]) -> None:
+    if not container.is_container(environ):
+        return
+    for name, address in list(container.default_addresses(loaded.model, loaded.data)):
+        loaded.data[name] = address
+        loaded.overrides[name,] = "default of the container image"
 
 
 def _variables(model: type[BaseModel], prefix: str, path: Path = ()) -> Iterator[tuple[str, Path]]:
