@@ -40,7 +40,8 @@ $(if $(filter-out $(SERVICES),$(SERVICE))$(word 2,$(SERVICE)),$(error SERVICE mu
 TEST_ROOTS = tests/$(or $(SERVICE),*)
 CHAOS_TESTS = $(wildcard $(TEST_ROOTS)/chaos)
 # SERVICE=deploy selects the first of them, and SERVICE=kv the second.
-ENDURANCE_TESTS = $(or $(CHAOS_TESTS),tests/$(SERVICE)) -k 'high-availability or sharded_endurance'
+ENDURANCE_TESTS = $(or $(wildcard $(TEST_ROOTS)/containers/test_faults.py $(TEST_ROOTS)/chaos),tests/$(SERVICE)) \
+	-k 'high-availability or sharded_endurance'
 PEER_TESTS = $(wildcard $(TEST_ROOTS)/peers)
 # The programs with which each SERVICE is compared.
 PEERS_realtime := build/centrifugo-6.9.1/centrifugo
@@ -63,7 +64,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-peers test-refusals test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-containers test-peers test-refusals test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -113,6 +114,10 @@ chaos: dev ## run the fault tests, and print the operations that were acknowledg
 	@tools/system-packages test
 	$(if $(CHAOS_TESTS),$(PY) -m pytest --verbosity=1 $(CHAOS_TESTS),@echo 'tests/$(SERVICE) has no fault tests')
 
+test-containers: dev ## build the images, and run the Compose projects under faults (needs Docker or Podman, with Compose)
+	@tools/system-packages test
+	$(PY) -m pytest --verbosity=1 $(or $(TESTS),tests/deploy/containers)
+
 test-peers: dev $(PEERS) ## send the same input to our services and to their peers, and compare the results (needs Go, a JDK and Maven)
 	@tools/system-packages test
 	$(if $(PEER_TESTS),$(PY) -m pytest --verbosity=1 $(PEER_TESTS),@echo 'tests/$(SERVICE) has no comparisons with a peer')
@@ -146,9 +151,12 @@ test-upgrade: dev ## upgrade both under load, from the revision FROM (default: t
 	@tools/system-packages test
 	rm -rf build/earlier && mkdir -p build/earlier
 	set -o pipefail; git archive $(or $(FROM),$$(git describe --tags --abbrev=0)) | tar -x -C build/earlier
+ifneq ($(SERVICE),deploy)  # The deployment builds that revision's image instead.
 	@PYTHON=$(CURDIR)/$(PY) build/earlier/tools/system-packages build
 	cd build/earlier && $(CURDIR)/$(PY) setup.py -q build --build-lib lib
-	FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib $(PY) -m pytest -s $(ENDURANCE_TESTS)
+endif
+	FASTCORE_EARLIER_SOURCE=$(CURDIR)/build/earlier FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib \
+	    $(PY) -m pytest -s $(ENDURANCE_TESTS)
 
 # The fuzz test and the load generator's parser test start sanitized programs, which do not allow another preloaded
 # library. The corpus replay would take a paused server for an idle one.

@@ -20,8 +20,8 @@ from tests.support.short_runs import runs
 # Test classes inherit from the contracts, whose failed assertions should show their values too.
 pytest.register_assert_rewrite("tests.support.contracts")
 
-# Only `make test-peers`, which installs the peers and names these directories, runs their tests.
-collect_ignore_glob = ["*/peers"]
+# Only `make test-peers` and `make test-containers`, which name these directories, run their tests.
+collect_ignore_glob = ["*/peers", "*/containers"]
 
 pytest_plugins = ["tests.support.chaos_report", "tests.support.slowest_files"]
 

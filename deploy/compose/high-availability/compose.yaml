@@ -29,7 +29,7 @@ x-shared-secrets: &shared-secrets
 
 x-gateway: &gateway
   <<: *fastcore
-  command: [gateway, -c, /etc/fastcore/gateway.yaml]
+  command: [gateway]
   # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
   # A gateway that stops while PostgreSQL is away keeps its unsent usage in /var/lib/fastcore.
   volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp", "gateways:/var/lib/fastcore"]
@@ -39,6 +39,7 @@ x-gateway: &gateway
   depends_on: [app-1, app-2, realtime-1, realtime-2, postgres]
 x-gateway-environment: &gateway-environment
   <<: *shared-secrets
+  FASTCORE_GATEWAY_CONFIG: /etc/fastcore/gateway.yaml  # Commands such as `fastcore gateway status` use it too.
   PGPASSWORD: ${POSTGRES_PASSWORD:?}
   READY_URL: http://127.0.0.1:8081/readyz
 
@@ -72,26 +73,28 @@ x-worker: &worker
 
 x-tasks: &tasks
   <<: *fastcore
-  command: [tasks, -c, /etc/fastcore/tasks.yaml]
+  command: [tasks]
   volumes: ["./tasks.yaml:/etc/fastcore/tasks.yaml:ro"]
   healthcheck: *ready
   depends_on: {postgres: {condition: service_healthy}}
   environment:
     CONTROL_TOKEN: ${CONTROL_TOKEN:?}
     METRICS_TOKEN: ${METRICS_TOKEN:?}
+    FASTCORE_TASKS_CONFIG: /etc/fastcore/tasks.yaml
     TASKS_PASSWORD: ${TASKS_PASSWORD:?}
     PGPASSWORD: ${POSTGRES_PASSWORD:?}
     READY_URL: http://127.0.0.1:7420/readyz
 
 x-realtime: &realtime
   <<: *fastcore
-  command: [realtime, -c, /etc/fastcore/realtime.yaml]
+  command: [realtime]
   volumes: ["./realtime.yaml:/etc/fastcore/realtime.yaml:ro"]
   healthcheck: *ready
   depends_on: [kv-1, kv-2, kv-3]
   networks: {default: {aliases: [realtime]}}
   environment:
     <<: *shared-secrets
+    FASTCORE_REALTIME_CONFIG: /etc/fastcore/realtime.yaml
     REALTIME_API_KEY: ${REALTIME_API_KEY:?}
     REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
     FASTCORE_REALTIME_TASKS: *tasks-url  # The server asks how a job has ended, to end the job's stream.
@@ -104,7 +107,7 @@ x-kv: &kv
   networks: {default: {aliases: [kv]}}
 x-kv-environment: &kv-environment
   <<: *shared-secrets
-  FASTCORE_KV_CONFIG: /etc/fastcore/kv.yaml  # Commands such as `fastcore kv status` use it too.
+  FASTCORE_KV_CONFIG: /etc/fastcore/kv.yaml
   KV_PEER_SECRET: ${KV_PEER_SECRET:?}
   READY_URL: http://127.0.0.1:6381/readyz
 

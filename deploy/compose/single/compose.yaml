@@ -41,11 +41,14 @@ x-application: &application
 services:
   gateway:
     <<: *fastcore
-    command: [gateway, -c, /etc/fastcore/gateway.yaml]
+    command: [gateway]
     # Large bodies are buffered in /var/tmp. Without a volume there, clients could fill the memory through /tmp.
     volumes: ["./gateway.yaml:/etc/fastcore/gateway.yaml:ro", "buffers:/var/tmp", "gateway:/var/lib/fastcore"]
     shm_size: 256mb  # The workers share a copy of the consumers and revocations in /dev/shm.
-    environment: {<<: *token, READY_URL: "http://127.0.0.1:8081/readyz"}
+    environment:
+      <<: *token
+      FASTCORE_GATEWAY_CONFIG: /etc/fastcore/gateway.yaml  # Commands such as `fastcore gateway backup` use it too.
+      READY_URL: http://127.0.0.1:8081/readyz
     healthcheck: *ready
     depends_on: [app, realtime]
     networks: {default: {ipv4_address: 172.29.1.10}}  # The application and realtime.yaml trust this address.
@@ -64,20 +67,22 @@ services:
 
   tasks:
     <<: *fastcore
-    command: [tasks, -c, /etc/fastcore/tasks.yaml]
+    command: [tasks]
     volumes: ["./tasks.yaml:/etc/fastcore/tasks.yaml:ro", "tasks:/var/lib/fastcore"]
     environment:
       <<: *token
+      FASTCORE_TASKS_CONFIG: /etc/fastcore/tasks.yaml
       TASKS_PASSWORD: ${TASKS_PASSWORD:?}
       READY_URL: http://127.0.0.1:7420/readyz
     healthcheck: *ready
 
   realtime:
     <<: *fastcore
-    command: [realtime, -c, /etc/fastcore/realtime.yaml]
+    command: [realtime]
     volumes: ["./realtime.yaml:/etc/fastcore/realtime.yaml:ro"]
     environment:
       <<: *token
+      FASTCORE_REALTIME_CONFIG: /etc/fastcore/realtime.yaml
       REALTIME_API_KEY: ${REALTIME_API_KEY:?}
       REALTIME_TOKEN_SECRET: ${REALTIME_TOKEN_SECRET:?}
       FASTCORE_REALTIME_TASKS: *tasks-url  # The server asks how a job has ended, to end the job's stream.
@@ -86,10 +91,11 @@ services:
 
   kv:
     <<: *fastcore
-    command: [kv, -c, /etc/fastcore/kv.yaml]
+    command: [kv]
     volumes: ["./kv.yaml:/etc/fastcore/kv.yaml:ro", "kv:/var/lib/fastcore"]
     environment:
       <<: *token
+      FASTCORE_KV_CONFIG: /etc/fastcore/kv.yaml
       KV_PASSWORD: ${KV_PASSWORD:?}
       READY_URL: http://127.0.0.1:6381/readyz
     healthcheck: *ready

@@ -1,4 +1,4 @@
-"""The Compose projects pass their validators. chaos/test_compose_projects.py runs them."""
+"""The Compose projects pass their validators. `make test-containers` runs them."""
 
 import stat
 import subprocess

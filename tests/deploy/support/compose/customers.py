@@ -8,43 +8,39 @@ from typing import Any
 
 from ruamel.yaml import YAML
 
-from tests.deploy.support.compose.orders import PORT
-from tests.deploy.support.compose.runner import Deployment, Service
+from tests.deploy.support.compose.deployment import Deployment
 from tests.support.waiting import eventually
 
 QUOTA = 10
 USED = 6
-CONFIG = "/etc/fastcore/gateway.yaml"
+STORE_PACKAGE = "src/apps/fastcore_services/gateway/store"
+"""Version 0.1 lacks this directory."""
 OLD_CONFIG = "/etc/fastcore/gateway-0.1.yaml"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def _predates_store(build: Path | None) -> bool:
-    return build is not None and not (build / "fastcore_services/gateway/store").exists()
-
-
 class Customers:
-    """Adds a plan and a route to the settings of the gateways. Create it before they start."""
+    """Adds a plan and a route to the settings of the gateways. Create it before they start.
 
-    def __init__(self, deployment: Deployment, directory: Path):
+    Args:
+        earlier_source: The source tree of the revision on which the gateways start, if that is not this clone.
+    """
+
+    def __init__(self, deployment: Deployment, earlier_source: Path | None = None):
         self._deployment = deployment
-        self._gateways = [service for name, service in deployment.services.items() if name.startswith("gateway")]
-        self._must_import = _predates_store(self._gateways[0].build)
-        self._file = directory / "gateway.yaml"
-        self._old_file = directory / "gateway-0.1.yaml"
-        self._write_settings(Path(self._mount(self._gateways[0])["source"]))
-        for gateway in self._gateways:
-            gateway.definition["volumes"].append(
-                {"type": "bind", "source": str(self._old_file), "target": OLD_CONFIG, "read_only": True}
-            )
-            if self._must_import:
-                # Version 0.1 needs a writable directory. This one does not outlive the container, so only Redis lasts.
-                gateway.definition["environment"]["STATE_DIRECTORY"] = "/tmp/state"
-            self._mount(gateway)["source"] = str(self._old_file if self._must_import else self._file)
+        self._gateways = [service for service in deployment.services if service.startswith("gateway")]
+        self._must_import = earlier_source is not None and not (earlier_source / STORE_PACKAGE).exists()
+        self._file = deployment.directory / "gateway.yaml"
+        self._old_file = deployment.directory / "gateway-0.1.yaml"
+        self._write_settings()
+        for gateway in self._gateways if self._must_import else ():
+            deployment.override(gateway, volumes=[f"{self._old_file}:{OLD_CONFIG}:ro"])
+            # Version 0.1 needs a writable directory. This one does not outlive the container, so only Redis lasts.
+            deployment.set_environment(gateway, FASTCORE_GATEWAY_CONFIG=OLD_CONFIG, STATE_DIRECTORY="/tmp/state")
 
-    def _write_settings(self, shipped: Path) -> None:
+    def _write_settings(self) -> None:
         yaml = YAML(typ="safe")
-        settings = yaml.load(shipped)
+        settings = yaml.load(self._file)
         settings["auth"] = {"providers": {"customers": {"api_keys": {"consumers": True}}}}
         settings["routes"].append({"path": "/sold", "auth": "customers", "respond": {"status": 200}})
         yaml.dump(settings | {"plans": {"paid": {"quota": f"{QUOTA}/month"}}}, self._file)
@@ -52,38 +48,32 @@ class Customers:
         limit = {"rate": QUOTA, "period": "30d", "by": ["user"], "shared": "redis" in settings}
         settings.setdefault("rate_limits", {})["monthly"] = limit
         yaml.dump(settings | {"plans": {"paid": {"rate_limits": ["monthly"]}}}, self._old_file)
+        self._old_file.chmod(0o644)
 
-    @staticmethod
-    def _mount(gateway: Service) -> dict[str, Any]:
-        (volume,) = (volume for volume in gateway.definition["volumes"] if volume["target"] == CONFIG)
-        return volume
-
-    def upgrade(self, service: Service) -> None:
-        """Give a stopped service the settings for this clone's build."""
+    def upgrade(self, service: str) -> None:
+        """Give the next container of a service the settings for this clone's image."""
         if service in self._gateways:
-            self._mount(service)["source"] = str(self._file)
-            service.definition["environment"].pop("STATE_DIRECTORY", None)
+            self._deployment.set_environment(service, FASTCORE_GATEWAY_CONFIG=None, STATE_DIRECTORY=None)
 
-    def sign_up(self, front: str) -> None:
+    def sign_up(self) -> None:
         """Create the consumer, revoke one of its keys, and use a part of its quota."""
         keys = [{"key": "customer-key"}, {"key": "leaked-key"}]
         self._administer("/consumers", {"name": "acme", "plan": "paid", "keys": keys})
         self._administer("/tokens/revoke", {"token": "leaked-key"})
         for _ in range(USED):
-            eventually(lambda: self._status(front, "customer-key") == 200, "a gateway to admit the consumer")
+            eventually(lambda: self._status("customer-key") == 200, "a gateway to admit the consumer")
         if not self._must_import:  # A gateway that is killed loses its last moments of usage.
             eventually(lambda: self._stored_units() == USED, "the store to have the usage")
 
-    def check(self, front: str) -> None:
+    def check(self) -> None:
         """Verify that the gateways still refuse the revoked key, and admit just the rest of the quota."""
-        assert self._status(front, "leaked-key") == 401
+        assert self._status("leaked-key") == 401
         for gateway in self._gateways if self._must_import else ():
-            result = self._deployment.execute(gateway.name, "fastcore", "gateway", "import", OLD_CONFIG, "-c", CONFIG)
-            assert result.returncode == 0, result.stderr
+            self._deployment.execute(gateway, "fastcore", "gateway", "import", OLD_CONFIG)
         assert self._stored_units() == USED
-        assert [self._status(front, "customer-key") for _ in range(QUOTA - USED)] == [200] * (QUOTA - USED)
+        assert [self._status("customer-key") for _ in range(QUOTA - USED)] == [200] * (QUOTA - USED)
         eventually(lambda: self._stored_units() == QUOTA, "the store to have the usage")
-        eventually(lambda: self._status(front, "customer-key") == 429, "the quota to be exhausted")
+        eventually(lambda: self._status("customer-key") == 429, "the quota to be exhausted")
 
     def _stored_units(self) -> int:
         return sum(row["units"] for row in self._administer("/usage?consumer=acme"))
@@ -94,13 +84,12 @@ class Customers:
             "Content-Type": "application/json",
         }
         data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"http://{self._gateways[0].address}:8081{path}", data, headers)
+        request = urllib.request.Request(f"{self._deployment.console}{path}", data, headers)  # noqa: S310
         with HTTP.open(request, timeout=20) as response:
             return json.load(response)
 
-    @staticmethod
-    def _status(front: str, key: str) -> int:
-        request = urllib.request.Request(f"http://{front}:{PORT}/sold", headers={"X-API-Key": key})
+    def _status(self, key: str) -> int:
+        request = urllib.request.Request(f"{self._deployment.site}/sold", headers={"X-API-Key": key})  # noqa: S310
         try:
             with HTTP.open(request, timeout=20) as response:
                 return int(response.status)

@@ -14,7 +14,6 @@ import msgspec
 from tests.realtime.support.recording_clients import RecordingClients
 from tests.support.waiting import eventually
 
-PORT = 8080
 CUSTOMERS = 4
 SUBSCRIBERS = 10
 KINDS = ("websocket/json", "websocket/protobuf", "http_stream/json", "sse/json")
@@ -43,10 +42,11 @@ class OrderResult(msgspec.Struct):
 
 
 class Orders:
-    """Places about `per_second` orders through the gateway at `host`, and verifies and deletes them once shipped."""
+    """Places about `per_second` orders through the gateway at `port`, and verifies and deletes them once shipped."""
 
-    def __init__(self, host: str, per_second: float):
-        self._host = host
+    def __init__(self, port: int, per_second: float):
+        self._port = port
+        self._connections: list[http.client.HTTPConnection] = []
         self._interval = CUSTOMERS / per_second
         self._numbers = itertools.count()
         self._acknowledged: list[int] = []
@@ -59,7 +59,7 @@ class Orders:
         self._finished = threading.Event()
         self.errors = Counter[str]()
         _, body = self._request(self._connection(), "GET", "/token")
-        self._subscribers = RecordingClients(PORT, host, json.loads(body)["token"])
+        self._subscribers = RecordingClients(port, token=json.loads(body)["token"])
         self._subscribers.subscribe(SUBSCRIBERS, KINDS, ["orders"])
         self.errors.clear()
         self._customers = [threading.Thread(target=self._place, daemon=True) for _ in range(CUSTOMERS)]
@@ -68,7 +68,19 @@ class Orders:
             thread.start()
 
     def _connection(self) -> http.client.HTTPConnection:
-        return http.client.HTTPConnection(self._host, PORT, timeout=15)
+        connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=15)
+        self._connections.append(connection)
+        return connection
+
+    def close(self) -> None:
+        """Stop all clients, also if the scenario has failed."""
+        self._stopping.set()
+        self._finished.set()
+        for thread in (*self._customers, *self._verifiers):
+            thread.join()
+        for connection in self._connections:
+            connection.close()
+        self._subscribers.close()
 
     def _request(self, connection: http.client.HTTPConnection, method: str, path: str) -> tuple[int, bytes]:
         """Repeat a request until its status is below 500."""

@@ -1,15 +1,8 @@
-"""Runs a Compose project under load and faults.
+"""Runs a Compose project under load and faults. It reports its progress on standard error."""
 
-    python -m tests.deploy.support.compose.scenarios PROJECT DIRECTORY SEED SECONDS [EARLIER_BUILD]
-
-This is a separate program because it needs its own namespaces; tests start it with `run`. It reports its progress on
-standard error, and prints the result as JSON. The services' logs are left in DIRECTORY.
-"""
-
+import contextlib
 import json
-import os
 import re
-import signal
 import statistics
 import subprocess
 import sys
@@ -21,22 +14,20 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import pytest
 import redis
 
-from tests.deploy.support.compose import turnover
+from tests.deploy.support import engine
+from tests.deploy.support.compose import processes, turnover
 from tests.deploy.support.compose.customers import Customers
-from tests.deploy.support.compose.orders import PORT, OrderResult, Orders
-from tests.deploy.support.compose.project import install_compose
-from tests.deploy.support.compose.runner import Deployment
-from tests.support import node
+from tests.deploy.support.compose.deployment import Deployment
+from tests.deploy.support.compose.orders import OrderResult, Orders
+from tests.deploy.support.engine import Images
 from tests.support.contracts.monitoring import SERVICES
-from tests.support.namespaces import UNSHARE
-from tests.support.processes import children
-from tests.support.resource_usage import Usage, disk_megabytes, measure, medians_by_quarter, quarters
+from tests.support.resource_usage import Usage, medians_by_quarter, quarters
 from tests.support.waiting import eventually
 
 ORDERS_PER_SECOND = 50
@@ -56,8 +47,10 @@ SMALL_BUFFERS = {
 A gateway's ring of purges (2.5 MB) and the index of its traffic history (up to 4 MB) have fixed sizes. They are still
 filling in a run of 30 minutes, and so is the garbage that waits for Python's next full collection.
 """
-VOLUMES = {"buffers": "buffers", "kv-3": "kv-3", "postgres": "postgres/base"}
+VOLUMES = {"gateway-2": "/var/tmp", "kv-3": "/var/lib/fastcore", "postgres": "/var/lib/postgresql/data/base"}
 """The directories whose size is sampled. PostgreSQL's own log is left out, because max_wal_size bounds it."""
+LONG_LOGS = {"options": {"max-size": "2g"}}
+"""The checks read the whole logs, so those of a long run must not be rotated."""
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -72,45 +65,56 @@ class Result(msgspec.Struct):
     turnover: dict[str, int]
 
 
+class Upgrade(NamedTuple):
+    """The revision on which a project starts, and the images that the rolling restart gives it."""
+
+    earlier_source: Path
+    earlier: Images
+    current: Images
+
+
 def progress(message: str) -> None:
     print(time.strftime("%X"), message, file=sys.stderr, flush=True)
 
 
-class Scenario:
-    """Starts a project as its guide describes, on `earlier_build` if there is one, and puts load on it."""
+class Scenario(contextlib.ExitStack):
+    """Puts load and faults on a project that has not started. Leaving the `with` block stops the load."""
 
-    def __init__(self, name: str, directory: Path, seed: int, earlier_build: Path | None):
-        self.deployment = Deployment(name, directory)
+    def __init__(self, deployment: Deployment, seed: int, upgrade: Upgrade | None):
+        super().__init__()
+        self.deployment = deployment
+        self.upgrade = upgrade
         self.rng = Random(seed)
-        self.services = self.deployment.services
+        self.is_replicated = "kv-1" in deployment.services
         self.faults: list[str] = []
         self.problems: list[str] = []
         self.samples: dict[str, list[Usage]] = defaultdict(list)
         self._disk_samples: dict[str, list[float]] = defaultdict(list)
         self._pids: dict[str, set[int]] = {}
-        for instance, service in self.services.items():
-            kind = instance.partition("-")[0]
-            environment = service.definition.setdefault("environment", {})
-            environment.update(SMALL_BUFFERS.get(kind, {}) | (turnover.SETTINGS if kind == "realtime" else {}))
-            service.build = earlier_build
-        self.customers = Customers(self.deployment, directory)
-        self.deployment.up()
-        if "kv-1" in self.services:
-            bootstrap = self.deployment.execute("kv-1", "fastcore", "kv", "bootstrap", "--wait", "120")
-            assert bootstrap.returncode == 0, bootstrap.stderr
-        self.wait_until_healthy(self.services)
-        self.front = (self.services.get("balancer") or self.services["gateway"]).address
-        self.orders = Orders(self.front, ORDERS_PER_SECOND)
-        self.orders.wait_for_progress()
-        self.customers.sign_up(self.front)
-        self.turnover = None if name == "single" else turnover.Turnover(self.deployment, self.front)
-        progress("all services are healthy")
-
-    def wait_until_healthy(self, names: Iterable[str]) -> None:
-        for name in names:
-            self.deployment.wait_until_healthy(name)
+        for name in deployment.services:
+            kind = name.partition("-")[0]
+            deployment.set_environment(name, **SMALL_BUFFERS.get(kind, {}))
+            deployment.override(name, logging=LONG_LOGS)
+            if kind == "realtime":
+                deployment.set_environment(name, **turnover.SETTINGS)
             if name in KV_NODES:
-                self.deployment.wait_for_command(name, "fastcore", "kv", "status")
+                deployment.publish(name, turnover.KV_PORT)
+            if upgrade:
+                deployment.use_images(name, upgrade.earlier)
+        self.customers = Customers(deployment, upgrade.earlier_source if upgrade else None)
+
+    def start(self) -> None:
+        """Start the project and the load."""
+        self.deployment.up()
+        self.orders = Orders(self.deployment.site_port, ORDERS_PER_SECOND)
+        self.callback(self.orders.close)
+        self.orders.wait_for_progress()
+        self.customers.sign_up()
+        self.turnover = None
+        if self.is_replicated:
+            self.turnover = turnover.Turnover(self.deployment)
+            self.callback(self.turnover.close)
+        progress("all services are healthy")
 
     def record(self, fault: str) -> None:
         progress(f"{fault} (repeated requests so far: {dict(self.orders.errors)})")
@@ -125,36 +129,46 @@ class Scenario:
             self.orders.wait_for_progress()
         for name in names:
             self.deployment.start(name)
-        self.wait_until_healthy(names)
+        self.deployment.wait_until_healthy(names)
         self.orders.wait_for_progress()
 
     def kill_child(self, name: str) -> None:
         """Kill a process that the service's master must replace."""
-        init = self.services[name].init
-        master = init if name.startswith("app") else min(children(init))  # The later children of PID 1 are orphans.
         self.record(f"a child process of {name} killed")
-        os.kill(self.rng.choice(sorted(eventually(lambda: children(master)))), signal.SIGKILL)
-        self.wait_until_healthy([name])
+        victim = self.rng.choice(eventually(lambda: self._children_of_master(name)))
+        self.deployment.execute(name, "sh", "-c", f"kill -9 {victim}")
+        self.deployment.wait_until_healthy([name])
         self.orders.wait_for_progress()
 
+    def _children_of_master(self, name: str) -> list[int]:
+        children = processes.children_by_parent(self.deployment, name)
+        master = children[1][0]  # The later children of PID 1 are orphans.
+        return children[master]
+
     def restart(self, names: Iterable[str]) -> None:
-        """Restart services one at a time on this clone's build, as docs/deployment/compose.md describes."""
+        """Replace services one at a time with this clone's images, as docs/deployment/compose.md describes."""
         for name in names:
-            service = self.services[name]
-            self.record(f"{name} upgraded" if service.build else f"{name} restarted")
-            if service.build and not name.startswith(("app", "worker")):  # The client is pure Python.
-                assert str(service.build) in Path(f"/proc/{service.processes()[-1]}/maps").read_text()
-            self.deployment.stop(name)
-            service.build = None
-            self.customers.upgrade(service)
-            self.deployment.start(name)
-            self.wait_until_healthy([name])
+            if self.upgrade:
+                self.record(f"{name} upgraded")
+                assert self._runs_from(name, self.upgrade.earlier)
+                self.deployment.use_images(name, self.upgrade.current)
+                self.customers.upgrade(name)
+            else:
+                self.record(f"{name} restarted")
+            self.deployment.recreate(name)
+            self.deployment.wait_until_healthy([name])
+            assert not self.upgrade or self._runs_from(name, self.upgrade.current)
             if name.endswith("-1"):  # Its twin is next.
                 time.sleep(DISCOVERY_SECONDS)
         self.orders.wait_for_progress()
 
+    def _runs_from(self, name: str, images: Images) -> bool:
+        image = engine.inspect(self.deployment.container(name))["Image"]
+        return image in [engine.inspect(each, "image")["Id"] for each in images]
+
     def kv_leader(self) -> str:
-        with redis.Redis(self.services["kv-1"].address, 6380, password=self.deployment.secrets["KV_PASSWORD"]) as kv:
+        port = self.deployment.port("kv-1", turnover.KV_PORT)
+        with redis.Redis("127.0.0.1", port, password=self.deployment.secrets["KV_PASSWORD"]) as kv:
             host, _ = kv.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
         return str(host.decode())
 
@@ -172,15 +186,16 @@ class Scenario:
             for name in spared:
                 self._sample(name)
             for name, directory in VOLUMES.items() if spared else ():
-                self._disk_samples[name].append(disk_megabytes(self.deployment.volumes / directory))
+                self._disk_samples[name].append(processes.disk_megabytes(self.deployment, name, directory))
 
     def _sample(self, name: str) -> None:
         """Measure a spared instance. A process that crashes and is replaced would hide a leak, so that is a problem."""
-        pids = set(self.services[name].processes())
+        pids = processes.service_pids(self.deployment, name)
         if ended := self._pids.get(name, set()) - pids:
             self.problems.append(f"the processes {sorted(ended)} of {name} ended without a fault")
         self._pids[name] = pids
-        self.samples[name].append(usage := measure(pids))
+        usage = processes.measure(self.deployment, name, pids)
+        self.samples[name].append(usage)
         progress(f"{name} uses {usage.megabytes:.1f} MB, {usage.descriptors} + {usage.clients} descriptors")
 
     def get(self, url: str, variable: str = "CONTROL_TOKEN") -> Any:
@@ -190,7 +205,7 @@ class Scenario:
 
     def check_monitoring(self) -> Iterator[str]:
         """Yield the problems that the real Prometheus has with the targets, alert rules and dashboard queries."""
-        api = f"http://{self.services['prometheus'].address}:9090/api/v1"
+        api = f"http://127.0.0.1:{self.deployment.port('prometheus', 9090)}/api/v1"
 
         def query(expression: str) -> list[Any]:
             return list(self.get(f"{api}/query?{urllib.parse.urlencode({'query': expression})}")["data"]["result"])
@@ -213,7 +228,7 @@ class Scenario:
 
     def check_console(self) -> None:
         """Verify that the console reaches every instance that it lists, and that it rejects the scraper's token."""
-        console = f"http://{self.front}:8081"
+        console = self.deployment.console
         instances = self.get(f"{console}/instances")
         assert {each["service"] for each in instances} == {"gateway", "tasks", "realtime", "kv"}
         for each in instances:
@@ -224,23 +239,22 @@ class Scenario:
 
     def check_streams(self) -> None:
         """Verify that a job's stream reaches a client, and that one also ends if its job is cancelled before it runs."""
-        request = urllib.request.Request(f"http://{self.front}:{PORT}/invoices/1", method="PUT")
+        request = urllib.request.Request(f"{self.deployment.site}/invoices/1", method="PUT")  # noqa: S310
         HTTP.open(request, timeout=20).close()
         cancel = "import orders; orders.write_invoice.options(id='invoice-2').enqueue_in(600, 2).cancel()"
-        cancelled = self.deployment.execute("app" if "app" in self.services else "app-1", "python", "-c", cancel)
-        assert cancelled.returncode == 0, cancelled.stderr
+        self.deployment.execute("app-1" if self.is_replicated else "app", "python", "-c", cancel)
         eventually(lambda: re.search(r'(?s)Invoice 1.*Thank you.*"success","complete":true', self._read_invoice(1)))
         eventually(lambda: '"outcome":"cancelled"' in self._read_invoice(2))
 
     def _read_invoice(self, number: int) -> str:
         """Return the whole response. It has no events while the gateway has not found a restarted real-time server."""
-        url = f"http://{self.front}:{PORT}/invoices/{number}"
+        url = f"{self.deployment.site}/invoices/{number}"
         return subprocess.run(["curl", "-s", "--noproxy", "*", "-m", "20", url], capture_output=True, text=True).stdout
 
     def finish(self) -> Result:
         steps = self.turnover.finish() if self.turnover else {}
         self.orders.finish()
-        logs = {name: service.log.read_text() for name, service in self.services.items()}
+        logs = {name: self.deployment.logs(name) for name in self.deployment.services}
         for secret, value in self.deployment.secrets.items():
             self.problems += [f"the log of {name} contains {secret}" for name, log in logs.items() if value in log]
         orders = self.orders.result(log for name, log in logs.items() if name.startswith("worker"))
@@ -267,32 +281,20 @@ def run_high_availability(scenario: Scenario, seconds: float) -> None:
     scenario.kill([scenario.kv_leader(), *(f"{kind}-1" for kind in PAIRS)], expect_service=True)
     scenario.inject_random_faults(began + seconds / 3)
     everything = [*KV_NODES, *(f"{kind}-{number}" for kind in PAIRS for number in (1, 2))]
-    scenario.restart(everything if seconds or scenario.services["kv-1"].build else SURVIVORS)
+    scenario.restart(everything if seconds or scenario.upgrade else SURVIVORS)
     scenario.inject_random_faults(began + seconds, SURVIVORS)
     scenario.problems += scenario.check_monitoring()
 
 
-def run(name: str, directory: Path, seed: int, seconds: float, earlier_build: str) -> Result:
-    """Run the scenario of the project `name` in namespaces that no process outlives."""
-    # The namespace has no network, so the downloads come first.
-    install_compose()
-    node.environment()
-    unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
-    command = [*unshare, sys.executable, "-m", __name__, name, str(directory), str(seed), str(seconds), earlier_build]
-    return msgspec.json.decode(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, type=Result)
-
-
-def main(name: str, directory: str, seed: str, seconds: str, earlier_build: str = "") -> None:
-    scenario = Scenario(name, Path(directory), int(seed), Path(earlier_build) if earlier_build else None)
-    if name == "single":
-        run_single(scenario)
-    else:
-        run_high_availability(scenario, float(seconds))
-    scenario.check_console()
-    scenario.check_streams()
-    scenario.customers.check(scenario.front)
-    print(msgspec.json.encode(scenario.finish()).decode())
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+def run(deployment: Deployment, seed: int, seconds: float, upgrade: Upgrade | None) -> Result:
+    """Start a project, and run its scenario."""
+    with Scenario(deployment, seed, upgrade) as scenario:
+        scenario.start()
+        if scenario.is_replicated:
+            run_high_availability(scenario, seconds)
+        else:
+            run_single(scenario)
+        scenario.check_console()
+        scenario.check_streams()
+        scenario.customers.check()
+        return scenario.finish()

@@ -1,9 +1,9 @@
-"""The Compose projects lose no acknowledged order when they run as local processes, under load and faults.
+"""The Compose projects lose no acknowledged order under load and faults.
 
 The gateways also keep a consumer, a revocation and usage, although their root file system is read-only.
 
 `make test-endurance` runs the high-availability project for 90 minutes, and checks it for leaks as well.
-`make test-upgrade` starts it on the build of an earlier revision, which the rolling restart replaces.
+`make test-upgrade` starts it on the images of an earlier revision, which the rolling restart replaces.
 """
 
 import os
@@ -11,22 +11,33 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.support.compose import project, scenarios
+from tests.deploy.support import engine
+from tests.deploy.support.compose import scenarios
+from tests.deploy.support.compose.deployment import Deployment
+from tests.deploy.support.engine import Images
 from tests.support.chaos_report import FaultCounts, Report
-from tests.support.namespaces import require_namespaces
 from tests.support.seeds import SEED
 
 SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "0"))
-EARLIER_BUILD = os.environ.get("FASTCORE_EARLIER_BUILD", "")
+EARLIER_SOURCE = os.environ.get("FASTCORE_EARLIER_SOURCE", "")
 MEGABYTES_GROWTH_MAX = 4
 DESCRIPTOR_GROWTH_MAX = 10
 
 
-@pytest.mark.timeout(SECONDS + 600)
-@pytest.mark.parametrize("name", project.PROJECTS)
-def test_no_acknowledged_order_is_lost_in_kills_and_restarts(name: str, tmp_path: Path, report: Report) -> None:
-    require_namespaces()
-    result = scenarios.run(name, tmp_path, SEED, SECONDS, EARLIER_BUILD)
+@pytest.fixture
+def upgrade(images: Images) -> scenarios.Upgrade | None:
+    if not EARLIER_SOURCE:
+        return None
+    source = Path(EARLIER_SOURCE)
+    return scenarios.Upgrade(source, earlier=engine.build(source, "earlier"), current=images)
+
+
+@pytest.mark.timeout(SECONDS + 3600)
+def test_no_acknowledged_order_is_lost_in_kills_and_restarts(
+    deployment: Deployment, upgrade: scenarios.Upgrade | None, report: Report
+) -> None:
+    name = deployment.directory.name
+    result = scenarios.run(deployment, SEED, SECONDS, upgrade)
     orders = result.orders
     print(orders, result.turnover, *result.usage.items(), *result.disk.items(), sep="\n")
     lost = len(orders.missing) + len(orders.unshipped) + orders.missed_deliveries
