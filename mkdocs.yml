@@ -224,6 +224,7 @@ nav:
           - storage/guarantees.md
   - Deployment:
       - deployment/index.md
+      - deployment/container.md
       - deployment/compose.md
       - deployment/systemd.md
       - deployment/kubernetes.md

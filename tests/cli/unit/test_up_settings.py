@@ -339,6 +339,7 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
         ("--worker a:b -- true", 2, "worker: fastcore-client worker a:b"),
         ("--no-worker", 2, "--no-worker: no longer supported"),
         ("--production", 2, "--production requires a Procfile, or a command"),
+        ("--upstream host:8000 --production", 2, "--upstream cannot be combined with"),
         ("--static /s=public", 2, "--static and --media require a command"),
         ("-c own.yaml --static /s=. -- true", 2, "add routes to own.yaml"),
         ("--production --static /s=. -- true", 2, "overlaps the data and secrets in --var"),

@@ -7,7 +7,9 @@ import shutil
 from pathlib import Path
 
 from fastcore._internal.descriptors import INHERITED_FILES_MAX, raise_file_limit
+from fastcore_client._shared.arguments import parse_argument
 from fastcore_client._shared.exits import CONFIG, NO_INPUT, USAGE, CommandError
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_service_flags, command, refuse_database_directory
 from fastcore_services.cli.settings_errors import translate_settings_errors
@@ -54,6 +56,12 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
         action="store_true",
         help="restart the web server when it exits or freezes, reload it on HUP, and apply timeouts, limits and "
         "compression",
+    )
+    own.add_argument(
+        "--upstream",
+        metavar="HOST:PORT",
+        type=_address,
+        help="run no commands, and forward to a development server that runs elsewhere, such as on a container's host",
     )
     for flag, text in (
         ("--static", "serve static files from DIR at the URL path PREFIX; may be repeated"),
@@ -112,7 +120,9 @@ def _choose_procfile(arguments: argparse.Namespace) -> str | None:
     if words and not shutil.which(words[0]):
         raise CommandError(f"{words[0]}: no such program; activate your project's environment first", NO_INPUT)
     procfile: str | None = arguments.procfile
-    if procfile or words:
+    if arguments.upstream and (procfile or words or arguments.production):
+        raise CommandError("--upstream cannot be combined with a command, --procfile or --production", USAGE)
+    if procfile or words or arguments.upstream:
         return procfile
     if Path("Procfile").exists():
         return "Procfile"
@@ -126,6 +136,10 @@ def _service_names(text: str) -> list[str]:
     if not LOADERS.keys() >= set(names):
         raise argparse.ArgumentTypeError(f"must list some of {', '.join(LOADERS)}, not {text!r}")
     return names
+
+
+def _address(text: str) -> Address:
+    return parse_argument(parse_address, text)
 
 
 def _mount(text: str) -> tuple[str, str]:

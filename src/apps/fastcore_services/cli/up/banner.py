@@ -1,5 +1,6 @@
 """The text that `fastcore up` prints once everything is running."""
 
+import os
 import shlex
 import shutil
 import sys
@@ -7,8 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
 
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.services import Services, url
+from fastcore_services.common.config.container import is_container
 from fastcore_services.gateway.config.model import Gateway
 
 TITLES = {"tasks": "task queue", "realtime": "real-time", "kv": "key-value"}
@@ -25,6 +28,8 @@ class Banner:
     gateway: Gateway
     services: Services
     files: Files
+    upstream: Address | None = None
+    """The address of a web server that runs elsewhere."""
 
     def format(self, rows: dict[str, str], *, with_demo: bool) -> str:
         """Return the banner. `rows` describes the children that run application code."""
@@ -32,12 +37,26 @@ class Banner:
         table = [("gateway", url(each.address) or str(each.address)) for each in self.gateway.listen]
         table += [("gateway", url(each.address, tls=True) or str(each.address)) for each in self.gateway.tls.listen]
         table += [("console", self._login()), *rows.items()]
+        if self.upstream:
+            table.append(("web", f"{self.upstream}, behind the gateway"))
         table += [(TITLES[each.name], f"{each.address}   FASTCORE_{each.name.upper()}_URL") for each in services.all]
         lines = ["", "fastcore is up.", "", *(f"  {name:12} {text}" for name, text in table), ""]
-        lines += [f"To use these services in another terminal: source {shlex.quote(str(self.files.environment))}", ""]
+        lines += [*self._explain_variables(), ""]
         if with_demo:
             lines += self._demo_examples()
         return "\n".join([*lines, "Ctrl-C stops everything."])
+
+    def _explain_variables(self) -> list[str]:
+        """Return the lines that give an application its variables. A secret that the user has chosen is not printed."""
+        file = shlex.quote(str(self.files.environment))
+        if not is_container(os.environ):
+            return [f"To use these services in another terminal: source {file}"]
+        hint = f'To use these services on the host: eval "$(docker exec CONTAINER cat {file})"'
+        has_chosen_secret = any(each.is_set("password") or each.is_set("api_key") for each in self.services.all)
+        if has_chosen_secret or not self.upstream:
+            return [hint]
+        exports = [f"  export {name}={shlex.quote(value)}" for name, value in self.services.client_variables().items()]
+        return [hint, "", "Your application needs these variables:", *exports]
 
     def _console(self) -> str:
         return url(self.gateway.control, tls=self.gateway.control_tls is not None)

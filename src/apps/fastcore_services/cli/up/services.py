@@ -21,6 +21,7 @@ from fastcore_services.cli.child_process import Child
 from fastcore_services.cli.process_table import Row
 from fastcore_services.cli.readiness import passes_readyz
 from fastcore_services.cli.up.files import Files
+from fastcore_services.common.config import container
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.process import accepted_files, listeners
 from fastcore_services.kv import config as kv_config
@@ -96,7 +97,8 @@ class Service:
         self.file = file or os.environ.get(f"{self._prefix}CONFIG")
         self.variables: dict[str, str] = {}
         self._default_keys: set[str] = set()
-        self._user_keys = set(LOADERS[name](self.file, environ=os.environ).data)
+        without_image_defaults = {**os.environ, container.VARIABLE: ""}
+        self._user_keys = set(LOADERS[name](self.file, environ=without_image_defaults).data)
         self._awaits_token = awaits_token  # Whether the shared `control_token` has yet to be added.
 
     def is_set(self, key: str) -> bool:
@@ -236,6 +238,9 @@ class Services:
         if self._with_commands and preferred.port in APPLICATION_PORTS:
             # Leave the port to the user's server.
             preferred = Address(preferred.host, preferred.port + 10_000)
+        if name in LOADERS and container.is_container(os.environ):
+            # A published port does not reach loopback. These data planes always have credentials here.
+            preferred = Address("0.0.0.0", preferred.port)  # noqa: S104
         address = preferred
         try:
             listeners.probe([*self._taken, preferred])

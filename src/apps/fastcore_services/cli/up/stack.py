@@ -89,7 +89,7 @@ class Stack:
         self._mounts = routes.Mounts(dict(arguments.static), dict(arguments.media))
         self._check_mounts()
         # The demos run if the user has named nothing else to run.
-        self._with_demo = not (config or arguments.command or procfile)
+        self._with_demo = not (config or arguments.command or procfile or arguments.upstream)
         # Drop the variables that `source var/env` has set, so that they do not count as the user's settings.
         exported = os.environ.pop(EXPORTED_VARIABLE, "").split()
         for name, value in list(os.environ.items()):
@@ -115,7 +115,7 @@ class Stack:
         listeners.probe(front_addresses)
         service_names = [name for name in LOADERS if name not in self._arguments.without]
         config_files = {name: getattr(self._arguments, f"{name}_config") for name in service_names}
-        with_commands = bool(self._commands.web or self._commands.others)
+        with_commands = bool(self._commands.web or self._commands.others or self._arguments.upstream)
         self._services = Services(
             config_files,
             self._files,
@@ -125,7 +125,7 @@ class Stack:
             in_development=with_commands and not self._arguments.production,
         )
         self._realtime = self._services.realtime.address if self._services.realtime else None
-        self._app_address = chosen_app_address or self._services.allocate("app")
+        self._app_address = self._arguments.upstream or chosen_app_address or self._services.allocate("app")
         if self._arguments.production and self._commands.web and not chosen_app_address:
             self._check_webhooks()
         self._configure_gateway()
@@ -178,7 +178,7 @@ class Stack:
             self._service_children = {child.name: child for child in config_file_by_child}
             self._reloadable += [child for child, file in config_file_by_child.items() if file]
             record_layout(self._files.directory, layout)
-            banner = Banner(self._gateway, self._services, self._files)
+            banner = Banner(self._gateway, self._services, self._files, self._arguments.upstream)
             print(banner.format(banner_rows, with_demo=self._with_demo), flush=True)
             supervisor.serve()
         return self._supervisor.status
@@ -266,7 +266,7 @@ class Stack:
             tasks = self._services.tasks
             jobs = tasks.settings.control if tasks and is_private(self._gateway) else None
             return routes.demo_routes(self._app_address, self._realtime, jobs)
-        if not self._commands.web:
+        if not (self._commands.web or self._arguments.upstream):
             return routes.realtime_routes(self._realtime)
         if self._arguments.production:
             return routes.production_routes(self._realtime, self._mounts)
