@@ -59,6 +59,9 @@ services:
   app:
     <<: *application
     command: [gunicorn, -k, gevent, -w, "2", -b, ":9100", --no-control-socket, "orders:application"]
+    healthcheck:
+      <<: *ready
+      test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9100/healthz')"]
 
   worker:
     <<: *application

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import time
 import urllib.parse
 from collections.abc import Iterator
 
@@ -20,6 +21,15 @@ from tests.support.waiting import eventually
 ORDERS = 150
 SUBSCRIBERS = 10
 SCRAPE_SECONDS = 90
+COMMANDS = 10_000
+SEND_COMMANDS = """
+import os, sys, redis
+node, count = sys.argv[1:]
+pipeline = redis.Redis.from_url(os.environ["FASTCORE_KV_URL"].replace("@kv:", f"@{node}:")).pipeline(transaction=False)
+for _ in range(int(count) // 2):
+    pipeline.set("key", "value").get("key")
+pipeline.execute()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -100,3 +110,16 @@ def test_nodes_workers_and_a_stopped_target_are_counted_once(deployment: Deploym
     expect(deployment, "fastcore_gateway_endpoint_unhealthy", 1, 1)
     expect(deployment, find_query("gateway", "Unavailable targets", "unhealthy {{upstream}} {{endpoint}}"), 1)
     deployment.unpause("app-1")
+
+
+@pytest.mark.parametrize("node", ["kv-1", "kv-2", "kv-3"])
+def test_command_is_counted_once_whichever_node_receives_it(deployment: Deployment, node: str) -> None:
+    expect(deployment, "count(up == 1)", 9)
+    query = find_query("kv", "Commands per second")
+    (before,) = evaluate(deployment, query)
+    deployment.execute("app-1", "python", "-c", SEND_COMMANDS, node, str(COMMANDS))
+    sent_at = time.time()
+    scraped = f"min(timestamp(fastcore_kv_commands_total)) > {sent_at}"
+    eventually(lambda: evaluate(deployment, scraped), "a scrape of each node", SCRAPE_SECONDS)
+    (after,) = evaluate(deployment, query)
+    assert round((after - before) / COMMANDS) == 1  # The other services also send a few commands.

@@ -17,4 +17,5 @@ def test_images_default_to_the_python_of_the_tests() -> None:
 
 def test_example_pins_the_versions_of_the_constraints() -> None:
     constraints = (ROOT / "constraints.txt").read_text().splitlines()
-    assert set((EXAMPLE / "requirements.txt").read_text().splitlines()) <= set(constraints)
+    without_extras = re.sub(r"\[\w+\]", "", (EXAMPLE / "requirements.txt").read_text())
+    assert set(without_extras.splitlines()) <= set(constraints)

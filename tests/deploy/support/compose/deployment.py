@@ -158,10 +158,11 @@ class Deployment:
         status = engine.inspect(self.container(service))["State"]["ExitCode"]
         assert status == 0, f"{service} exited with status {status}:\n{self.logs(service)[-2000:]}"
 
-    def kill(self, service: str) -> None:
-        """Kill a service. The engine does not restart it."""
-        engine.run("kill", self.container(service))
-        engine.run("wait", self.container(service))
+    def kill(self, *services: str) -> None:
+        """Kill services at once. The engine does not restart them."""
+        containers = [self.container(service) for service in services]
+        engine.run("kill", *containers)
+        engine.run("wait", *containers)
 
     def pause(self, service: str) -> None:
         engine.run("pause", self.container(service))

@@ -124,7 +124,7 @@ class Scenario(contextlib.ExitStack):
         """Kill services at once, and start them again. With `expect_service`, orders must flow while they are down."""
         for name in names:
             self.record(f"{name} killed")
-            self.deployment.kill(name)
+        self.deployment.kill(*names)
         if expect_service:
             self.orders.wait_for_progress()
         for name in names:
