@@ -71,7 +71,6 @@ def test_jobs_and_publications_are_counted_once(deployment: Deployment) -> None:
     site = deployment.site
     expect(deployment, "count(up == 1)", 9)
     expect(deployment, find_query("tasks", "Workers"), 2)
-    expect(deployment, find_query("tasks", "Workers by queue", "{{queue}}"), 2)
 
     deployment.stop("worker-1")
     deployment.stop("worker-2")
@@ -92,6 +91,7 @@ def test_jobs_and_publications_are_counted_once(deployment: Deployment) -> None:
         eventually(lambda: order_state(site, ORDERS - 1) == "shipped", "the last order", SCRAPE_SECONDS)
         expect(deployment, find_query("tasks", "Jobs per second", "done"), ORDERS)
         expect(deployment, find_query("tasks", "Successes by task (top 10)", "{{task}}"), ORDERS)
+        expect(deployment, find_query("tasks", "Workers by queue", "{{queue}}"), 2)
         expect(deployment, find_query("realtime", "Clients"), SUBSCRIBERS)
         expect(deployment, find_query("realtime", "Subscriptions"), SUBSCRIBERS)
         expect(deployment, find_query("realtime", "Published per second"), ORDERS)
