@@ -178,10 +178,7 @@ services:
     volumes:
       - prometheus:/prometheus
       - ./prometheus.yaml:/etc/prometheus/prometheus.yml:ro
-      - ${FASTCORE_SOURCE:-../../..}/src/apps/fastcore_services/gateway/monitoring/alerts.yaml:/etc/alerts/gateway.yaml:ro
-      - ${FASTCORE_SOURCE:-../../..}/src/apps/fastcore_services/tasks/monitoring/alerts.yaml:/etc/alerts/tasks.yaml:ro
-      - ${FASTCORE_SOURCE:-../../..}/src/apps/fastcore_services/realtime/monitoring/alerts.yaml:/etc/alerts/realtime.yaml:ro
-      - ${FASTCORE_SOURCE:-../../..}/src/apps/fastcore_services/kv/monitoring/alerts.yaml:/etc/alerts/kv.yaml:ro
+      - ${FASTCORE_SOURCE:-../../..}/src/apps/fastcore_services/common/monitoring/alerts.yaml:/etc/alerts/fastcore.yaml:ro
 
   grafana:
     <<: *container

@@ -34,10 +34,9 @@ SHARED = r"""
 HIGHEST = r"""
     fastcore_gateway_(endpoint_unhealthy|endpoint_ejected|upstream_breaker_open)
   | fastcore_kv_(groups_without_leader|key_bytes)
-  | fastcore_tasks_store_read_only
 """
 """Each instance has its own view or copy of the same thing, and the highest value is the one to act on."""
-LOWEST = "fastcore_gateway_tls_certificate_not_after_seconds"
+LOWEST = "fastcore_gateway_tls_certificate_not_after_seconds | fastcore_tasks_store_up"
 
 SELECTOR = re.compile(r"(fastcore_\w+)\{(.*?)\}")
 MATCHER = re.compile(r'(\w+)(=~|!=|=)"(.*?)"')

@@ -212,7 +212,7 @@ class Scenario(contextlib.ExitStack):
 
         eventually(lambda: len(query("up == 1")) == 9, "Prometheus to scrape all nine instances", 60)
         groups = self.get(f"{api}/rules")["data"]["groups"]
-        assert len(groups) == 4, "Prometheus must have the alert rules of all services"
+        assert groups, "Prometheus must have the alert rules"
         for rule in (rule for group in groups for rule in group["rules"]):
             if rule["health"] == "err":
                 yield f"the alert {rule['name']} cannot be evaluated: {rule['lastError']}"
