@@ -129,6 +129,14 @@ def test_critical_problems_come_first_with_causes_above_symptoms_and_recovering_
     assert instance.names() == ["Requests", "Disk", "Database"]
 
 
+def test_detail_is_listed_but_not_posted(world: World) -> None:
+    instance = Instance(world)
+    instance.observed = [REQUESTS.observed("They fail.", detail="One is `/reset/a-token`.")]
+    world.run(5)
+    assert instance.monitor.report().problems[0].summary == "They fail. One is `/reset/a-token`."
+    assert world.count("They fail.") == 1 and not world.count("a-token")
+
+
 def test_open_problem_is_a_metric_whose_series_is_freed_when_it_closes(world: World) -> None:
     instance = Instance(world)
     for number in range(100):  # The registry has room for 64 series.

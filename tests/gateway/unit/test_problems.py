@@ -10,6 +10,7 @@ import pytest
 
 from fastcore.metrics import Metrics
 from fastcore_services.common.problems.checks import Check
+from fastcore_services.common.problems.conditions import Observation
 from fastcore_services.gateway.problems.certificates import CertificateCheck
 from fastcore_services.gateway.problems.fleet import observe_differences
 from fastcore_services.gateway.problems.metric_checks import metric_checks
@@ -66,7 +67,10 @@ class Gateway:
             traffic()
             for check in self._checks:
                 check.sample(self._now)
-        return {found.condition.name: found.summary for check in self._checks for found in check.observe()}
+        return {found.condition.name: found.summary for found in self.observe()}
+
+    def observe(self) -> list[Observation]:
+        return [found for check in self._checks for found in check.observe()]
 
 
 @pytest.fixture
@@ -110,12 +114,11 @@ def test_failed_health_checks_are_reported_without_traffic(gateway: Gateway) -> 
     assert list(gateway.run(5)) == ["GatewayUpstreamDown"]
 
 
-def test_failing_route_is_reported_with_its_path_only_if_that_recurs(gateway: Gateway) -> None:
-    tokens = iter(range(100))
-    summary = gateway.run(15, lambda: gateway.serve(500, f"/reset/{next(tokens)}"))["GatewayErrors"]
-    assert summary == "On the route `site`, 3 of 3 requests in 15 seconds failed with 5xx."
-    summary = gateway.run(15, lambda: gateway.serve(500, "/bug"))["GatewayErrors"]
-    assert summary.endswith("most often `GET /bug` with status 500.")
+def test_failing_route_is_reported_with_its_path_only_in_the_detail(gateway: Gateway) -> None:
+    gateway.run(15, lambda: gateway.serve(500, "/reset/a-token"))
+    [found] = gateway.observe()
+    assert found.summary == "On the route `site`, 3 of 3 requests in 15 seconds failed with 5xx."
+    assert found.detail == "The most frequent is `GET /reset/a-token`, with status 500."
     assert not gateway.run(20, gateway.serve)
 
 
@@ -131,6 +134,12 @@ def test_crash_is_reported_until_the_process_has_run_for_a_while(gateway: Gatewa
     }
     gateway.web["state"] = "running"
     assert gateway.run(5) and not gateway.run(5)
+
+
+def test_reason_for_a_refused_reload_is_only_in_the_detail(gateway: Gateway) -> None:
+    gateway.web["reload_error"] = "Procfile:2: not 'KEY=a-secret python billing.py'"
+    assert "a-secret" not in gateway.run(5)["ReloadRefused"]
+    assert "Procfile:2" in gateway.observe()[0].detail
 
 
 @pytest.mark.parametrize("last_exit", ["signal TERM", "killed after 30 s without an answer"])

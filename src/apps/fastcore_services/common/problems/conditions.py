@@ -36,15 +36,17 @@ class Condition:
     after: float
     is_local: bool
 
-    def observed(self, summary: str, subject: str = "", advice: str = "") -> Observation:
+    def observed(self, summary: str, subject: str = "", advice: str = "", detail: str = "") -> Observation:
         """Return the observation that this condition holds.
 
         Args:
             summary: A sentence with the numbers of this moment.
             subject: The queue, route or other thing concerned. Each subject has a problem of its own.
             advice: Replaces the condition's general advice.
+            detail: A further sentence that may contain a secret, such as a request's path or a line of a file. It is
+                not posted to the webhook.
         """
-        return Observation(self, summary, subject, advice or self.advice)
+        return Observation(self, summary, subject, advice or self.advice, detail)
 
 
 class Observation(NamedTuple):
@@ -54,6 +56,7 @@ class Observation(NamedTuple):
     summary: str
     subject: str
     advice: str
+    detail: str
 
 
 class ConditionTable:

@@ -18,6 +18,8 @@ class Problem(Struct, kw_only=True):
     """The queue, route, instance or other thing concerned. With `name`, it identifies the problem."""
     severity: Severity
     summary: str
+    brief: str
+    """The summary without the details that may contain a secret, such as a request's path. The webhook gets this."""
     advice: str
     since: Annotated[datetime, Meta(tz=True)]
     """When the condition began to hold."""

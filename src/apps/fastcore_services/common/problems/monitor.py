@@ -218,8 +218,8 @@ class Monitor:
 
     def _observe_process(self) -> Iterator[Observation]:
         if reason := reload_refusal.read(self._region):
-            summary = f"The {self._name} has refused a reload, and keeps its previous settings: {reason}"
-            yield conditions.RELOAD_REFUSED.observed(summary)
+            summary = f"The {self._name} has refused a reload, and keeps its previous settings."
+            yield conditions.RELOAD_REFUSED.observed(summary, detail=f"The reason: {reason}")
         if failures := background.failures():
             yield conditions.BACKGROUND_TASK_FAILING.observed(f"In the {self._name}, the {failures[0]}.")
 

@@ -100,7 +100,7 @@ def _describe(notice: Notice) -> str:
         lasted = duration(notice.closed_at - notice.opened_at)
         subject = f" `{problem.subject.replace('`', "'")}`" if problem.subject else ""
         return f"*Resolved* after {lasted}: {problem.name}{subject}"
-    line = f"*{problem.severity.capitalize()}:* {problem.summary}\n{problem.advice} ({problem.runbook})"
+    line = f"*{problem.severity.capitalize()}:* {problem.brief}\n{problem.advice} ({problem.runbook})"
     if len(notice.endings) == FLAPS_MAX:
         line += f"\nIt keeps returning, so its end is reported only after {duration(FLAP_SECONDS)} without it."
     return line

@@ -68,8 +68,8 @@ class ProcessCheck(Check):
                 advice = NOT_RESTARTED if process["state"] == "exited" else ""
                 yield PROCESS_DOWN.observed(f"{described} {_describe_exit(process)}.", name, advice)
             if error := process.get("reload_error"):
-                summary = f"The reload of {quote(name)} was refused, and the previous version keeps running: {error}"
-                yield RELOAD_REFUSED.observed(summary, name)
+                summary = f"The reload of {quote(name)} was refused, and the previous version keeps running."
+                yield RELOAD_REFUSED.observed(summary, name, detail=f"The reason: {error}")
 
 
 def _is_crash(last_exit: str | None) -> bool:

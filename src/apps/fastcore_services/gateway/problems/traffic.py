@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from fastcore._internal.proxy import Upstream
 from fastcore.metrics import Metrics
 from fastcore_services.common.problems.checks import Check, Series, count_slower
-from fastcore_services.common.problems.conditions import Observation
+from fastcore_services.common.problems.conditions import Condition, Observation
 from fastcore_services.common.problems.outcomes import Outcomes, Totals, Window
 from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.common.runtime.time_slice import checkpoint
@@ -18,7 +18,6 @@ from fastcore_services.gateway.statistics.recent_requests import Kind, RecentReq
 ERROR_SHARE = 0.02
 SLOW_SECONDS = 2.0
 SLOW_SHARE = 0.05
-REPEATS_MIN = 3  # A path is named only if it recurs, so that one with a secret in it does not reach the webhook.
 
 
 class UpstreamCheck(Check):
@@ -132,7 +131,7 @@ class RouteCheck(Check):
         if failing := list(self._errors.failing(ERROR_SHARE)):
             requests = self._recent("failed")
             for window in failing:
-                yield ERRORS.observed(_describe(window, "failed with 5xx", requests), window.subject)
+                yield _observe_route(ERRORS, window, "failed with 5xx", requests)
         # A request also takes long if its client is slow to upload or download, which is no fault of the application.
         is_upstream_slow = any(self._slow_upstreams.failing())
         # Requests that time out are slow too, which is no news.
@@ -142,20 +141,21 @@ class RouteCheck(Check):
             requests = [each for each in self._recent("slow") if each.duration_us > 0.9 * SLOW_SECONDS * 1e6]
             for window in slow:
                 outcome = f"were slow, taking {SLOW_SECONDS:g} seconds or more"
-                yield SLOW.observed(_describe(window, outcome, requests), window.subject)
+                yield _observe_route(SLOW, window, outcome, requests)
 
 
-def _describe(window: Window, outcome: str, requests: list[RecentRequest]) -> str:
-    """Return a sentence on a route's `window`, which names the most frequent of its recent `requests`."""
+def _observe_route(condition: Condition, window: Window, outcome: str, requests: list[RecentRequest]) -> Observation:
+    """Describe a route's `window`. The most frequent of its recent `requests` serves as an example."""
     summary = (
         f"On the route {quote(window.subject)}, {window.failures:,} of {count(window.events, 'request')} "
-        f"in {duration(window.seconds)} {outcome}"
+        f"in {duration(window.seconds)} {outcome}."
     )
     # The engine's timestamps have a fixed format, so they can be compared as text.
     start = (datetime.now(UTC) - timedelta(seconds=2 * window.seconds)).strftime("%Y-%m-%dT%H:%M:%S")
     of_route = [each for each in requests if each.route == window.subject and each.time >= start]
     kinds = Counter((each.method, each.path, each.status) for each in of_route)
-    for (method, path, status), repeats in kinds.most_common(1):
-        if repeats >= REPEATS_MIN:
-            return f"{summary}, most often {quote(f'{method} {path}')} with status {status}."
-    return f"{summary}."
+    if not kinds:
+        return condition.observed(summary, window.subject)
+    [((method, path, status), _)] = kinds.most_common(1)
+    example = f"The most frequent is {quote(f'{method} {path}')}, with status {status}."
+    return condition.observed(summary, window.subject, detail=example)
