@@ -1,6 +1,7 @@
 """When problems open and close, their order, and what the webhook is told. Time is simulated."""
 
 import logging
+import random
 from collections.abc import Iterator
 
 import pytest
@@ -11,7 +12,7 @@ from fastcore_services.common.problems import webhook
 from fastcore_services.common.problems.checks import Current, Failures, Level, Occurrences, Series
 from fastcore_services.common.problems.conditions import CRITICAL, WARNING, ConditionTable, Layer, Observation
 from fastcore_services.common.problems.monitor import INTERVAL_SECONDS, Monitor
-from fastcore_services.common.problems.outcomes import Outcomes, Totals
+from fastcore_services.common.problems.outcomes import LONG_MEMORY_SECONDS, Outcomes, Totals
 from fastcore_services.common.problems.tracker import SUBJECTS_MAX
 from fastcore_services.common.problems.wording import quote
 from fastcore_services.common.process import reload_refusal
@@ -256,7 +257,7 @@ def test_invalid_setting_is_an_error_that_does_not_reveal_the_url(setting: str, 
 
 def simulate(gap: float, failing: range, seconds: int, per_gap: int = 1) -> Iterator[tuple[int, bool]]:
     """Yield for each interval whether a subject counts as failing. It has events every `gap` seconds."""
-    outcomes = Outcomes()
+    outcomes = Outcomes(LONG_MEMORY_SECONDS)
     events = 0
     failures = 0
     for now in range(0, seconds, 5):
@@ -267,13 +268,32 @@ def simulate(gap: float, failing: range, seconds: int, per_gap: int = 1) -> Iter
         yield now, any(outcomes.failing(0.02))
 
 
-@pytest.mark.parametrize(("gap", "per_gap"), [(5, 5000), (5, 1), (60, 1)])
+@pytest.mark.parametrize(("gap", "per_gap"), [(5, 5000), (5, 1), (60, 1), (120, 1), (300, 1), (3600, 1)])
 def test_failures_count_without_interruption_from_their_third_interval_until_soon_after_their_end(
     gap: int, per_gap: int
 ) -> None:
-    times = [now for now, is_failing in simulate(gap, range(600, 1200), 2000, per_gap) if is_failing]
-    assert times == list(range(600 + 2 * gap, times[-1] + 5, 5))
-    assert 1200 <= times[-1] < 1200 + 3 * gap
+    times = [now for now, is_failing in simulate(gap, range(3600, 21_600), 40_000, per_gap) if is_failing]
+    assert times == list(range(3600 + 2 * gap, times[-1] + 5, 5))
+    assert 21_600 <= times[-1] < 21_600 + max(15, gap)
+
+
+def test_failures_that_arrive_at_random_once_a_minute_count_without_interruption() -> None:
+    arrivals = random.Random(1)
+    outcomes = Outcomes(LONG_MEMORY_SECONDS)
+    failures = 0
+    verdicts = []
+    for now in range(0, 3600, 5):
+        failures += arrivals.random() < 5 / 60
+        outcomes.record(now, {"route": Totals(failures, failures)})
+        verdicts.append(any(outcomes.failing()))
+    assert all(verdicts[verdicts.index(True) :])
+
+
+def test_counter_of_only_failures_does_not_add_up_distant_ones() -> None:
+    outcomes = Outcomes()
+    for now in range(0, 3600, 5):
+        outcomes.record(now, {"elections": Totals(now // 300, now // 300)})
+        assert not any(outcomes.failing())
 
 
 def test_single_burst_of_failures_does_not_count() -> None:

@@ -4,6 +4,8 @@ A fixed window would be either too short for a route with one request a minute, 
 busy one. So the window consists of the last few sampling intervals in which the subject had any events.
 """
 
+import itertools
+import math
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
@@ -13,9 +15,12 @@ from fastcore_services.common.runtime.time_slice import checkpoint
 INTERVALS = 6
 PERSISTENT_INTERVALS = 3
 """In how many intervals of the window failures must occur. A single burst, as in a restart, is not persistent."""
-AGE_SECONDS_MAX = 300.0
+RECOVERED_INTERVALS = 2
 SILENCE_SECONDS_MIN = 30.0
-SILENCE_FACTOR = 4  # A subject is forgotten once it has been silent for this many times its usual gap.
+SILENCE_FACTOR = 10
+"""A subject is forgotten after this many of its usual pauses. Random arrivals leave such a gap once in 250 times."""
+SHORT_MEMORY_SECONDS = 120.0
+LONG_MEMORY_SECONDS = 2 * 86_400.0
 
 
 class Totals(NamedTuple):
@@ -42,9 +47,15 @@ class Window(NamedTuple):
 
 
 class Outcomes:
-    """The recent events and failures of each subject, such as a route or a task."""
+    """The recent events and failures of each subject, such as a route or a task.
 
-    def __init__(self) -> None:
+    Args:
+        memory_seconds: The longest silence after which a subject's failures still count. It can be long only if
+            successes are counted too, because nothing else would end them.
+    """
+
+    def __init__(self, memory_seconds: float = SHORT_MEMORY_SECONDS) -> None:
+        self._memory_seconds = memory_seconds
         self._totals: Mapping[str, Totals] = {}
         self._sampled_at: float | None = None
         self._intervals: dict[str, deque[Interval]] = {}
@@ -92,18 +103,27 @@ class Outcomes:
 
     def _forget(self, now: float) -> None:
         for subject, recent in list(self._intervals.items()):
-            while recent and now - recent[0].end > AGE_SECONDS_MAX:
-                recent.popleft()
-            if not any(each.failures for each in recent) or _is_silent(recent, now):
+            silence = now - recent[-1].end
+            if _has_recovered(recent) or silence > min(_unusual_silence(recent), self._memory_seconds):
                 del self._intervals[subject]
             checkpoint()
 
 
-def _is_silent(recent: deque[Interval], now: float) -> bool:
-    if len(recent) == 1:  # Its usual gap is not known yet.
-        return False
-    usual_gap = (recent[-1].end - recent[0].end) / (len(recent) - 1)
-    return now - recent[-1].end > max(SILENCE_SECONDS_MIN, SILENCE_FACTOR * usual_gap)
+def _has_recovered(recent: deque[Interval]) -> bool:
+    """Return whether the events have only succeeded for a while, both in time and in intervals."""
+    successes = list(itertools.takewhile(lambda each: not each.failures, reversed(recent)))
+    if len(successes) == len(recent):
+        return True
+    last_failure = recent[-len(successes) - 1]
+    return len(successes) >= RECOVERED_INTERVALS and recent[-1].end - last_failure.end > SILENCE_SECONDS_MIN
+
+
+def _unusual_silence(recent: deque[Interval]) -> float:
+    """Return the seconds without an event after which a subject seems to be out of use."""
+    pauses = [later.start - earlier.end for earlier, later in itertools.pairwise(recent)]
+    if not pauses:
+        return math.inf
+    return SILENCE_SECONDS_MIN + SILENCE_FACTOR * sum(pauses) / len(pauses)
 
 
 def _sum(subject: str, intervals: list[Interval]) -> Window:

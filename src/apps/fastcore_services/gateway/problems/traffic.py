@@ -8,7 +8,7 @@ from fastcore._internal.proxy import Upstream
 from fastcore.metrics import Metrics
 from fastcore_services.common.problems.checks import Check, Series, count_slower
 from fastcore_services.common.problems.conditions import Condition, Observation
-from fastcore_services.common.problems.outcomes import Outcomes, Totals, Window
+from fastcore_services.common.problems.outcomes import LONG_MEMORY_SECONDS, Outcomes, Totals, Window
 from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.problems.conditions import ENDPOINT_DOWN, ERRORS, SLOW, UPSTREAM_DOWN
@@ -109,7 +109,7 @@ class RouteCheck(Check):
         self._counts = counts
         self._recent = recent
         self._upstream_times = Series(metrics, f"{prefix}_upstream_duration_seconds")
-        self._errors = Outcomes()
+        self._errors = Outcomes(LONG_MEMORY_SECONDS)
         self._slow_requests = Outcomes()
         self._slow_upstreams = Outcomes()
 

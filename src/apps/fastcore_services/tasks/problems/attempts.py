@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from fastcore_services.common.problems.checks import Check
 from fastcore_services.common.problems.conditions import Observation
-from fastcore_services.common.problems.outcomes import Outcomes, Totals
+from fastcore_services.common.problems.outcomes import LONG_MEMORY_SECONDS, Outcomes, Totals
 from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.tasks.problems.conditions import FAILING, WORKERS_LOST
 from fastcore_services.tasks.store.counters import QueueCounters
@@ -17,8 +17,8 @@ class AttemptCheck(Check):
 
     def __init__(self, counters: QueueCounters):
         self._counters = counters
-        self._failed = Outcomes()
-        self._lost = Outcomes()
+        self._failed = Outcomes(LONG_MEMORY_SECONDS)
+        self._lost = Outcomes(LONG_MEMORY_SECONDS)
 
     def sample(self, now: float) -> None:
         failed = {}

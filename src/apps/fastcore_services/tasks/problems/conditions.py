@@ -32,7 +32,7 @@ JOB_STUCK = _add(
     "TasksJobStuck",
     WARNING,
     Layer.SERVICE,
-    "Cancel the job in the console if it hangs. If it is meant to take that long, let it report progress.",
+    "Cancel the job in the console if it hangs. If it is meant to take that long, give its task a `timeout`.",
 )
 WORKERS_LOST = _add(
     "TasksWorkersLost",

@@ -80,8 +80,10 @@ class StuckJobCheck(Check):
     def observe(self) -> Iterator[Observation]:
         for jid, task, seconds, longest in self._jobs:
             if longest is None:
+                verdict = "may be stuck"
                 usual = "no job of this task has succeeded since the broker started"
             else:
+                verdict = "seems to be stuck"
                 usual = f"the longest success took {duration(max(1, longest))}"
             running = f"it has run for {duration(seconds)}, and {usual}"
-            yield JOB_STUCK.observed(f"The job {quote(jid)} of {quote(task)} seems to be stuck: {running}.", task)
+            yield JOB_STUCK.observed(f"The job {quote(jid)} of {quote(task)} {verdict}: {running}.", task)
