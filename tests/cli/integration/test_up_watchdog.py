@@ -57,9 +57,9 @@ outlast_the_watchdog("import")
 """
 
 
-def running(directory: Path, command: str) -> contextlib.AbstractContextManager[Up]:
+def running(directory: Path, command: str, **variables: str) -> contextlib.AbstractContextManager[Up]:
     (directory / "main.py").write_text(APPLICATION)
-    return production(directory, f"web: {command}\n", NO_SERVICES, prelude=SHORTER_TIMES)
+    return production(directory, f"web: {command}\n", NO_SERVICES, prelude=SHORTER_TIMES, **variables)
 
 
 def test_blocked_event_loop_is_replaced_and_its_request_is_not_repeated(tmp_path: Path) -> None:
@@ -101,11 +101,31 @@ def test_server_whose_queue_is_longer_than_the_timeout_stays_running(tmp_path: P
         assert row(up)["restarts"] == 0
 
 
-def test_slow_request_may_take_as_long_as_the_timeout_of_gunicorn_allows(tmp_path: Path) -> None:
-    with running(tmp_path, "gunicorn main:wsgi") as up:
+@pytest.mark.parametrize(("options", "clients"), [("", 1), ("--threads 2", 2)])
+def test_slow_requests_may_occupy_all_of_gunicorn(tmp_path: Path, options: str, clients: int) -> None:
+    with running(tmp_path, f"gunicorn main:wsgi {options}") as up, ThreadPoolExecutor() as pool:
         wait_for_state(up, "running")
-        assert fetch(up, f"/{FROZEN_SECONDS + 2}")[0] == 200
-        assert wait_for_state(up, "running")["restarts"] == 0
+        requests = [pool.submit(fetch, up, f"/{2 * FROZEN_SECONDS}") for _ in range(clients)]
+        states = set()
+
+        def are_answered() -> bool:
+            states.add(row(up)["state"])
+            return all(request.done() for request in requests)
+
+        eventually(are_answered, "the responses", 3 * SECONDS)
+        assert {request.result()[0] for request in requests} == {200}
+        assert states == {"running"} and row(up)["restarts"] == 0
+
+
+def test_gunicorn_whose_threads_are_all_blocked_is_replaced_once_their_requests_have_timed_out(tmp_path: Path) -> None:
+    timeout = {"FASTCORE_GATEWAY_DEFAULTS_TIMEOUTS_FIRST_BYTE": f"{FROZEN_SECONDS + 4}s"}
+    with running(tmp_path, "gunicorn main:wsgi --threads 2", **timeout) as up, ThreadPoolExecutor() as pool:
+        wait_for_state(up, "running")
+        requests = [pool.submit(fetch, up, "/600") for _ in range(2)]
+        assert [request.result()[0] for request in requests] == [504, 504]
+        eventually(lambda: row(up)["restarts"] == 1, "the watchdog has replaced web")
+        wait_for_state(up, "running")
+        assert fetch(up, "/0")[0] == 200
 
 
 def test_server_that_listens_before_it_has_imported_the_application_may_take_any_time(tmp_path: Path) -> None:

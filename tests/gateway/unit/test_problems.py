@@ -28,7 +28,7 @@ class Gateway:
         self.metrics = Metrics(series_max=256, slots_max=1)
         self.endpoints = [{"address": "10.0.0.1:80", "ejected_for": 0}]
         self.web: dict[str, Any] = {"name": "web", "command": "serve", "state": "running", "restarts": 0}
-        self.web["last_exit"] = None
+        self.web |= {"role": "application", "started_at": time.time(), "last_exit": None}
         self.recent: list[RecentRequest] = []
         upstream = Mock(endpoints=lambda: self.endpoints, health=dict)
         upstream.name = "app"
@@ -134,6 +134,15 @@ def test_crash_is_reported_until_the_process_has_run_for_a_while(gateway: Gatewa
     }
     gateway.web["state"] = "running"
     assert gateway.run(5) and not gateway.run(5)
+
+
+def test_process_that_never_finishes_its_start_is_reported_without_traffic(gateway: Gateway) -> None:
+    gateway.web |= {"state": "starting", "started_at": time.time() - 10}
+    assert not gateway.run(5)
+    gateway.web["started_at"] -= 300
+    assert gateway.run(5) == {
+        "ProcessDown": "The process `web` was started 5 minutes ago, and still answers no request."
+    }
 
 
 def test_reason_for_a_refused_reload_is_only_in_the_detail(gateway: Gateway) -> None:

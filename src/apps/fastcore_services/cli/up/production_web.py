@@ -13,7 +13,6 @@ from fastcore_services.cli.supervisor import Supervisor, describe_exit
 from fastcore_services.cli.up import tcp_table
 from fastcore_services.cli.up.application import Application
 from fastcore_services.cli.up.services import free_address
-from fastcore_services.cli.up.watchdog import has_own_watchdog
 from fastcore_services.cli.up.web import Web
 from fastcore_services.cli.up.web_server import WebServer
 from fastcore_services.common.process import listeners
@@ -128,7 +127,7 @@ class ProductionWeb(Web):
         server.update()
         if server.exposed:
             self._supervisor.kill(child, f"killed because it {_describe_exposure(server.exposed)}", restarts=False)
-        elif server.silent_seconds >= FROZEN_SECONDS and not has_own_watchdog(server.process.pid):
+        elif server.silent_seconds >= FROZEN_SECONDS:
             self._supervisor.kill(child, f"killed after {FROZEN_SECONDS:g} s without an answer", restarts=True)
         else:
             self._report(server.state, server.address)

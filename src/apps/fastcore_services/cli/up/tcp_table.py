@@ -10,6 +10,7 @@ from fastcore_client._shared.units import Address
 
 ESTABLISHED = "01"
 LISTENING = "0A"
+NOT_ACCEPTED = "socket:[0]"
 
 
 def listening() -> Iterator[tuple[Address, str]]:
@@ -20,6 +21,11 @@ def listening() -> Iterator[tuple[Address, str]]:
 def has_connections(port: int) -> bool:
     """Return whether a client is connected to the local `port`."""
     return any(address.port == port for address, _ in _sockets(ESTABLISHED))
+
+
+def connections(port: int) -> set[str]:
+    """Return the names of the sockets that were accepted on the local `port`, and that their clients keep open."""
+    return {name for address, name in _sockets(ESTABLISHED) if address.port == port and name != NOT_ACCEPTED}
 
 
 def _sockets(wanted_state: str) -> Iterator[tuple[Address, str]]:

@@ -7,14 +7,12 @@ from collections.abc import Callable
 
 from fastcore_client._shared.exits import CommandError
 from fastcore_client._shared.units import Address
-from fastcore_services.cli import process_group
 from fastcore_services.cli.control_client import ControlClient
 from fastcore_services.cli.readiness import WorkerProbe
 from fastcore_services.gateway.config.model import Gateway
 
 OVERDUE_SECONDS = 2.0
 GATEWAY_SECONDS = 2.0  # The supervisor does nothing else while it waits for the gateway.
-GUNICORN_HEARTBEAT = "/wgunicorn-"  # Each worker of gunicorn has an open file whose name starts like this.
 
 
 class Watchdog:
@@ -77,13 +75,3 @@ def count_responses(gateway: Gateway, address: Address) -> int | None:
         if any(target["address"] == str(address) for target in upstream["targets"]):
             count += sum(row["count"] for row in upstream["responses"] if row["source"] == "upstream")
     return count
-
-
-def has_own_watchdog(group: int) -> bool:
-    """Return whether the process group is a gunicorn that can replace its own workers.
-
-    Its `timeout` then decides. From outside, a synchronous worker with one slow request looks like a frozen one.
-    """
-    if process_group.has_stopped_member(group):
-        return False
-    return any(GUNICORN_HEARTBEAT in name for name, _ in process_group.open_files(group))

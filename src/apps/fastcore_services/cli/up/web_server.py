@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from fastcore_client._shared.units import Address
 from fastcore_services.cli.process_table import State
+from fastcore_services.cli.up.busy_gunicorn import BusyGunicorn
 from fastcore_services.cli.up.watchdog import Watchdog
 from fastcore_services.cli.up.web_address import WebAddress
 
@@ -25,12 +26,13 @@ class WebServer:
         self.process = process
         self.state: State = "starting"
         self.silent_seconds = 0.0
-        """How long the server has not answered. This stays 0 during its start-up, which may take any time."""
+        """How long the server has not answered. This is 0 while it starts, which may take any time, or is busy."""
         self._offered = offered
         self._is_fixed = is_fixed
         self._count_responses = count_responses
         self._finder = WebAddress(offered, is_fixed=is_fixed)
         self._watchdog: Watchdog | None = None
+        self._busy_gunicorn: BusyGunicorn | None = None
 
     @property
     def address(self) -> Address | None:
@@ -64,6 +66,10 @@ class WebServer:
             self.state = "starting"
             self.silent_seconds = 0
             return
+        if silent_seconds < SILENT_SECONDS:
+            self._busy_gunicorn = None
+        elif self._is_busy(self._watchdog.address):
+            silent_seconds = 0
         self.silent_seconds = silent_seconds
         if not is_listening:
             self.state = "not listening"
@@ -71,3 +77,8 @@ class WebServer:
             self.state = "not responding"
         else:
             self.state = "running"
+
+    def _is_busy(self, address: Address) -> bool:
+        if self._busy_gunicorn is None:
+            self._busy_gunicorn = BusyGunicorn(self.process.pid, address.port)
+        return self._busy_gunicorn.explains_silence()

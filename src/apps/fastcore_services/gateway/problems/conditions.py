@@ -19,7 +19,8 @@ PROCESS_FROZEN = _add(
     "ProcessFrozen",
     CRITICAL,
     Layer.PROCESS,
-    "It will be replaced. Look for a call without a timeout, or for blocking code in an async view.",
+    "It is replaced if it stays so. Look for a call without a timeout, or for blocking code in an async view.",
+    after=5,
     is_local=True,
 )
 

@@ -9,12 +9,14 @@ from typing import Any
 
 from fastcore_services.common.problems.checks import Check
 from fastcore_services.common.problems.conditions import RELOAD_REFUSED, Observation
-from fastcore_services.common.problems.wording import count, quote
+from fastcore_services.common.problems.wording import count, duration, quote
 from fastcore_services.gateway.problems.conditions import PROCESS_DOWN, PROCESS_FROZEN
 
 STABLE_SECONDS = 8.0  # A process that has crashed counts as down until it has run for this long.
+START_SECONDS = 35.0
 DELIBERATE_EXITS = ("exit status 0", "signal TERM", "signal INT")
 NOT_RESTARTED = "Correct its command, and send HUP to `fastcore up`."
+NOT_STARTED = "Read its output. Unless it is just slow to start, check that it listens on 127.0.0.1:$PORT."
 
 Process = dict[str, Any]
 """A row of the process table, with the fields of `cli.process_table.Row`."""
@@ -67,9 +69,19 @@ class ProcessCheck(Check):
             elif name in self._unstable_at:
                 advice = NOT_RESTARTED if process["state"] == "exited" else ""
                 yield PROCESS_DOWN.observed(f"{described} {_describe_exit(process)}.", name, advice)
+            elif (seconds := _starting_seconds(process)) >= START_SECONDS:
+                summary = f"{described} was started {duration(seconds)} ago, and still answers no request."
+                yield PROCESS_DOWN.observed(summary, name, NOT_STARTED)
             if error := process.get("reload_error"):
                 summary = f"The reload of {quote(name)} was refused, and the previous version keeps running."
                 yield RELOAD_REFUSED.observed(summary, name, detail=f"The reason: {error}")
+
+
+def _starting_seconds(process: Process) -> float:
+    """Return for how long an application has been starting. The console's own check covers the services."""
+    if process["state"] != "starting" or process["role"] != "application":
+        return 0
+    return float(time.time() - process["started_at"])
 
 
 def _is_crash(last_exit: str | None) -> bool:
