@@ -1,6 +1,7 @@
 """HUP deploys new code under `fastcore up --production` without losing a request, a stream or a job."""
 
 import os
+import shutil
 import signal
 import socket
 from pathlib import Path
@@ -121,19 +122,26 @@ def test_gateway_with_its_own_unwatched_file_follows_the_deploy(tmp_path: Path) 
         check_deploy_under_load(up, tmp_path)
 
 
-def test_deploy_follows_the_symbolic_link_of_the_working_directory(tmp_path: Path) -> None:
+def test_deploy_follows_the_link_to_a_release_and_the_previous_one_may_be_deleted(tmp_path: Path) -> None:
     for name in ("first", "the second"):
         (tmp_path / name).mkdir()
         write_version(tmp_path / name, name)
-        (tmp_path / name / "Procfile").write_text("web: gunicorn main:wsgi\n")
     current = tmp_path / "current"
     current.symlink_to("first")
-    (tmp_path / "the second/var").symlink_to("../first/var")
-    with production(current, "web: gunicorn main:wsgi\n", NO_SERVICES, PWD=str(current)) as up:
+    with production(tmp_path, "web: cd current && gunicorn main:wsgi\n", NO_SERVICES, "--static=/src=current") as up:
         current.unlink()
         current.symlink_to("the second")
-        deploy(up)
-        eventually(lambda: fetch(up, "/") == (200, "the second"))
+        wait_for_end(deploy(up))
+        shutil.rmtree(tmp_path / "first")
+        assert fetch(up, "/") == (200, "the second")
+        eventually(lambda: 'b"the second"' in fetch(up, "/src/main.py")[1])
+
+
+def test_deleted_data_directory_is_a_problem(tmp_path: Path) -> None:
+    write_version(tmp_path, "first")
+    with production(tmp_path, "web: gunicorn main:wsgi\n", NO_SERVICES) as up:
+        shutil.rmtree(tmp_path / "var")
+        eventually(lambda: any("problem DataDirectoryMissing opened" in line for line in up.lines))
 
 
 def test_streams_and_websockets_stay_with_the_previous_code_until_they_end(tmp_path: Path) -> None:

@@ -380,6 +380,19 @@ def test_invalid_procfile_is_rejected_with_its_line(
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("directory", ["current", "current/backend"])
+def test_production_does_not_start_in_a_release_that_a_link_names(
+    directory: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("release/backend").mkdir(parents=True)
+    Path("current").symlink_to("release")
+    monkeypatch.chdir(directory)
+    monkeypatch.setenv("PWD", str(tmp_path / directory))
+    assert main(["up", "--production", "--", "true"]) == 2
+    assert "would leave the services and their data behind" in capsys.readouterr().err
+    assert not Path("var").exists()
+
+
 def test_services_leave_port_8000_to_the_web_process() -> None:
     realtime = Services({"realtime": None}, Files(Path("var")), [], with_demo=False, with_commands=True).realtime
     assert (realtime.address.port, realtime.settings.control.port) == (18000, 18001)

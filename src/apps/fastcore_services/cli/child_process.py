@@ -33,8 +33,6 @@ class Child:
     """The readiness probe. An open port is not enough, because gunicorn listens before its workers have started."""
     pass_fds: Sequence[int] = ()
     """File descriptors that the child inherits."""
-    directory: str | None = None
-    """The child's working directory, if it differs from the supervisor's."""
     stop_seconds: float = 0
     """How long the child may take to exit after TERM, if it needs longer than the supervisor's default."""
     is_forked: bool = False
@@ -92,7 +90,6 @@ class Run:
         try:
             self.process = subprocess.Popen(
                 child.command,
-                cwd=child.directory,
                 env=environment,
                 stdin=None if child.is_main else source,
                 stdout=output,

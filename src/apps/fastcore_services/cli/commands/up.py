@@ -14,7 +14,6 @@ from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_service_flags, command, refuse_database_directory
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.up.files import Files
-from fastcore_services.cli.up.procfile import working_directory
 from fastcore_services.cli.up.removed_flags import add_removed_flags, reject_removed_flags
 from fastcore_services.cli.up.services import LOADERS, TLS_UNSUPPORTED
 from fastcore_services.cli.up.stack import Stack
@@ -93,6 +92,8 @@ def add(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None
 def run(arguments: argparse.Namespace) -> int:
     """Start and supervise all services, and return the exit status."""
     reject_removed_flags(arguments)
+    if arguments.production:
+        _refuse_release_directory()
     if names := sorted(filter(CHILD_TLS_VARIABLE.fullmatch, os.environ)):
         raise CommandError(f"{', '.join(names)} must not be set: {TLS_UNSUPPORTED}", CONFIG)
     config = arguments.config or os.environ.get(CONFIG_VARIABLE) or None
@@ -112,6 +113,18 @@ def run(arguments: argparse.Namespace) -> int:
         with files.lock() as lock:
             files.refuse_unfinished_restore()
             return stack.run(lock.fileno())
+
+
+def _refuse_release_directory() -> None:
+    """Raise CommandError if the shell has reached the working directory through a link, which a deploy may change."""
+    named = Path(os.environ.get("PWD", ""))
+    if named.is_absolute() and named != Path.cwd() and named.resolve() == Path.cwd():
+        raise CommandError(
+            f"{named} leads through a symbolic link, and a deploy that changes it would leave the services and their "
+            f"data behind in {Path.cwd()}. Start in a directory that stays, with commands such as "
+            "`web: cd current && gunicorn ...` in its Procfile. If the link never changes, run `cd -P .` first",
+            USAGE,
+        )
 
 
 def _choose_procfile(arguments: argparse.Namespace) -> str | None:
@@ -147,4 +160,4 @@ def _mount(text: str) -> tuple[str, str]:
     prefix, _, directory = text.partition("=")
     if not prefix.startswith("/") or not directory:
         raise argparse.ArgumentTypeError(f"must have the form PREFIX=DIR, such as /static/=public, not {text!r}")
-    return prefix.rstrip("/") + "/", str(Path(working_directory(), Path(directory).expanduser()))
+    return prefix.rstrip("/") + "/", str(Path(directory).expanduser().absolute())

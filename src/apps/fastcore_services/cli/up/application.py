@@ -75,15 +75,14 @@ class Application:
         else:
             words = command
             text = shlex.join(command)
-        directory = self.commands.directory
         environment = {
             "PYTHONUNBUFFERED": "1",  # Python would buffer what the application prints, because its output is a pipe.
-            **tracing.application_variables(Path(directory).name, "" if name == "web" else f"-{name}"),
+            **tracing.application_variables(Path.cwd().name, "" if name == "web" else f"-{name}"),
             **self.commands.dotenv,
             **self.variables,
             "PORT": str(port),
         }
-        child = Child(name, words, (), environment, directory=directory, is_user_command=True)
+        child = Child(name, words, (), environment, is_user_command=True)
         child.row = Row(role="application", command=text)
         child.stop_seconds = self._grace_seconds(text) + EXIT_SECONDS
         return child

@@ -1,7 +1,5 @@
 """Reads the user's commands: a Procfile has a line `NAME: COMMAND` for each process, and variables in .env."""
 
-import contextlib
-import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,33 +24,22 @@ class Commands:
     others: dict[str, str]
     """The further entries of the Procfile, by the names of their processes."""
     dotenv: dict[str, str]
-    directory: str
-    """The working directory. It keeps its symbolic links, so that a deploy can point one at a new release."""
 
 
-def read_commands(web: list[str], procfile: str | None, directory: str) -> Commands:
+def read_commands(web: list[str], procfile: str | None) -> Commands:
     """Return the entries of `procfile`, where `web` takes precedence unless it is empty. Raises CommandError."""
     if procfile is None:
-        return Commands(web or None, {}, {}, directory)
-    entries = _read_procfile(Path(directory, procfile), procfile)
+        return Commands(web or None, {}, {})
+    entries = _read_procfile(procfile)
     own_web = entries.pop("web", None)
     others = {f"{name}.1" if name in RESERVED_NAMES else name: command for name, command in entries.items()}
-    return Commands(web or own_web, others, _read_dotenv(Path(directory, ".env")), directory)
+    return Commands(web or own_web, others, read_dotenv())
 
 
-def working_directory() -> str:
-    """Return the path by which the user's shell has reached the working directory."""
-    logical = Path(os.environ.get("PWD", ""))
-    with contextlib.suppress(OSError):
-        if logical.is_absolute() and logical.samefile("."):
-            return str(logical)
-    return str(Path.cwd())
-
-
-def _read_procfile(path: Path, file: str) -> dict[str, str]:
+def _read_procfile(file: str) -> dict[str, str]:
     """Return the shell commands by name, without the deployment step `release`. Raises CommandError."""
     try:
-        text = path.read_text(encoding="utf-8-sig", errors="surrogateescape")
+        text = Path(file).read_text(encoding="utf-8-sig", errors="surrogateescape")
     except OSError as error:
         raise CommandError(f"{file}: {error.strerror}", NO_INPUT) from None
     commands: dict[str, str] = {}
@@ -72,10 +59,10 @@ def _read_procfile(path: Path, file: str) -> dict[str, str]:
     return commands
 
 
-def _read_dotenv(path: Path) -> dict[str, str]:
-    """Return the variables in `path`, if it exists. As in honcho, `$` has no special meaning. Raises CommandError."""
+def read_dotenv() -> dict[str, str]:
+    """Return the variables in .env, if it exists. As in honcho, `$` has no special meaning. Raises CommandError."""
     try:
-        values = dotenv.dotenv_values(path, interpolate=False)
+        values = dotenv.dotenv_values(".env", interpolate=False)
     except (OSError, UnicodeError) as error:
         raise CommandError(f".env: {error}", CONFIG) from None
     return {name: value for name, value in values.items() if value is not None}

@@ -35,7 +35,7 @@ from fastcore_services.cli.up.exception_log import ExceptionLog
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.layout import Layout
 from fastcore_services.cli.up.layout_settings import find_layout, record_layout
-from fastcore_services.cli.up.procfile import read_commands, working_directory
+from fastcore_services.cli.up.procfile import read_commands
 from fastcore_services.cli.up.production_web import ProductionWeb
 from fastcore_services.cli.up.services import (
     LOADERS,
@@ -84,7 +84,7 @@ class Stack:
         self._arguments = arguments
         self._config = config
         self._files = files
-        self._read_commands = functools.partial(read_commands, arguments.command, procfile, working_directory())
+        self._read_commands = functools.partial(read_commands, arguments.command, procfile)
         self._commands = self._read_commands()
         self._mounts = routes.Mounts(dict(arguments.static), dict(arguments.media))
         self._check_mounts()

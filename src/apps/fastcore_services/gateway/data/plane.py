@@ -17,6 +17,7 @@ from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.config import up_environment
+from fastcore_services.common.problems.checks import Current
 from fastcore_services.common.problems.monitor import Monitor
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.runtime import background
@@ -38,7 +39,7 @@ from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.problems.certificates import CertificateCheck
 from fastcore_services.gateway.problems.fleet import FleetCheck
 from fastcore_services.gateway.problems.metric_checks import metric_checks
-from fastcore_services.gateway.problems.processes import ProcessCheck
+from fastcore_services.gateway.problems.processes import ProcessCheck, observe_data_directory
 from fastcore_services.gateway.problems.traffic import RouteCheck, UpstreamCheck
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
@@ -309,6 +310,7 @@ class DataPlane:
     def _create_monitor(self) -> Monitor:
         metrics = self.metrics_registry
         checks = [
+            Current(observe_data_directory),
             ProcessCheck(),
             FleetCheck(self.fleet),
             UpstreamCheck(lambda: (member.engine for member in self._upstreams), metrics, PREFIX),

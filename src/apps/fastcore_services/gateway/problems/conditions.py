@@ -7,6 +7,13 @@ _add = CONDITIONS.add
 
 # --- The processes of `fastcore up` ---
 
+DATA_DIRECTORY_MISSING = _add(
+    "DataDirectoryMissing",
+    CRITICAL,
+    Layer.DEPENDENCY,
+    "Do not restart yet. Move the directory back, or copy the data out of the running services.",
+    is_local=True,
+)
 PROCESS_DOWN = _add(
     "ProcessDown",
     CRITICAL,

@@ -10,8 +10,9 @@ from typing import Any
 from fastcore_services.common.problems.checks import Check
 from fastcore_services.common.problems.conditions import RELOAD_REFUSED, Observation
 from fastcore_services.common.problems.wording import count, duration, quote
-from fastcore_services.gateway.problems.conditions import PROCESS_DOWN, PROCESS_FROZEN
+from fastcore_services.gateway.problems.conditions import DATA_DIRECTORY_MISSING, PROCESS_DOWN, PROCESS_FROZEN
 
+TABLE_VARIABLE = "FASTCORE_UP_PROCESSES"
 STABLE_SECONDS = 8.0  # A process that has crashed counts as down until it has run for this long.
 START_SECONDS = 35.0
 DELIBERATE_EXITS = ("exit status 0", "signal TERM", "signal INT")
@@ -25,11 +26,20 @@ Process = dict[str, Any]
 def supervised_processes() -> list[Process]:
     """Return the process table of `fastcore up`, or nothing if the gateway runs alone or the file has been removed."""
     try:
-        file = Path(os.environ["FASTCORE_UP_PROCESSES"])
+        file = Path(os.environ[TABLE_VARIABLE])
         table = json.loads(file.read_bytes())
         return list(table["processes"])
     except KeyError, OSError, ValueError:
         return []
+
+
+def observe_data_directory() -> Iterator[Observation]:
+    """Observe whether the directory of `fastcore up` is gone. The services would keep writing to their open files."""
+    table = os.environ.get(TABLE_VARIABLE)
+    if table and not Path(table).parent.exists():
+        directory = quote(str(Path(table).parent))
+        summary = f"The data directory {directory} has been deleted or moved, so a restart would lose all data."
+        yield DATA_DIRECTORY_MISSING.observed(summary)
 
 
 class ProcessCheck(Check):
