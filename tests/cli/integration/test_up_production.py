@@ -241,6 +241,13 @@ def test_server_on_all_interfaces_is_killed_and_gets_no_request(tmp_path: Path) 
         eventually(lambda: fetch(up, "/client")[0] == 200)
 
 
+def test_gunicorn_that_a_variable_binds_to_all_interfaces_is_killed(tmp_path: Path) -> None:
+    (tmp_path / "main.py").write_text("import flask\napp = flask.Flask('site')")
+    (tmp_path / ".env").write_text(f"GUNICORN_CMD_ARGS='--threads 2 --bind=0.0.0.0:{free_ports(1)[0]}'\n")
+    with production(tmp_path, "web: gunicorn main:app\n", NO_SERVICES) as up:
+        assert "clients can bypass the gateway" in wait_for_state(up, "exited")["last_exit"]
+
+
 def test_django_project_runs_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "django", "startproject", "mysite", tmp_path], check=True)
     front, control = free_ports(2)
