@@ -1,5 +1,6 @@
 """HUP deploys new code under `fastcore up --production` without losing a request, a stream or a job."""
 
+import json
 import os
 import shutil
 import signal
@@ -135,6 +136,15 @@ def test_deploy_follows_the_link_to_a_release_and_the_previous_one_may_be_delete
         shutil.rmtree(tmp_path / "first")
         assert fetch(up, "/") == (200, "the second")
         eventually(lambda: 'b"the second"' in fetch(up, "/src/main.py")[1])
+
+
+def test_services_get_their_settings_from_dotenv_and_a_change_needs_a_restart(tmp_path: Path) -> None:
+    write_version(tmp_path, "first")
+    (tmp_path / ".env").write_text("FASTCORE_GATEWAY_PROBLEMS_WEBHOOK=http://127.0.0.1:1/first\n")
+    with production(tmp_path, "web: gunicorn main:wsgi\n", NO_SERVICES) as up:
+        assert json.loads(up.admin("/problems")[1])["has_webhook"]
+        (tmp_path / ".env").write_text("FASTCORE_GATEWAY_PROBLEMS_WEBHOOK=http://127.0.0.1:1/second\n")
+        assert refused_reload(up).startswith("changing FASTCORE_GATEWAY_PROBLEMS_WEBHOOK in .env needs a restart")
 
 
 def test_deleted_data_directory_is_a_problem(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_service_flags, command, refuse_database_directory
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.up.files import Files
+from fastcore_services.cli.up.procfile import read_dotenv, service_settings
 from fastcore_services.cli.up.removed_flags import add_removed_flags, reject_removed_flags
 from fastcore_services.cli.up.services import LOADERS, TLS_UNSUPPORTED
 from fastcore_services.cli.up.stack import Stack
@@ -94,13 +95,15 @@ def run(arguments: argparse.Namespace) -> int:
     reject_removed_flags(arguments)
     if arguments.production:
         _refuse_release_directory()
+    procfile = _choose_procfile(arguments)
+    if procfile:
+        os.environ.update(service_settings(read_dotenv(), arguments.without))
     if names := sorted(filter(CHILD_TLS_VARIABLE.fullmatch, os.environ)):
         raise CommandError(f"{', '.join(names)} must not be set: {TLS_UNSUPPORTED}", CONFIG)
     config = arguments.config or os.environ.get(CONFIG_VARIABLE) or None
     for name in arguments.without:
         if getattr(arguments, f"{name}_config"):
             raise CommandError(f"--{name}-config has no effect with --without {name}", USAGE)
-    procfile = _choose_procfile(arguments)
     if config and (arguments.static or arguments.media):
         raise CommandError(f"--static and --media apply only to the generated config; add routes to {config}", USAGE)
     if arguments.statsd:

@@ -1,6 +1,7 @@
 """Reads the user's commands: a Procfile has a line `NAME: COMMAND` for each process, and variables in .env."""
 
 import re
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -34,6 +35,13 @@ def read_commands(web: list[str], procfile: str | None) -> Commands:
     own_web = entries.pop("web", None)
     others = {f"{name}.1" if name in RESERVED_NAMES else name: command for name, command in entries.items()}
     return Commands(web or own_web, others, read_dotenv())
+
+
+def service_settings(variables: Mapping[str, str], without: Collection[str]) -> dict[str, str]:
+    """Return those of the `variables` that configure a service, unless it is in `without`."""
+    services = [name for name in ("gateway", *LOADERS) if name not in without]
+    prefixes = tuple(f"FASTCORE_{name.upper()}_" for name in services)
+    return {name: value for name, value in variables.items() if name.startswith(prefixes)}
 
 
 def _read_procfile(file: str) -> dict[str, str]:

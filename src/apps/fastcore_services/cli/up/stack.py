@@ -35,7 +35,7 @@ from fastcore_services.cli.up.exception_log import ExceptionLog
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.layout import Layout
 from fastcore_services.cli.up.layout_settings import find_layout, record_layout
-from fastcore_services.cli.up.procfile import read_commands
+from fastcore_services.cli.up.procfile import read_commands, service_settings
 from fastcore_services.cli.up.production_web import ProductionWeb
 from fastcore_services.cli.up.services import (
     LOADERS,
@@ -406,10 +406,14 @@ class Stack:
             raise CommandError(f"changing {', '.join(changed)} needs a restart of `fastcore up`", CONFIG)
 
     def _read_application(self) -> Application:
-        """Read the Procfile and its variables again. Raises CommandError if it is invalid or has other processes."""
+        """Read the Procfile and its variables again. Raises CommandError if it is invalid or needs a restart."""
         commands = self._read_commands()
         if commands.others.keys() != self._commands.others.keys() or bool(commands.web) != bool(self._commands.web):
             raise CommandError("adding or removing a process in the Procfile needs a restart of `fastcore up`", CONFIG)
+        before = service_settings(self._commands.dotenv, self._arguments.without)
+        after = service_settings(commands.dotenv, self._arguments.without)
+        if changed := sorted({name for name, _ in before.items() ^ after.items()}):
+            raise CommandError(f"changing {', '.join(changed)} in .env needs a restart of `fastcore up`", CONFIG)
         return replace(self._application, commands=commands)
 
     def _reload_services(self) -> None:
