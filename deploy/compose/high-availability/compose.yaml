@@ -40,6 +40,7 @@ x-gateway: &gateway
 x-gateway-environment: &gateway-environment
   <<: *shared-secrets
   FASTCORE_GATEWAY_CONFIG: /etc/fastcore/gateway.yaml  # Commands such as `fastcore gateway status` use it too.
+  FASTCORE_GATEWAY_PROBLEMS_WEBHOOK:  # Set it in .env to have problems posted to a chat. See docs/problems.md.
   PGPASSWORD: ${POSTGRES_PASSWORD:?}
   READY_URL: http://127.0.0.1:8081/readyz
 

@@ -48,6 +48,7 @@ services:
     environment:
       <<: *token
       FASTCORE_GATEWAY_CONFIG: /etc/fastcore/gateway.yaml  # Commands such as `fastcore gateway backup` use it too.
+      FASTCORE_GATEWAY_PROBLEMS_WEBHOOK:  # Set it in .env to have problems posted to a chat. See docs/problems.md.
       READY_URL: http://127.0.0.1:8081/readyz
     healthcheck: *ready
     depends_on: [app, realtime]
