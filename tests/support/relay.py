@@ -4,6 +4,7 @@ import contextlib
 import socket
 import threading
 import time
+from collections.abc import Iterator
 
 
 class Relay:
@@ -17,6 +18,8 @@ class Relay:
         self._open: list[tuple[socket.socket, socket.socket]] = []
         self._blackholed: set[socket.socket] = set()
         self._is_cut = False
+        self._is_flowing = threading.Event()
+        self._is_flowing.set()
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
 
@@ -45,10 +48,20 @@ class Relay:
             while data := source.recv(65536):
                 if self._latency:
                     time.sleep(self._latency)
+                self._is_flowing.wait()
                 if source not in self._blackholed:
                     destination.sendall(data)
         if source not in self._blackholed:
             self._shut_down([source, destination])
+
+    @contextlib.contextmanager
+    def hold(self) -> Iterator[None]:
+        """Delay all traffic until the end of the block, as if the target were frozen."""
+        self._is_flowing.clear()
+        try:
+            yield
+        finally:
+            self._is_flowing.set()
 
     def blackhole(self) -> None:
         """Discard all further traffic on the current connections, but keep them open. New connections still work."""

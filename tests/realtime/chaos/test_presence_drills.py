@@ -83,13 +83,13 @@ class Deployment:
 
     @contextlib.contextmanager
     def pause(self) -> Iterator[None]:
-        """Let commands time out, and execute them afterwards."""
-        self.redis.freeze()
-        try:
+        """Let commands time out, and execute them afterwards.
+
+        The other node must not notice. After five seconds of silence, it would make its observers resubscribe.
+        """
+        with self._relay.hold():
             yield
             assert "error" in self.subject.call("presence_stats", {"channel": "any"})
-        finally:
-            self.redis.thaw()
 
     @contextlib.contextmanager
     def lose(self) -> Iterator[None]:
