@@ -274,7 +274,7 @@ def test_failures_count_without_interruption_from_their_third_interval_until_soo
 ) -> None:
     times = [now for now, is_failing in simulate(gap, range(3600, 21_600), 40_000, per_gap) if is_failing]
     assert times == list(range(3600 + 2 * gap, times[-1] + 5, 5))
-    assert 21_600 <= times[-1] < 21_600 + max(15, gap)
+    assert 21_600 <= times[-1] < 21_600 + max(20, gap)
 
 
 def test_failures_that_arrive_at_random_once_a_minute_count_without_interruption() -> None:
@@ -287,6 +287,26 @@ def test_failures_that_arrive_at_random_once_a_minute_count_without_interruption
         outcomes.record(now, {"route": Totals(failures, failures)})
         verdicts.append(any(outcomes.failing()))
     assert all(verdicts[verdicts.index(True) :])
+
+
+@pytest.mark.parametrize("gap", [10, 20, 30])
+def test_page_that_fails_among_many_that_work_counts_without_interruption(gap: int) -> None:
+    """Each gateway of a fleet sees only some of its requests."""
+    outcomes = Outcomes()
+    times = []
+    for now in range(0, 900, 5):
+        outcomes.record(now, {"route": Totals(now, min(now, 600) // gap)})
+        if any(outcomes.failing(0.02)):
+            times.append(now)
+    assert times == list(range(3 * gap, times[-1] + 5, 5))
+    assert 600 <= times[-1] < 600 + 4 * gap
+
+
+def test_outage_stops_counting_soon_although_rare_failures_go_on() -> None:
+    outcomes = Outcomes()
+    for now in range(0, 300, 5):
+        outcomes.record(now, {"route": Totals(1000 * now, 999 * min(now, 100) + now)})
+        assert any(outcomes.failing(0.02)) == (15 <= now < 130)
 
 
 def test_counter_of_only_failures_does_not_add_up_distant_ones() -> None:

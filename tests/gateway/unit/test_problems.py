@@ -119,7 +119,7 @@ def test_failing_route_is_reported_with_its_path_only_in_the_detail(gateway: Gat
     [found] = gateway.observe()
     assert found.summary == "On the route `site`, 3 of 3 requests in 15 seconds failed with 5xx."
     assert found.detail == "The most frequent is `GET /reset/a-token`, with status 500."
-    assert not gateway.run(20, gateway.serve)
+    assert not gateway.run(25, gateway.serve)
 
 
 def test_route_is_slow_only_if_an_upstream_is_and_not_because_of_its_clients(gateway: Gateway) -> None:

@@ -1,7 +1,8 @@
 """Decides from counters whether something keeps failing, at any rate of events. Does no I/O.
 
 A fixed window would be either too short for a route with one request a minute, or too long to notice the repair of a
-busy one. So the window consists of the last few sampling intervals in which the subject had any events.
+busy one. So a subject's window consists of the sampling intervals in which it had any events, and reaches back over
+its last few failures. It ends when the subject has succeeded, or has been silent, for unusually long.
 """
 
 import itertools
@@ -12,10 +13,15 @@ from typing import NamedTuple
 
 from fastcore_services.common.runtime.time_slice import checkpoint
 
-INTERVALS = 6
+FAILED_INTERVALS_MAX = 6
 PERSISTENT_INTERVALS = 3
 """In how many intervals of the window failures must occur. A single burst, as in a restart, is not persistent."""
-RECOVERED_INTERVALS = 2
+# A subject has recovered after a number of good intervals that depends on how many usually lie between its failures.
+GOOD_INTERVALS_MIN = 2
+GOOD_INTERVALS_MAX = 24
+GOOD_INTERVALS_FACTOR = 4
+GOOD_INTERVALS_AFTER_ONE_FAILURE = 6
+GOOD_SECONDS_MIN = 22.0
 SILENCE_SECONDS_MIN = 30.0
 SILENCE_FACTOR = 10
 """A subject is forgotten after this many of its usual pauses. Random arrivals leave such a gap once in 250 times."""
@@ -76,7 +82,7 @@ class Outcomes:
     def failing(self, share: float = 0) -> Iterator[Window]:
         """Yield the subjects whose failures are persistent, and more than `share` of their events."""
         for subject, recent in list(self._intervals.items()):
-            if sum(each.failures > 0 for each in recent) >= PERSISTENT_INTERVALS:
+            if _count_failed(recent) >= PERSISTENT_INTERVALS:
                 window = _sum(subject, list(recent))
                 if window.failures > share * window.events:
                     yield window
@@ -97,9 +103,15 @@ class Outcomes:
     def _add(self, subject: str, interval: Interval) -> None:
         # A subject without recent failures needs no entry, so a healthy system keeps and examines nothing.
         if interval.failures:
-            self._intervals.setdefault(subject, deque(maxlen=INTERVALS))
-        if subject in self._intervals:
-            self._intervals[subject].append(interval)
+            self._intervals.setdefault(subject, deque())
+        recent = self._intervals.get(subject)
+        if recent is None:
+            return
+        recent.append(interval)
+        if _count_failed(recent) > FAILED_INTERVALS_MAX:
+            recent.popleft()
+        while not recent[0].failures:  # A window always begins with a failure.
+            recent.popleft()
 
     def _forget(self, now: float) -> None:
         for subject, recent in list(self._intervals.items()):
@@ -109,13 +121,21 @@ class Outcomes:
             checkpoint()
 
 
+def _count_failed(recent: deque[Interval]) -> int:
+    return sum(each.failures > 0 for each in recent)
+
+
 def _has_recovered(recent: deque[Interval]) -> bool:
-    """Return whether the events have only succeeded for a while, both in time and in intervals."""
-    successes = list(itertools.takewhile(lambda each: not each.failures, reversed(recent)))
-    if len(successes) == len(recent):
-        return True
-    last_failure = recent[-len(successes) - 1]
-    return len(successes) >= RECOVERED_INTERVALS and recent[-1].end - last_failure.end > SILENCE_SECONDS_MIN
+    """Return whether the subject has succeeded for far longer than it used to between its failures."""
+    good = next(number for number, each in enumerate(reversed(recent)) if each.failures)
+    last_failure = recent[-good - 1]
+    if recent[-1].end - last_failure.end < GOOD_SECONDS_MIN:
+        return False
+    failed = _count_failed(recent)
+    if failed == 1:
+        return good >= GOOD_INTERVALS_AFTER_ONE_FAILURE
+    usually_good = (len(recent) - good - failed) / (failed - 1)
+    return good >= min(GOOD_INTERVALS_MIN + GOOD_INTERVALS_FACTOR * usually_good, GOOD_INTERVALS_MAX)
 
 
 def _unusual_silence(recent: deque[Interval]) -> float:
