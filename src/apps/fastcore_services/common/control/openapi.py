@@ -155,7 +155,7 @@ def document(title: str, endpoints: Sequence[Endpoint], scheme: dict[str, str], 
         "info": {"title": title, "version": __version__},
         "paths": paths,
         "components": {
-            "schemas": {"Problem": PROBLEM, **components},
+            "schemas": {"ProblemDetails": PROBLEM, **components},
             "securitySchemes": {"token": scheme},
         },
     }
@@ -199,7 +199,7 @@ def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
 def _responses(endpoint: Endpoint) -> dict[str, Any]:
     """Return the OpenAPI Responses Object of the endpoint, including its errors."""
     content = {"content": {kind: {"schema": endpoint.schema} for kind in endpoint.media_type.split(",")}}
-    problem = {"content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}}
+    problem = {"content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/ProblemDetails"}}}}
     responses: dict[str, Any] = {}
     for status, text in endpoint.responses.items():
         responses[str(status)] = {"description": text}
