@@ -130,14 +130,17 @@ else:
 
 
 @pytest.mark.parametrize("wrapper", ["shell", "other"])
-def test_term_reaches_the_master_behind_a_wrapper_but_not_its_workers(tmp_path: Path, wrapper: str) -> None:
+def test_term_reaches_the_master_behind_a_wrapper_but_not_its_workers(
+    tmp_path: Path, wrapper: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
     wrappers = {
         "shell": ["sh", "-c", 'trap : TERM; "$@"; true', "sh"],
         "other": [sys.executable, "-c", "import subprocess, sys; subprocess.run(sys.argv[1:])"],
     }
     command = [*wrappers[wrapper], sys.executable, "-c", MASTER]
     with Supervisor(start_seconds=20, stop_seconds=20) as supervisor:
-        supervisor.start(Child("worker", command, directory=str(tmp_path), is_user_command=True))
+        supervisor.start(Child("worker", command, is_user_command=True))
         supervisor.wait_for((tmp_path / "ready").exists, 20)
     assert (tmp_path / "worker").read_text() == "finished its job"
 

@@ -110,7 +110,7 @@ def test_problem_of_a_listed_instance_reaches_the_status_the_metrics_and_the_web
     broker.file.write_text(f"{valid}limits: {{jbos: 5}}\n")
     broker.process.send_signal(signal.SIGHUP)
     eventually(lambda: system.receiver.openings("ReloadRefused"), "the post")
-    assert "jbos" in system.receiver.messages[0]
+    assert "jbos" not in system.receiver.messages[0]  # A line of a file may contain a secret.
     assert 'problem="ReloadRefused"' in broker.get("/metrics") and "ReloadRefused" not in gateway.get("/metrics")
     assert "problem ReloadRefused opened" in broker.log_text()
     broker.file.write_text(valid)
