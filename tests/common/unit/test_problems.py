@@ -130,6 +130,21 @@ def test_critical_problems_come_first_with_causes_above_symptoms_and_recovering_
     assert instance.names() == ["Requests", "Disk", "Database"]
 
 
+def test_symptom_of_several_outages_is_posted_again_when_it_comes_by_itself(world: World) -> None:
+    instance = Instance(world)
+    for number in range(5):
+        instance.observed = [DATABASE.observed("It is down.", str(number)), REQUESTS.observed("They fail.")]
+        world.run(30)
+        instance.observed = [REQUESTS.observed("They fail.")]
+        world.run(10)
+        instance.observed = []
+        world.run(30)
+    world.messages.clear()
+    instance.observed = [REQUESTS.observed("They fail.")]
+    world.run(5)
+    assert world.count("They fail.") == 1
+
+
 def test_detail_is_listed_but_not_posted(world: World) -> None:
     instance = Instance(world)
     instance.observed = [REQUESTS.observed("They fail.", detail="One is `/reset/a-token`.")]

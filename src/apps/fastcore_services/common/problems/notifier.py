@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import Struct
 
+from fastcore_services.common.problems.conditions import CRITICAL, Layer
 from fastcore_services.common.problems.listing import Problem
 from fastcore_services.common.problems.wording import duration
 
@@ -52,6 +53,7 @@ class Notifier(Struct):
                 notice.is_open = False
                 notice.closed_at = now
                 notice.endings = [at for at in notice.endings if now - at < FLAP_SECONDS] + [now]
+                self._excuse_symptoms(notice)
             if not notice.is_open and not notice.is_posted and now - notice.closed_at >= FLAP_SECONDS:
                 del self.notices[key]
 
@@ -62,6 +64,15 @@ class Notifier(Struct):
     def mark_posted(self, notices: Iterable[Notice]) -> None:
         for notice in notices:
             notice.is_posted = notice.is_open
+
+    def _excuse_symptoms(self, ended: Notice) -> None:
+        """Forget the endings of symptoms once an outage is over. One that comes with each outage does not flap."""
+        cause = ended.problem
+        if cause.severity != CRITICAL or cause.layer == Layer.SYMPTOM or ended.is_flapping:
+            return
+        for notice in self.notices.values():
+            if notice.problem.layer == Layer.SYMPTOM and notice.is_open:
+                notice.endings = []
 
     def _keep_open(self, notice: Notice, problem: Problem, now: float, claim: Callable[[Problem], bool]) -> None:
         notice.problem = problem
