@@ -1,5 +1,7 @@
-"""`backup` and `restore` bring everything that a Compose project had acknowledged into empty volumes."""
+"""`backup` and `restore` bring everything that a Compose project had acknowledged back, and touch nothing else."""
 
+import json
+import shutil
 import stat
 from pathlib import Path
 
@@ -14,13 +16,33 @@ LATE = 40
 SHIPPING_SECONDS = 120
 
 
-def test_restore_into_empty_volumes_has_the_keys_the_waiting_jobs_and_the_consumers(
-    deployment: Deployment, tmp_path: Path
-) -> None:
+def database_user(deployment: Deployment) -> str:
+    return "fastcore" if "postgres" in deployment.services else "shop"
+
+
+def add_own_database(deployment: Deployment) -> None:
+    """Give the application a PostgreSQL of its own, unless the project has one that it can share."""
+    if "postgres" in deployment.services:
+        return
+    file = deployment.directory / "compose.yaml"
+    service = {
+        "image": "postgres:17",
+        "volumes": ["own:/var/lib/postgresql/data"],
+        "environment": {"POSTGRES_USER": "shop", "POSTGRES_PASSWORD": "shop"},
+        "healthcheck": {"test": ["CMD", "pg_isready", "-h", "127.0.0.1"], "interval": "2s", "start_period": "5m"},
+    }
+    text = file.read_text().replace("\nservices:\n", f"\nservices:\n  postgres: {json.dumps(service)}\n")
+    file.write_text(text.replace("\nvolumes:\n", "\nvolumes:\n  own:\n"))
+
+
+def test_restore_has_the_keys_the_waiting_jobs_and_the_consumers(deployment: Deployment, tmp_path: Path) -> None:
     site = deployment.site
     backup = tmp_path / "backup"
     customers = Customers(deployment)
+    add_own_database(deployment)
     deployment.up()
+    deployment.compose("up", "--detach", "--wait", "postgres")
+    deployment.execute("postgres", "createdb", "-U", database_user(deployment), "own")
     customers.sign_up()
     for number in SHIPPED:
         place_order(site, number)
@@ -36,6 +58,9 @@ def test_restore_into_empty_volumes_has_the_keys_the_waiting_jobs_and_the_consum
     assert stat.S_IMODE(backup.stat().st_mode) == 0o700
     assert "exists" in deployment.run_script("backup", backup).stderr
     assert "is running" in deployment.run_script("restore", backup).stderr
+    damaged = shutil.copytree(backup, tmp_path / "damaged")
+    (damaged / "kv.tar").write_bytes((backup / "kv.tar").read_bytes()[:1000])
+    assert "is damaged" in deployment.run_script("restore", "--replace", damaged).stderr
     place_order(site, LATE)
 
     # Neither a stopped project's backup nor a restore over its data may seem to succeed.
@@ -44,10 +69,15 @@ def test_restore_into_empty_volumes_has_the_keys_the_waiting_jobs_and_the_consum
     assert not list(tmp_path.glob("failed*"))
     assert deployment.run_script("restore", backup).returncode != 0
 
-    deployment.destroy()
-    restored = deployment.run_script("restore", backup)
+    restored = deployment.run_script("restore", "--replace", backup)
     assert restored.returncode == 0, restored.stdout + restored.stderr
     everything = [*SHIPPED, *WAITING]
     eventually(lambda: all(order_state(site, number) == "shipped" for number in everything), "jobs", SHIPPING_SECONDS)
     assert order_state(site, LATE) == "unknown"
     customers.check()
+    deployment.execute("postgres", "psql", "-U", database_user(deployment), "-c", "select 1", "own")
+
+    deployment.destroy()
+    restored = deployment.run_script("restore", backup)
+    assert restored.returncode == 0, restored.stdout + restored.stderr
+    eventually(lambda: all(order_state(site, number) == "shipped" for number in everything), "jobs", SHIPPING_SECONDS)
