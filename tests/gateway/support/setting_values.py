@@ -103,6 +103,7 @@ changes(
     http2=False,
     forwarded=True,
 )
+changes("problems", webhook="http://$closed/hook", ignore=["GatewaySlow"])
 CONSOLE = {"console": [{"service": "kv", "url": "https://$closed"}]}
 changes("", console=CONSOLE["console"])
 changes("console.0", CONSOLE, service="tasks", url="http://$closed", name="cache", ca_file="$dir/b.pem")

@@ -5,6 +5,7 @@ import time
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import falcon.testing
 import pytest
@@ -13,6 +14,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 
 from fastcore._internal.wsgi import ClientDisconnectedError
 from fastcore_services.common.config.loader import Loaded
+from fastcore_services.common.problems.listing import Report
 from fastcore_services.gateway.auth.verification import tag, token_tag
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway
@@ -124,6 +126,7 @@ def test_status_reports_readiness_workers_and_uptime() -> None:
 def test_openapi_document_lists_endpoints_that_all_respond(running: StubService) -> None:
     consumers = "plans: {free: {}}\nauth: {providers: {p: {api_keys: {consumers: true}}}}"
     running.settings = settings(f"{TEXT}control_token: secret\n{consumers}")
+    running.monitor = Mock(report=lambda own_only: Report(service="gateway"), holding=list)
     api = client(stub=running)
     token = {"Authorization": "Bearer secret"}
     document = api.simulate_get("/openapi.json", headers=token).json
@@ -132,7 +135,7 @@ def test_openapi_document_lists_endpoints_that_all_respond(running: StubService)
         document["paths"]
     )
     for path, operations in document["paths"].items():
-        if "post" in operations or "{" in path:
+        if "post" in operations or "{" in path or path == "/requests/details":  # That one requires an ID.
             continue
         assert api.simulate_get(path, headers=token).status_code == 200, path
         head = api.simulate_head(path, headers=token)

@@ -44,6 +44,7 @@ NO_VALUE = {
     "fastcore.metrics.statsd": "Flusher",
     "fastcore._compat.redis": "Parser",
     "fastcore.resp.redis": "Connection Packer",
+    "fastcore_client.asgi": "RequestIdMiddleware",
     "fastcore_client.codecs": "Encoder Decoder",
     "fastcore_client.commands": "Commands Transport TransportAdapter",
     "fastcore_client.context": "Context",

@@ -131,7 +131,7 @@ def test_mirrored_request_equals_original(route: Route) -> None:
 @pytest.mark.parametrize(
     "response",
     [
-        b"HTTP/1.1 500 Oh\r\nContent-Length: 100000\r\n\r\n" + b"x" * 100_000,
+        b"HTTP/1.1 503 Oh\r\nContent-Length: 100000\r\n\r\n" + b"x" * 100_000,
         b"HTTP/1.1 204 No\r\n\r\n",
         b"HTTP/1.1 103 Hints\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
     ],
